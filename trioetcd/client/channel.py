@@ -30,7 +30,7 @@ from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.endpoints import parse_endpoints
 from trioetcd.client.errors import EtcdError, Unavailable
-from trioetcd.client.link import CannotConnect, Link, reason_of
+from trioetcd.client.link import CannotConnect, Link, SaysNothing, reason_of
 from trioetcd.client.links import Links
 from trioetcd.client.methods import METHODS
 from trioetcd.client.scheme import WrongScheme
@@ -38,6 +38,9 @@ from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched
 from trioetcd.tls.reasons import TlsFailure
 
 T = TypeVar("T")
+
+_START_SECONDS: Final = 3.0
+"""The time for which a restarted member waits for a quorum before it serves what needs none."""
 
 STALE_TOKEN: Final = (
     ErrorKind.INVALID_AUTH_TOKEN.message,
@@ -200,6 +203,8 @@ class Channel:
         except _NobodyServes as error:
             failure = error
         backoff, deadline = Backoff(self._random), self.retry_deadline()
+        if failure.may_be_starting:
+            deadline = max(deadline, trio.current_time() + _START_SECONDS)
         while await backoff.wait_until(deadline):
             try:
                 return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
@@ -222,7 +227,7 @@ class Channel:
                 return answer
         if all(_is_final(failure) for failure in failures):
             raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
-        raise _NobodyServes(Code.UNAVAILABLE, _told("no endpoint could serve the request", failures)) from failures[-1]
+        raise _NobodyServes(failures) from failures[-1]
 
     def _judge(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
         """Add a failure to those after which another endpoint may be asked; raise the others."""
@@ -346,6 +351,10 @@ def _is_final(failure: BaseException | None) -> bool:
 
 class _NobodyServes(Unavailable):
     """No endpoint processed the call: it may start again."""
+
+    def __init__(self, failures: Sequence[Exception]) -> None:
+        super().__init__(Code.UNAVAILABLE, _told("no endpoint could serve the request", failures))
+        self.may_be_starting = any(isinstance(failure.__cause__, SaysNothing) for failure in failures)
 
 
 def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:

@@ -38,6 +38,10 @@ class CannotConnect(Exception):
     """No connection could be opened: nothing was sent."""
 
 
+class SaysNothing(CannotConnect):
+    """The server takes connections and says nothing: it is frozen, or has just started and waits for a quorum."""
+
+
 class _Dial:
     """A connection that is being opened for all who wait for it."""
 
@@ -231,7 +235,7 @@ class Link:
                 await connection.greet()
             is_usable = connection.reusable
         except trio.TooSlowError as error:
-            raise CannotConnect("it takes connections and says nothing") from error
+            raise SaysNothing("it takes connections and says nothing") from error
         except BROKEN:
             pass  # the next call tells what is wrong there
         finally:
