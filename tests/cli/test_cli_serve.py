@@ -226,7 +226,7 @@ def test_flags_alone_are_those_of_a_member(invoke: Any, monkeypatch: pytest.Monk
     assert CliRunner().invoke(main, []).exit_code == 0
     assert invoke.member.config == MemberConfig()
     assert CliRunner().invoke(main, ["--nosuch"]).exit_code == 2
-    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 2
+    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, "as etcdctl ends"
 
 
 def test_all_that_is_wrong_is_told_at_once(invoke: Any) -> None:

@@ -176,7 +176,7 @@ def test_a_snapshot_is_restored_where_the_old_member_was(page: Page, first: Serv
     for number in range(10):
         put(first, f"{number}", "x")
     before = everything(first)
-    assert "| REVISION |" in page.run(save)
+    assert "│ REVISION │" in page.run(save)
     put(first, "later", "x")
     page.kill("m1")
     making, serving = restore.strip().splitlines()
