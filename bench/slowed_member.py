@@ -14,7 +14,8 @@ import signal
 import sys
 import time
 from functools import partial
-from operator import add, getitem, mul
+from itertools import repeat, starmap
+from operator import add, mul
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -30,19 +31,21 @@ class SlowClock:
 
     def __init__(self, slowdown: float) -> None:
         self._slowdown = slowdown
-        self._offset_and_factor = [0.0, 1.0]
-        offset, factor = (iter(partial(getitem, self._offset_and_factor, place), None) for place in (0, 1))
-        self.read = map(add, offset, map(mul, factor, iter(time.perf_counter, None))).__next__
-
-    @property
-    def factor(self) -> float:
-        """Seconds of the system that one second of this clock takes."""
-        return 1 / self._offset_and_factor[1]
+        self._read_system = time.perf_counter
+        self.read: Any = partial(time.perf_counter)
+        self.factor = 1.0  # seconds of the system that one second of this clock takes
 
     def slow_down(self, *_: object) -> None:
-        """Run as much slower from now on."""
-        now = self.read()
-        self._offset_and_factor[:] = now * (1 - 1 / self._slowdown), 1 / self._slowdown
+        """Run as much slower from now on. `read` is changed in place: everybody has a reference to it."""
+        self.factor = self._slowdown
+        offset = self.read() * (1 - 1 / self.factor)
+        slowed = map(mul, repeat(1 / self.factor), starmap(self._read_system, repeat(())))
+        self.read.__setstate__((next, (map(add, repeat(offset), slowed),), None, None))
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """The seconds of the system until `deadline`."""
+        seconds: float = (deadline - self.read()) * self.factor
+        return seconds
 
 
 class BytecodeCounter:
@@ -94,10 +97,9 @@ def main() -> None:
     clock = SlowClock(float(slowdown))
     time.perf_counter = clock.read  # before anybody takes a reference to it
 
-    from trio._core._io_epoll import EpollIOManager  # noqa: PLC0415 # see above
+    from trioetcd.cli.production.clock import PlainClock  # noqa: PLC0415 # see above
 
-    get_events = EpollIOManager.get_events
-    EpollIOManager.get_events = lambda self, timeout: get_events(self, timeout * clock.factor)  # type: ignore[method-assign]
+    PlainClock.deadline_to_sleep_time = clock.deadline_to_sleep_time  # type: ignore[method-assign,assignment]
     signal.signal(SLOW_DOWN, clock.slow_down)
     signal.signal(COUNT, BytecodeCounter(Path(counts)).switch)
 

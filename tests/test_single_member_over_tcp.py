@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import select
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
@@ -12,9 +13,12 @@ from random import Random
 import pytest
 import trio
 
+from tests.node.auth.auth_calls import set_up
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import Url
 from trioetcd.http11 import ClientConnection, ServerGone
 from trioetcd.node.environment import Environment
+from trioetcd.sockets import LeanSocketStream
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
@@ -28,7 +32,7 @@ GRPC_WATCH = (
     b"\0\0\x0a\0\0\0\0\0\1\0\0\0\0\5\x0a\3\x0a\1k"
 )
 OF_A_CONNECTION = {"LeanSocketStream", "ServerConnection", "Http1Session", "GrpcSession", "WatchSession", "WatchStream"}
-RUN_BY_THE_READER = "trioetcd.sockets.epoll_reader.EpollReader.run"
+RUN_BY_THE_READER = "trioetcd.sockets.epoll_reader.EpollReader._serve"
 
 
 class AnyPort:
@@ -102,6 +106,106 @@ async def test_a_lone_request_is_done_and_lost_where_it_was_found_readable(netwo
         connection = await network.connect()
         assert b64encode(b"old") in await get(connection)
         await connection.aclose()
+
+
+async def answer_to(connection: ClientConnection, path: str, body: bytes, *fields: tuple[bytes, bytes]) -> object:
+    response = await connection.request("POST", f"/v3/kv/{path}", fields, body)
+    return response.status, json.loads(response.body)
+
+
+def garbled(random: Random, body: bytes) -> bytes:
+    """Mostly of the same size, so that it is taken for one like the last."""
+    place = random.randrange(len(body))
+    other = random.choice([b"=", b"====", b'"', b"\\", b" ", b"\n", b"A", b"R", b"-", b"}", b"\xff", b'","value":"'])
+    return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
+
+
+async def test_fast_paths_answer_as_the_codecs_do(network: AnyPort) -> None:
+    random = Random(0)
+    requests = []
+    for path, body in (
+        ("put", b'{"key":"Zm9vYmFy","value":"YmFyYg=="}'),
+        ("put", b'{"key": "Zm9v", "value": "YmFy"}'),
+        ("put", b'{"key":"YQ==","value":""}'),
+        ("put", b'{"key":"","value":"YQ=="}'),
+        ("put", b'{"key":"YQ==","value":"YQ==","lease":"1000"}'),
+        ("put", b'{"key":"YQ==","value":"%b"}' % b64encode(bytes(2000))),
+        ("range", b'{"key":"Zm9vYmFy"}'),
+        ("range", b'{"key": "Zm9v"}'),
+    ):
+        requests += [(path, garbled(random, body) if number % 2 else body) for number in range(120)]
+    requests.append(("range", b'{"key":"AA==","range_end":"AA=="}'))
+    outcomes = []
+    for fields in ([], [(b"Grpc-Timeout", b"60S")]):  # a deadline takes a task
+        async with MemoryCluster(1, max_request_bytes=1500):
+            connection = await network.connect()
+            answers = [await answer_to(connection, *request, *fields) for request in requests]
+            metrics = (await connection.request("GET", "/metrics")).body.splitlines()
+            counted = [line for line in metrics if line.startswith((b"grpc_server", b"etcd_network_client"))]
+            outcomes.append(answers + counted)
+            await connection.aclose()
+    assert outcomes[0] == outcomes[1]
+
+
+async def test_puts_that_are_alike_are_refused_once_auth_is_on(network: AnyPort) -> None:
+    async with MemoryCluster(1, bcrypt_cost=4) as cluster:
+        (member,) = cluster.members
+        connection = await network.connect()
+        for _ in range(4):
+            await put(connection, b"old")
+        await set_up(member)
+        for _ in range(3):
+            _, refusal = await answer_to(connection, "put", b'{"key":"aw==","value":"bmV3"}')
+            assert refusal["message"] == "etcdserver: user name is empty"
+        assert member.parts.machine.store.get(b"k").value == b"old"
+        await connection.aclose()
+
+
+async def test_a_put_does_not_get_the_late_result_of_the_one_before(
+    network: AnyPort, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with MemoryCluster(1) as cluster:
+        connection = await network.connect()
+        for _ in range(4):
+            await put(connection, b"old")
+        send, waiters = trio.open_memory_channel(2)
+        monkeypatch.setattr(cluster.members[0].parts.proposals, "enqueue", lambda _, waiter: send.send_nowait(waiter))
+
+        async def end_calls() -> None:
+            first = await waiters.receive()
+            first.note_slow(7.0)
+            first.fail(ApiError.of(ErrorKind.TIMEOUT))
+            second = await waiters.receive()
+            first.wake(100)
+            second.wake(101)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end_calls)
+            first, second = [await answer_to(connection, "put", b'{"key":"aw==","value":"bmV3"}') for _ in range(2)]
+        assert (first[0], second[1]["header"]["revision"]) == (503, "101")
+        await connection.aclose()
+
+
+async def test_a_whole_burst_is_one_inline_round_and_a_part_of_one_is_not_forgotten(network: AnyPort) -> None:
+    request = b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 29\r\n\r\n{"key":"aw==","value":"bmV3"}'
+    async with MemoryCluster(1) as cluster:
+        streams = [
+            LeanSocketStream.take_over(await trio.open_tcp_stream("127.0.0.1", network.last_port)) for _ in range(8)
+        ]
+
+        async def syncs_of_burst(size: int) -> list[str]:
+            operations = []
+            cluster.members[0].before_operation = lambda name: operations.append((name, trio.lowlevel.current_task()))
+            for stream in streams[:size]:
+                stream.send_nowait(request)
+            for stream in streams[:size]:
+                assert (await stream.receive_some()).startswith(b"HTTP/1.1 200 ")
+            return [task.name for name, task in operations if name.startswith("sync ")]
+
+        assert [RUN_BY_THE_READER] in [await syncs_of_burst(8) for _ in range(6)]
+        assert await syncs_of_burst(5)
+        for stream in streams:
+            await stream.aclose()
 
 
 @pytest.fixture

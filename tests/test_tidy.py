@@ -29,7 +29,11 @@ LIVE_FILES = "storage/engine/live_files.py"  # looks at LevelDB's files, and wri
 # Clock, chance, threads, files and sockets are given to the parts, so that the whole tree runs in a simulation.
 # (The time of day in http11 is the default of the Date field, which decides nothing.)
 BANS = (
-    Ban("time.", "clocks are passed in", owners=("cli/production/environment.py", "http11/responses.py")),
+    Ban(
+        "time.",
+        "clocks are passed in",
+        owners=("cli/production/clock.py", "cli/production/environment.py", "http11/responses.py"),
+    ),
     Ban(
         "datetime.datetime.now",
         "the wall clock is passed in",

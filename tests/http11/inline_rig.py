@@ -186,7 +186,7 @@ async def ends(rig: Rig) -> bool:
     await wait_all_tasks_blocked()
     if not rig.ended.is_set():
         return False
-    assert rig.reader.inline_calls == 0
+    assert rig.reader.calls.count == 0
     return True
 
 

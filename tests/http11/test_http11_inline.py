@@ -18,6 +18,7 @@ from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 from tests.http11.inline_rig import DATE, HEAD, Rig, ends, ok, post, start
 from trioetcd.http11 import Limits, Phase, ServerConnection
 from trioetcd.sockets import EpollReader
+from trioetcd.sockets.epoll_reader import TurnObserver
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 
@@ -63,7 +64,7 @@ async def test_the_task_goes_on_with_what_is_given_back(rig: Rig, *, is_late: bo
             assert await rig.received() == ok(b"long:slow")
         else:
             assert await rig.exchange(post(b"back")) == ok(b"long:back")
-        assert rig.reader.inline_calls == 0
+        assert rig.reader.calls.count == 0
         assert await rig.exchange(post(b"now")) == ok(b"now")
     assert rig.connection.requests_served == 6
 
@@ -100,18 +101,18 @@ async def test_what_is_answered_at_once_needs_no_task(rig: Rig) -> None:
     assert rig.inline_bodies == [b"now"] * 3
     assert rig.connection.phase is Phase.IDLE
     assert rig.connection.requests_served == 5
-    assert rig.reader.inline_calls == 0
+    assert rig.reader.calls.count == 0
 
 
 async def test_what_waits_is_answered_by_whoever_has_the_answer(rig: Rig) -> None:
     call = await rig.begin_one()
     assert await rig.received() == b""
     assert rig.connection.phase is Phase.BUSY
-    assert rig.reader.inline_calls == 1
+    assert rig.reader.calls.count == 1
     call.answer(b"result")
     assert await rig.received() == ok(b"result")
     assert rig.connection.phase is Phase.IDLE
-    assert rig.reader.inline_calls == 0
+    assert rig.reader.calls.count == 0
     assert call.abandoned == 0
 
 
@@ -160,8 +161,7 @@ async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
 async def test_a_round_runs_at_once_for_a_request_that_came_alone(open_rigs: list[Rig]) -> None:
     """It is answered before any other task has its turn."""
 
-    class Rounds:
-        is_answer_near = False
+    class Rounds(TurnObserver):
         served = 0
 
         def sockets_ready(self) -> None:
@@ -182,7 +182,7 @@ async def test_a_round_runs_at_once_for_a_request_that_came_alone(open_rigs: lis
             for count in (1, 2):
                 before = rounds.served
                 assert await first.exchange(post(b"slow")) == ok(b"soon")
-                assert reader.inline_calls == 0, f"request {count}"
+                assert reader.calls.count == 0, f"request {count}"
                 assert rounds.served == before + 1
             assert await first.exchange(post(b"now")) == ok(b"now")
             nursery.cancel_scope.cancel()
@@ -268,7 +268,7 @@ async def test_a_request_that_fills_the_buffer(rig: Rig, autojump_clock: MockClo
     rig.calls[0].answer()
     assert await rig.received() == ok(slow) + ok(b"long:now")
     assert await rig.exchange(post(b"now")) == ok(b"now")
-    assert rig.reader.inline_calls == 0
+    assert rig.reader.calls.count == 0
 
 
 # -- answers that leave together
@@ -282,7 +282,7 @@ async def test_answers_of_requests_that_waited_leave_together(
     calls = [await rig.begin_one() for rig in open_rigs]
     for call in calls:
         call.answer()
-    assert [bool(rig.stream.unsent) for rig in open_rigs] == [True, False, False]  # so many more are served
+    assert [bool(rig.stream.unsent) for rig in open_rigs] == [True, True, True]
     for rig in open_rigs:
         assert await rig.received() == ok(b"slow")
 

@@ -82,5 +82,5 @@ async def test_every_request_is_answered_once_and_in_its_turn(autojump_clock: Mo
         assert len(rig.inline_bodies) >= 2
         for body, answer in zip(bodies, answers, strict=True):
             assert answer.removeprefix(b"long:") == body or (len(answer) == 1_000_000 and body.startswith(b"slow"))
-        assert rig.reader.inline_calls == 0
+        assert rig.reader.calls.count == 0
         assert await rig.exchange(post(b"now")) == ok(b"now")

@@ -29,6 +29,7 @@ def test_the_key_of_the_usual_json(request_: bytes) -> None:
         b'{"key":"YQ"}',
         b'{"key":"YQ==="}',
         b'{"key":"Zm9v="}',
+        b'{"key":"Zm9v===="}',
         b'{"key":"_w=="}',
         b'{"key":"YQ==","limit":"1"}',
         b'{"key":"YQ==","range_end":"Yg=="}',

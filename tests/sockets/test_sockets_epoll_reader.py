@@ -555,7 +555,7 @@ async def test_after_what_another_member_sent_there_is_no_polling(reader: EpollR
 
 
 async def test_nothing_is_lingered_for_while_a_request_waits_for_others(reader: EpollReader) -> None:
-    reader.inline_calls += 1
+    reader.calls.count += 1
     brisk = Brisk(reader, requests=100)
     await brisk.run()
     assert brisk.served_between_turns_max <= 2  # see above

@@ -46,12 +46,13 @@ async def test_answers_to_a_burst_leave_at_its_end() -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)
         await trio.testing.wait_all_tasks_blocked()
-        outbox.hold()
+        outbox.is_held = True
         answered = [Sender(), Sender(), Sender(is_full=True)]
         outbox.add(answered[0])
         for sender in answered[1:]:
             outbox.add_to_group(sender)
         assert not any(sender.flushes for sender in answered)
+        outbox.is_held = False
         outbox.flush()
         assert [sender.flushes for sender in answered] == [1, 1, 1]
         await trio.testing.wait_all_tasks_blocked()

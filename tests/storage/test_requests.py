@@ -16,12 +16,14 @@ from trioetcd.storage import requests
 from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.requests import (
     MalformedProposal,
+    PlainPut,
     Proposal,
     RaftRequest,
     decode_proposal,
     encode_proposal,
     encode_request,
     join_proposal,
+    plain_put,
     proposal_id,
 )
 
@@ -85,6 +87,10 @@ def test_damage_is_named_or_harmless(proposal: Proposal, data: st.DataObject) ->
         ([1, [[4, "", 0, [1]]]], "CompactionRequest has"),
         ([1, [[9, "", 0, [1, "n", "url"]]]], "client_urls is"),
         ([1, [[3, "", 0, [[1], [], []]]]], "compare is 1"),
+        ([1, [[1, "", 0, ["k", b"", 0, False, False, False]]]], "key is 'k'"),
+        ([1, [[1, "", 0, [b"k", b"", False, False, False, False]]]], "lease is False"),
+        ([1, [[1, "", 0, [b"k", b"", 0, 0, False, False]]]], "prev_kv is 0"),
+        ([1, [[6, "", 0, b"1"]]], "not a message"),
         (["1", []], "its ID is"),
         ([1, [[4, b"", 0, [1, False]]]], "user name"),
         (5, "cannot be read"),
@@ -120,3 +126,6 @@ def test_the_usual_put_has_the_same_bytes_as_any(key_bytes: int, value_bytes: in
     key, value = bytes(key_bytes), bytes(value_bytes)
     packed = msgpack.packb((1, "", 0, (key, value, 0, False, False, False)))
     assert encode_request(RaftRequest(m.PutRequest(key=key, value=value))) == packed
+    assert encode_request(plain_put(key, value)) == packed
+    (decoded,) = decode_proposal(join_proposal(1, [packed])).requests
+    assert (type(decoded), decoded.op) == (PlainPut, m.PutRequest(key=key, value=value))

@@ -18,7 +18,6 @@ from typing import Any, Final, TypeVar
 import orjson
 import pybase64
 
-from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.go_scanner import LONG_BYTES
 from trioetcd.api.json_errors import NESTING_MAX, too_deep
@@ -199,34 +198,15 @@ def _oneofs(specs: tuple[FieldSpec, ...]) -> Iterator[str]:
             yield f"        {' = '.join(members[:position])} = None"
 
 
-_b64decode: Final = pybase64.b64decode
-_new: Final = object.__new__
 DECODERS: Final = Compiled(
     "json decoder",
     _source,
     {
-        "b64": _b64decode,
-        "new": _new,
+        "b64": pybase64.b64decode,
+        "new": object.__new__,
         "Unsure": _UnsureError,
         "too_deep": too_deep,
         "canonical": _canonical,
     },
     _names_of,
 )
-_decode_any_put: Final = DECODERS[m.PutRequest]
-
-
-def _decode_put(members: Any) -> m.PutRequest:
-    """The usual put by hand: a key and a value."""
-    if type(members) is dict and len(members) == 2:
-        key, value = members.get("key"), members.get("value")
-        if key is not None and value is not None:
-            put = _new(m.PutRequest)
-            put.key, put.value, put.lease = _b64decode(key, None, True), _b64decode(value, None, True), 0
-            put.prev_kv = put.ignore_value = put.ignore_lease = False
-            return put
-    any_put: m.PutRequest = _decode_any_put(members)
-    return any_put
-
-
-DECODERS[m.PutRequest] = _decode_put

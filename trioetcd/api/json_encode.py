@@ -12,7 +12,7 @@ key of 256 bytes 1.7 us.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import pybase64
@@ -26,13 +26,35 @@ def encode(message: object) -> bytes:
     """The JSON of a message, without a newline. Services give some answers encoded: those stay as they are."""
     if type(message) is bytes:
         return message
+    if type(message) is m.RangeResponse and _are_encoded(message.kvs):
+        return _join_range(message)
     parts: list[str] = []
     _WRITERS[type(message)](message, parts)
     return "".join(parts).encode()
 
 
-def encode_all(kvs: Iterable[m.KeyValue]) -> bytes:
+def _are_encoded(kvs: Sequence[object]) -> bool:
+    """True for the versions of a range that are JSON already: either all are, or none."""
+    return type(kvs) is list and len(kvs) > 0 and type(kvs[0]) is bytes
+
+
+def _join_range(response: m.RangeResponse) -> bytes:
+    """The JSON of a response whose versions are encoded: no step of Python's for each."""
+    start = ["{"]
+    if response.header is not None:
+        start.append('"header":')
+        _write_header(response.header, start)
+        start.append(",")
+    kvs: Any = response.kvs
+    more = b',"more":true' if response.more else b""
+    count = b',"count":"%d"' % response.count if response.count else b""
+    return b"".join(("".join(start).encode(), b'"kvs":[', b",".join(kvs), b"]", more, count, b"}"))
+
+
+def encode_all(kvs: Sequence[Any]) -> bytes:
     """The JSON of some versions of keys, at least one, with commas between them."""
+    if _are_encoded(kvs):
+        return b",".join(kvs)
     parts: list[str] = []
     for kv in kvs:
         _write_key_value(kv, parts)
@@ -159,14 +181,11 @@ _WRITERS[m.ResponseHeader] = _write_header
 _write_any_key_value: Final = _WRITERS[m.KeyValue]
 
 
-def _write_key_value(kv: m.KeyValue | str, parts: list[str]) -> None:
+def _write_key_value(kv: m.KeyValue, parts: list[str]) -> None:
     """The usual version of a key in one piece: with a value, and without a lease. A range may have thousands.
 
-    0.48 instead of 0.69 microseconds each, with values of 256 bytes. In the answer to a range it may be JSON already.
+    0.48 instead of 0.69 microseconds each, with values of 256 bytes.
     """
-    if isinstance(kv, str):
-        parts.append(kv)
-        return
     if kv.lease or not (kv.key and kv.value and kv.create_revision and kv.mod_revision and kv.version):
         _write_any_key_value(kv, parts)
         return

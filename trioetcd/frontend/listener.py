@@ -98,6 +98,7 @@ class ClientListener:
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as background:
             await background.start(self._reaper.run)
+            background.start_soon(self._date.run)
             if self._own_reader is not None:
                 await background.start(self._own_reader.run)
             if self._grpc is not None:

@@ -58,7 +58,7 @@ class UnaryRpc:
     Metrics count the calls that get as far as the service, as etcd's gRPC server does. Wires count the bytes.
     """
 
-    __slots__ = ("_method", "_monitor", "_rpc", "begin", "calls", "fast_path", "finish", "steps")
+    __slots__ = ("_method", "_monitor", "_rpc", "begin", "calls", "fast_path", "fast_write", "finish", "steps")
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
@@ -67,6 +67,7 @@ class UnaryRpc:
         self._monitor = calls.monitor
         self.steps = services.two_steps(rpc)
         self.fast_path = None
+        self.fast_write = None if self.steps is None or self.is_observed else self.steps.fast_write
         if self.steps is not None:
             self.begin, self.finish = self.steps.begin, self.steps.finish  # a look into a tuple's fields takes longer
             if self.steps.fast_path is not None and not self.is_observed:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from trioetcd.http11.client import ClientConnection, ClientExchange
 from trioetcd.http11.engines import Engine
+from trioetcd.http11.inline import Answered, PendingResponse, Repeatable
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import (
     BadBody,
@@ -26,7 +27,7 @@ from trioetcd.http11.messages import (
 )
 from trioetcd.http11.reaper import Reaper
 from trioetcd.http11.responses import DateField, prepare_head
-from trioetcd.http11.server import Answered, PendingResponse, Phase, ServerConnection
+from trioetcd.http11.server import Phase, ServerConnection
 
 __all__ = [
     "Answered",
@@ -48,6 +49,7 @@ __all__ = [
     "PendingResponse",
     "Phase",
     "Reaper",
+    "Repeatable",
     "Request",
     "Response",
     "ServerConnection",

@@ -59,11 +59,8 @@ class Reaper:
         """Look at the active connections; return those whose time is over."""
         overdue = []
         for guard in list(takewhile(lambda guard: self._idle[guard] <= now, self._idle)):
-            if guard.seen == (guard.connection.phase, guard.connection.requests_served):
-                del self._idle[guard]
-                overdue.append(guard)
-            else:
-                self._look_at(guard)  # requests that are like the one before do not call `on_activity`
+            del self._idle[guard]
+            overdue.append(guard)
         for guard in list(self._active):
             connection = guard.connection
             seen = phase, _ = connection.phase, connection.requests_served

@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+import trio
+
 from trioetcd.http11.messages import REASONS, BadRequest, HeaderList
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -13,8 +15,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 ONE_CHUNK = b"%bDate: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" + LAST_CHUNK
 """A stream of one chunk: its head, the date, and the chunk with its size."""
 
-_LENGTHS_MAX: Final = 1024
-_LENGTHS: Final = tuple(b"%d\r\n\r\n" % size for size in range(_LENGTHS_MAX))
+_HEADS_MAX: Final = 32
 _DAYS: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
@@ -45,30 +46,39 @@ def _written_date(second: int) -> bytes:
 
 
 class DateField:
-    """The value of the Date field, formatted once a second, as is the start of the most frequent response."""
+    """The value of the Date field, formatted once a second. While `run` runs, so are the starts of responses."""
 
     def __init__(self, now: Callable[[], float] = time.time) -> None:
         self._now = now
-        self._second = -1.0
-        self._second_end = -1.0
+        self._second = -1
         self._value = b""
-        self._head = self._start = b""  # the last response's, up to the number of bytes in its body
+        self._starts: dict[bytes, dict[int, bytes]] = {}  # by head and size of the body; of this second
+        self._is_used: trio.Event | None = None  # while `run` runs
 
     def value(self) -> bytes:
         """The present time."""
-        now = self._now()
-        if not self._second <= now < self._second_end:
-            second = int(now)
-            self._second, self._second_end = float(second), second + 1.0
-            self._value = _written_date(second)
-            self._head = b""
+        second = int(self._now())
+        if second != self._second:
+            self._second, self._value = second, _written_date(second)
         return self._value
 
-    def start(self, head: bytes, body_bytes: int) -> bytes:
-        """All of a response up to its body; `head` is made by `prepare_head`.
+    def response(self, head: bytes, body: bytes) -> bytes:
+        """A whole response; `head` is made by `prepare_head`. A start that is kept saves 3,000 instructions."""
+        try:
+            return self._starts[head][len(body)] + body
+        except KeyError:
+            start = b"%bDate: %b\r\nContent-Length: %d\r\n\r\n" % (head, self.value(), len(body))
+        if self._is_used is not None and len(self._starts) < _HEADS_MAX:
+            self._starts.setdefault(head, {})[len(body)] = start
+            self._is_used.set()
+        return start + body
 
-        Put together for each response, it took 2,400 of the 59,000 instructions of a range among 64.
-        """
-        if head != self._head or not self._second <= self._now() < self._second_end:
-            self._head, self._start = head, b"%bDate: %b\r\nContent-Length: " % (head, self.value())
-        return self._start + (_LENGTHS[body_bytes] if body_bytes < _LENGTHS_MAX else b"%d\r\n\r\n" % body_bytes)
+    async def run(self) -> None:
+        """Drop the starts when their second ends, until cancelled."""
+        try:
+            while True:
+                self._starts, self._is_used = {}, trio.Event()
+                await self._is_used.wait()
+                await trio.sleep(min(max(self._second + 1 - self._now(), 0), 1))
+        finally:
+            self._starts, self._is_used = {}, None

@@ -14,12 +14,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from enum import Enum
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from trioetcd.http11.engines import Engine, head_parser
 from trioetcd.http11.incoming import Incoming
+from trioetcd.http11.inline import Begin, PendingResponse, Repeatable
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
 from trioetcd.http11.outgoing import Outgoing
@@ -37,58 +38,15 @@ _LAST_ANSWER_SECONDS: Final = 0.25
 """The time for which an answer under way is awaited once the client has ended its side: it may have left."""
 
 
-class PendingResponse(Protocol):
-    """The response to a request that `begin` took. Its owner calls `answer_inline` once, unless it is abandoned."""
-
-    @property
-    def is_waiting(self) -> bool:
-        """True if it is still to be answered."""
-        ...
-
-    def abandon(self) -> None:
-        """Drop it: the client is gone, or the connection ends."""
-        ...
-
-
-class Answered:
-    """The response to a request that was answered where it began, and how to answer others like it.
-
-    A later request on the connection that differs only behind the first `front_bytes` of its body need not be parsed:
-    `answer` takes the rest of the body, and the size of all of it, and returns the body of the response, which has the
-    same `head`; or None, which leaves the request to `begin`. Measured with ranges among 64 connections: 36 instead of
-    46 thousand instructions each.
-    """
-
-    __slots__ = ("answer", "front_bytes", "head")
-    is_waiting = False
-
-    def __init__(self, front_bytes: int, answer: Callable[[bytes, int], bytes | None], head: bytes) -> None:
-        self.front_bytes = front_bytes
-        self.answer = answer
-        self.head = head
-
-    def abandon(self) -> None:
-        """Do nothing: it has its answer."""
-
-
 class _Alike:
-    """Requests that differ only in the end of their body."""
+    """Requests that differ from one only in the end of their body."""
 
-    __slots__ = ("answer", "body_bytes", "front", "head", "rest_at", "size")
+    __slots__ = ("body_bytes", "front", "head", "repeat", "request", "rest_bytes")
 
-    def __init__(self, request: bytes, body_bytes: int, answered: Answered) -> None:
-        self.size = len(request)
-        self.body_bytes = body_bytes
-        self.rest_at = self.size - body_bytes + answered.front_bytes
-        self.front = request[: self.rest_at]
-        self.answer, self.head = answered.answer, answered.head
-
-
-Begin = Callable[[Request, bytes], PendingResponse | None]
-"""Takes a request, or leaves it to the connection's task. It may answer before it returns.
-
-The request is shared by all that have its head, so its body is given beside it.
-"""
+    def __init__(self, data: bytes, request: Request, body_bytes: int, response: Repeatable) -> None:
+        self.request, self.body_bytes, self.rest_bytes = request, body_bytes, body_bytes - response.front_bytes
+        self.front = data[: len(data) - self.rest_bytes]
+        self.repeat, self.head = response.repeat, response.head
 
 
 def _begin_nothing(_: Request, __: bytes) -> None:
@@ -144,7 +102,7 @@ class ServerConnection:
         self._call: PendingResponse | None = None  # has taken `_request`, and not answered yet
         self._answered: trio.Event | None = None  # while the task waits for that answer
         self._returned = False  # `_request` was started inline, and the task is to go on with it
-        self._alike: _Alike | None = None  # only while the connection waits for a request, with nothing before it
+        self._alike: _Alike | None = None  # only while the task sleeps in `_serve_inline`
 
     # -- requests
 
@@ -218,7 +176,10 @@ class ServerConnection:
     async def _serve_inline(self, stream: InlineStream, begin: Begin) -> bool:
         """Receive until something comes that needs this task; False at the end of what the client sends."""
         self._begin = begin
-        await self._incoming.receive_inline(stream, self)
+        try:
+            await self._incoming.receive_inline(stream, self)
+        finally:
+            self._alike = None
         has_ended = self._incoming.has_ended
         if self._call is not None:
             self._answered = trio.Event()
@@ -232,37 +193,43 @@ class ServerConnection:
     def data_received(self, data: bytes) -> bool:
         """Start a plain request inline; True when there is none, or the connection's task has to go on with it."""
         alike = self._alike
+        stream = self._shared_stream
+        assert stream is not None, "only what a reader reads comes here"
+        if self.on_activity is not None and data:
+            self.on_activity()
         if alike is not None:
-            rest_at, stream = alike.rest_at, self._shared_stream
-            assert stream is not None, "only what a reader reads comes here"
-            if len(data) == alike.size and data[:rest_at] == alike.front and not stream.unsent:
-                response = alike.answer(data[rest_at:], alike.body_bytes)
+            rest = data.removeprefix(alike.front)
+            if rest is not data and len(rest) == alike.rest_bytes and self._request is None and not stream.unsent:
+                response = alike.repeat(rest, alike.body_bytes)
                 if response is not None:
                     self.requests_served += 1
-                    stream.send_whole(self._date.start(alike.head, len(response)) + response)
+                    if type(response) is bytes:
+                        stream.send_whole(self._date.response(alike.head, response))
+                    else:
+                        self._request, self._call = alike.request, response
+                        stream.calls.count += 1
                     return False
             self._alike = None
+        return self._begin_inline(stream, data)
+
+    def _begin_inline(self, stream: InlineStream, data: bytes) -> bool:
         if not data:
             self._incoming.has_ended = True
             return True
-        if self.on_activity is not None:
-            self.on_activity()
-        if self._request is None and not self._last and (known := self._reader.take_known(data)) is not None:
-            stream = self._shared_stream
-            assert stream is not None, "only what a reader reads comes here"
-            if not stream.unsent:
-                self._request, self._body = request, body = known
-                call = self._begin(request, body)
-                if call is not None:
-                    self.requests_served += 1
-                    if not call.is_waiting:
-                        if type(call) is Answered:
-                            self._alike = _Alike(data, len(body), call)
-                        return self._returned
-                    self._call = call
-                    stream.count_inline(1)
-                    return False
-                self._request, self._body = None, b""
+        is_free = self._request is None and not self._last and not stream.unsent
+        if is_free and (known := self._reader.take_known(data)) is not None:
+            self._request, self._body = request, body = known
+            call = self._begin(request, body)
+            if call is not None:
+                self.requests_served += 1
+                if isinstance(call, Repeatable):
+                    self._alike, self._body = _Alike(data, request, len(body), call), b""
+                if not call.is_waiting:
+                    return self._returned
+                self._call = call
+                stream.calls.count += 1
+                return False
+            self._request, self._body = None, b""
         self._reader.feed(data)
         return True
 
@@ -270,21 +237,21 @@ class ServerConnection:
         """Answer the request that `begin` took. What the socket does not take at once is sent later."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
-        if self._last or not body:
-            stream.send_whole(self._encode(head, body))
-        else:
-            self._request, self._body = None, b""
-            stream.send_whole(self._date.start(head, len(body)) + body)
-        if self._call is not None:
-            self._end_inline(stream, wake=self._last)
+        if self._alike is not None:  # so the call has waited, the task sleeps, and the connection stays
+            stream.send_whole(self._date.response(head, body))
+            self._request = self._call = None
+            stream.calls.count -= 1
+            return
+        stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
+        self._request = None
+        self._end_inline(stream)
 
     def answer_inline_as_stream(self, head: bytes, data: bytes) -> None:
         """As `answer_inline`, with a stream of one chunk."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
         stream.send_whole(self._encode_stream(head, data))
-        if self._call is not None:
-            self._end_inline(stream, wake=self._last)
+        self._end_inline(stream)
 
     def return_inline(self, started_call: object) -> None:
         """Let the connection's task go on with the request that `begin` took: `next_request` returns it.
@@ -296,16 +263,17 @@ class ServerConnection:
         self._request = self._present().again(self._body)
         self._request.started_call = started_call
         self._returned = True
-        if self._call is not None:
-            self._end_inline(stream, wake=True)
+        self._end_inline(stream)
 
-    def _end_inline(self, stream: InlineStream, *, wake: bool) -> None:
-        self._call, self._body = None, b""
-        stream.count_inline(-1)
-        if self._answered is not None:
-            self._answered.set()
-        elif wake:
-            stream.stop_receiving()
+    def _end_inline(self, stream: InlineStream) -> None:
+        self._body = b""
+        if self._call is not None:  # else `begin` has not returned yet
+            self._call = None
+            stream.calls.count -= 1
+            if self._answered is not None:
+                self._answered.set()
+            elif self._last or self._returned:
+                stream.stop_receiving()
 
     # -- responses
 
@@ -325,8 +293,8 @@ class ServerConnection:
         self._request = None
         if not body and head.startswith(_NO_CONTENT):  # which has no length either (RFC 9110 section 8.6)
             return b"%bDate: %b\r\n\r\n" % (head, self._date.value())
-        start = self._date.start(head, len(body))
-        return start if request.method == "HEAD" else start + body
+        response = self._date.response(head, body)
+        return response.removesuffix(body) if request.method == "HEAD" else response
 
     async def start_stream(self, status: int, headers: HeaderList) -> None:
         """Start a response of unknown length. Its head leaves together with the first chunk."""
@@ -441,7 +409,7 @@ class ServerConnection:
             self._call.abandon()
             self._call = None
             if self._shared_stream is not None:
-                self._shared_stream.count_inline(-1)
+                self._shared_stream.calls.count -= 1
         try:
             if self._unread is not None and not self._incoming.has_ended:
                 await self._linger()

@@ -85,6 +85,18 @@ class FastPath(NamedTuple):
     answers: Sequence[Callable[[bytes], bytes | None]]
 
 
+class FastWrite(NamedTuple):
+    """The two steps of the usual write in JSON, from bytes to bytes, for callers without metadata.
+
+    `front_bytes` is as that of `FastPath`. `begin` takes the rest and a waiter. If it returns False or raises
+    `ApiError`, nothing was done; else the waiter gets a result in a later step, of which `finish` makes the response.
+    """
+
+    front_bytes: Callable[[bytes], int]
+    begin: Callable[[bytes, Waiter], bool]
+    finish: Callable[[Any], bytes]
+
+
 class TwoSteps(NamedTuple):
     """The two steps of an RPC.
 
@@ -96,6 +108,7 @@ class TwoSteps(NamedTuple):
     begin: Callable[[Any, CallContext, Waiter], bool]
     finish: Callable[[Any, CallContext, Any], object]
     fast_path: FastPath | None = None
+    fast_write: FastWrite | None = None
 
 
 async def whole(

@@ -15,29 +15,21 @@ import trio
 class Signal:
     """A level-triggered wake-up: any number of tasks `set` it, one task waits for it."""
 
-    __slots__ = ("_is_held", "_waiting", "is_set")
+    __slots__ = ("_waiting", "is_held", "is_set")
 
     def __init__(self) -> None:
         self.is_set = False  # a wait would return at once if it were; changed by the methods alone
-        self._is_held = False
+        self.is_held = False
+        """While true, `set` wakes nobody. For synchronous code that may do the waiting task's work and `clear`; if it
+        does not, it calls `set` again afterwards."""
         self._waiting: trio.lowlevel.Task | None = None
 
     def set(self) -> None:
         """Wake the waiting task, or let its next wait return at once."""
         self.is_set = True
-        if self._waiting is not None and not self._is_held:
+        if self._waiting is not None and not self.is_held:
             trio.lowlevel.reschedule(self._waiting)
             self._waiting = None
-
-    def hold(self) -> None:
-        """Wake nobody until `release`. For synchronous code that may do the waiting task's work: it can `clear`."""
-        self._is_held = True
-
-    def release(self) -> None:
-        """Wake the waiting task if the signal is still set."""
-        self._is_held = False
-        if self.is_set:
-            self.set()
 
     def clear(self) -> None:
         """Take back what was set: the work is done, or being done."""

@@ -30,7 +30,7 @@ SERVED: Final[dict[str, Served]] = {
     "/etcdserverpb.KV/RangeStream": Served(lambda of: of.kv.range_stream),
     "/etcdserverpb.KV/Put": Served(
         lambda of: of.kv.put,
-        lambda of: TwoSteps(of.kv.begin_put, of.kv.finish_put),
+        lambda of: TwoSteps(of.kv.begin_put, of.kv.finish_put, fast_write=of.kv.fast_put),
     ),
     "/etcdserverpb.KV/DeleteRange": Served(
         lambda of: of.kv.delete_range,

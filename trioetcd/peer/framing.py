@@ -58,9 +58,6 @@ _ENTRY_TYPES: Final = {int(kind): kind for kind in EntryType}
 
 _PACKER: Final = msgpack.Packer()
 """One packer for all, empty between calls: its buffer is made once."""
-_FIELD_TYPES: Final = (*(int,) * 8, bool, int, bytes, tuple, type(None))
-"""Of a message without a snapshot."""
-_ENTRY_FIELD_TYPES: Final = (int, int, int, bytes)
 
 _new: Final = object.__new__
 _T = TypeVar("_T")
@@ -129,19 +126,20 @@ HEARTBEAT_FRAME: Final = encode_frame(())
 
 def decode_frame(data: bytes) -> list[Message]:
     """The messages of one frame; raises `DamagedFrame`, saying what was expected and what came."""
-    if len(data) > FRAME_BYTES_MAX:
-        raise DamagedFrame(f"a frame of {len(data)} bytes is larger than the {FRAME_BYTES_MAX} bytes that are allowed")
+    size = len(data)
+    if size > FRAME_BYTES_MAX:
+        raise DamagedFrame(f"a frame of {size} bytes is larger than the {FRAME_BYTES_MAX} bytes that are allowed")
     try:
         frame = msgpack.unpackb(
             data,
             use_list=False,
-            max_array_len=min(len(data), ARRAY_LENGTH_MAX),
+            max_array_len=size if size < ARRAY_LENGTH_MAX else ARRAY_LENGTH_MAX,  # noqa: FURB136 # a tenth of `min`
             max_map_len=0,
             max_str_len=0,
             max_ext_len=0,
         )
     except (ValueError, msgpack.UnpackException) as error:
-        raise DamagedFrame(f"a frame of {len(data)} bytes is not msgpack of the expected kind: {error}") from error
+        raise DamagedFrame(f"a frame of {size} bytes is not msgpack of the expected kind: {error}") from error
     version, messages = frame if type(frame) is tuple and len(frame) == 2 else _array(frame, 2, "frame")
     if version != FRAME_VERSION:
         raise DamagedFrame(f"a frame of version {version!r} came; this member reads version {FRAME_VERSION} only")
@@ -168,50 +166,45 @@ def _fields_of(message: Message) -> tuple[object, ...]:
     )
 
 
-def _message(fields: object) -> Message:
-    # The types of all fields are compared at once: one by one, that took longer than the rest.
-    if type(fields) is not tuple or tuple(map(type, fields)) != _FIELD_TYPES or min(fields[:8]) < 0 or fields[9] < 0:
-        fields = _checked_message(fields)
-    message = _new(Message)  # and its fields, all in one: by way of its `__init__` that takes twice the instructions
-    (
-        number,
-        message.to,
-        message.from_,
-        message.term,
-        message.log_term,
-        message.index,
-        message.commit,
-        message.vote,
-        message.reject,
-        message.reject_hint,
-        message.context,
-        entries,
-        snapshot,
-    ) = fields
+def _message(fields: Any) -> Message:
+    if type(fields) is not tuple or len(fields) != 13:
+        _check_message(fields)
+    number, to, from_, term, log_term, index, commit, vote, reject, reject_hint, context, entries, snapshot = fields
+    if not (
+        type(number) is type(to) is type(from_) is type(term) is type(log_term) is int
+        and type(index) is type(commit) is type(vote) is type(reject_hint) is int
+        and (to >= 0 and from_ >= 0 and term >= 0 and log_term >= 0)  # msgpack has none beyond 64 bits
+        and (index >= 0 and commit >= 0 and vote >= 0 and reject_hint >= 0)
+        and type(reject) is bool
+        and type(context) is bytes
+        and type(entries) is tuple
+    ):
+        _check_message(fields)
     if (kind := _WIRE_TYPES.get(number)) is None:
         raise _unknown("type of message", number, _WIRE_TYPES)
-    message.type = kind
-    message.entries = (_entry(entries[0]),) if len(entries) == 1 else tuple([_entry(entry) for entry in entries])
+    message = _new(Message)  # by way of its `__init__` that takes twice the instructions
+    message.type, message.to, message.from_ = kind, to, from_
+    message.term, message.log_term, message.index = term, log_term, index
+    message.commit, message.vote, message.context = commit, vote, context
+    message.reject, message.reject_hint = reject, reject_hint
+    message.entries = (_entry(entries[0]),) if len(entries) == 1 else entries and tuple(map(_entry, entries))
     message.snapshot = None if snapshot is None else _snapshot(snapshot)
     message.responses, message.may_wait = (), False
     return message
 
 
-def _checked_message(fields: object) -> tuple[Any, ...]:
-    """Say what is wrong with the fields; nothing is if there is a snapshot, which is checked by itself."""
-    checked = _array(fields, 13, "message")
-    *numbers, reject, reject_hint, context, entries, _ = checked
+def _check_message(fields: object) -> None:
+    """Raise the `DamagedFrame` that says what is wrong with the fields."""
+    *numbers, reject, reject_hint, context, entries, _ = _array(fields, 13, "message")
     for number in (*numbers, reject_hint):
         _uint(number)
     _typed(entries, tuple, "entries"), _typed(reject, bool, "reject"), _typed(context, bytes, "context")
-    return checked
 
 
-def _entry(fields: Any) -> Entry:
-    if type(fields) is not tuple or tuple(map(type, fields)) != _ENTRY_FIELD_TYPES or min(fields[:3]) < 0:
-        term, index, number, data = _array(fields, 4, "entry")
+def _entry(fields: object) -> Entry:
+    term, index, number, data = fields if type(fields) is tuple and len(fields) == 4 else _array(fields, 4, "entry")
+    if not (type(term) is type(index) is type(number) is int and type(data) is bytes and term >= 0 and index >= 0):
         _uint(term), _uint(index), _uint(number), _typed(data, bytes, "data of an entry")
-    term, index, number, data = fields
     if (kind := _ENTRY_TYPES.get(number)) is None:
         raise _unknown("type of entry", number, _ENTRY_TYPES)
     return make(Entry, (term, index, kind, data))

@@ -110,7 +110,7 @@ class FrameStream:
         if size > 0 and not self._received and data[0] == _WHOLE_BINARY:
             if size == data[1] < _SIZE_OF_16_BITS:
                 return data[2:]
-            if size > _SIZE_OF_16_BITS == data[1] and size - 2 == int.from_bytes(data[2:4], "big"):
+            if size > _SIZE_OF_16_BITS == data[1] and size - 2 == data[2] * 256 + data[3]:
                 return data[4:]
         self._received += data
         return None

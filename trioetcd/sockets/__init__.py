@@ -25,7 +25,7 @@ from __future__ import annotations
 from trioetcd.sockets.accepting import BurstListener, accept
 from trioetcd.sockets.busy_poll import BusyPoll
 from trioetcd.sockets.epoll_reader import EpollReader, TurnObserver
-from trioetcd.sockets.inline import InlineReceiver, InlineStream
+from trioetcd.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.sockets.pacing import pace, wait_paced
 from trioetcd.sockets.stream import LeanSocketStream, take_socket
 
@@ -33,6 +33,7 @@ __all__ = [
     "BurstListener",
     "BusyPoll",
     "EpollReader",
+    "InlineCalls",
     "InlineReceiver",
     "InlineStream",
     "LeanSocketStream",

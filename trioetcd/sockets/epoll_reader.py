@@ -23,12 +23,14 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import outcome
 import trio
+from trio.lowlevel import wait_readable
 
 from trioetcd.sockets.busy_poll import BusyPoll
+from trioetcd.sockets.inline import InlineCalls
 from trioetcd.sockets.outbox import Outbox
 from trioetcd.sockets.pacing import pace
 
@@ -44,27 +46,36 @@ _ANSWER_SECONDS: Final = 0.0015
 """Limit for polling for another member's answer."""
 _POLLS_A_TURN: Final = 16
 """Polls for it in one turn. They take some 30 microseconds; then every other task has its turn."""
+_POLLS_A_BURST: Final = 8
 
 _INPUT: Final = select.EPOLLIN if hasattr(select, "epoll") else 0
 """The events of a socket that has data, and nothing out of the ordinary."""
-_NOBODY: Final = (None, None)
 
 
-class TurnObserver(Protocol):
-    """Called before and after each batch of sockets that are served together; no task runs in between."""
+class TurnObserver:
+    """Called before and after each batch of sockets that are served together; no task runs in between.
+
+    This one does nothing.
+    """
 
     def sockets_ready(self) -> None:
         """A batch is about to be served."""
-        ...
+
+    def sockets_drained(self) -> None:
+        """Nothing more of a burst has come."""
 
     def sockets_served(self) -> None:
-        """All of it was served; nothing else has run."""
-        ...
+        """All of the batch was served."""
+
+    @property
+    def is_burst(self) -> bool:
+        """True if inline calls wait for more of their kind: what has come meanwhile should join this batch."""
+        return False
 
     @property
     def is_answer_near(self) -> bool:
         """True if the inline calls under way wait for another member that is about to answer."""
-        ...
+        return False
 
 
 class EpollReader:
@@ -77,7 +88,7 @@ class EpollReader:
         busy_poll: BusyPoll | None = None,
         stopwatch: Callable[[], float] = trio.current_time,
     ) -> None:
-        self.observer = observer
+        self.observer: TurnObserver = observer or TurnObserver()
         self._stopwatch = stopwatch
         self.outbox: Final = Outbox()
         self._busy_poll = busy_poll if busy_poll is not None and busy_poll.is_enabled else None
@@ -85,14 +96,16 @@ class EpollReader:
         self._pauses = 0  # after an answer to a single client
         self._epoll = select.epoll()
         self._watched = 0
-        self._waiting: dict[int, tuple[trio.lowlevel.Task, Callable[[], bool] | None]] = {}
+        self._waiting: dict[int, trio.lowlevel.Task] = {}
+        self._serving: dict[int, Callable[[], bool]] = {}  # of those that wait
         self._members: set[int] = set()  # sockets of other members
         self._ready: set[int] = set()
         self._urgent: set[int] = set()
         self._ended: set[int] = set()
         self._ends = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
         self._burst = 0  # sockets that became ready together, while they are served
-        self.inline_calls = 0  # requests under way while their connection waits to be read
+        self._has_woken = False  # a task has to run: no time for a busy poll
+        self.calls: Final = InlineCalls()
 
     @classmethod
     def create(
@@ -128,18 +141,19 @@ class EpollReader:
         self._ready.discard(fd)
         self._urgent.discard(fd)
         self._ended.discard(fd)
-        if (waiter := self._waiting.pop(fd, None)) is not None:
-            closed = trio.ClosedResourceError("this connection was closed by this program")
-            trio.lowlevel.reschedule(waiter[0], outcome.Error(closed))
+        if fd in self._waiting:
+            self.wake(fd, trio.ClosedResourceError("this connection was closed by this program"))
 
-    def wake(self, fd: int) -> None:
-        """Let a wait for the socket return, though nothing came."""
-        if (waiter := self._waiting.pop(fd, None)) is not None:
-            trio.lowlevel.reschedule(waiter[0])
+    def wake(self, fd: int, error: Exception | None = None) -> None:
+        """Let a wait for the socket return, though nothing came; or let it raise `error`."""
+        self._has_woken = True
+        self._serving.pop(fd, None)
+        if (task := self._waiting.pop(fd, None)) is not None:
+            trio.lowlevel.reschedule(task, outcome.Value(None) if error is None else outcome.Error(error))
 
     def is_gathering(self) -> bool:
         """True if answers should leave together: several requests are being served."""
-        return self._burst >= _GATHER_FROM or self._watched - len(self._waiting) + self.inline_calls >= _GATHER_FROM
+        return self._burst >= _GATHER_FROM or self._watched - len(self._waiting) + self.calls.count >= _GATHER_FROM
 
     def more_may_be_there(self, fd: int) -> None:
         """A read filled its buffer: the next wait must not wait for an edge."""
@@ -159,10 +173,13 @@ class EpollReader:
                 self._ready.discard(fd)
             await trio.lowlevel.cancel_shielded_checkpoint()
             return
-        self._waiting[fd] = (trio.lowlevel.current_task(), serve)
+        self._waiting[fd] = trio.lowlevel.current_task()
+        if serve is not None:
+            self._serving[fd] = serve
 
         def abort(_: object) -> trio.lowlevel.Abort:
             del self._waiting[fd]
+            self._serving.pop(fd, None)
             return trio.lowlevel.Abort.SUCCEEDED
 
         await trio.lowlevel.wait_task_rescheduled(abort)
@@ -171,29 +188,31 @@ class EpollReader:
         """Serve sockets, and send what is gathered in the outbox, until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.outbox.run)
+            nursery.start_soon(self._serve)
             task_status.started()
-            await self._serve()
 
     async def _serve(self) -> None:
+        epoll_fd = self._epoll.fileno()
         while True:
-            await trio.lowlevel.wait_readable(self._epoll.fileno())
-            ready = self._poll()
+            await wait_readable(epoll_fd)
+            ready = self._epoll.poll(0, _EVENTS_MAX)
+            if len(ready) == _EVENTS_MAX:
+                ready = self._pass_on_ended(ready)
             if self._busy_poll is None:
                 self._serve_all(ready)
                 continue
             end = self._stopwatch() + TURN_SECONDS
-            while ready and self._serve_all(ready):
+            while ready and self._serve_and_expect(ready):
                 if self._stopwatch() >= end:
                     await trio.lowlevel.checkpoint()
                     end = self._stopwatch() + TURN_SECONDS
-                ready = await self._poll_for_member() if self.inline_calls else self._poll_for_client()
+                ready = await self._poll_for_member() if self.calls.count else self._poll_for_client()
 
-    def _poll(self) -> list[tuple[int, int]]:
-        """The sockets that are ready, few enough for one turn; those that have ended are passed on, and do not count.
+    def _pass_on_ended(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Pass on the sockets that have ended, and poll for others in their place; return those to be served.
 
         Thousands may end at once, and epoll reports sockets in their order: a request would wait behind them for turns.
         """
-        ready = self._epoll.poll(0, _EVENTS_MAX)
         served: list[tuple[int, int]] = []
         while len(ready) == _EVENTS_MAX:
             for fd, events in ready:
@@ -209,8 +228,6 @@ class EpollReader:
     async def _poll_for_member(self) -> list[tuple[int, int]]:
         """Busy-poll while another member is about to answer."""
         assert self._busy_poll is not None
-        if self.observer is None:
-            return []
         for poll, _ in enumerate(self._busy_poll.turns(_ANSWER_SECONDS), 1):
             if (ready := self._epoll.poll(0, _EVENTS_MAX)) or not self.observer.is_answer_near:
                 return ready
@@ -231,45 +248,56 @@ class EpollReader:
         self._poll_pays = False
         return []
 
-    def _serve_all(self, ready: Sequence[tuple[int, int]]) -> bool:
+    def _serve_and_expect(self, ready: Sequence[tuple[int, int]]) -> bool:
         """Serve all sockets; True when that was one, no task was woken, and it pays to poll for the next."""
-        observer = self.observer
-        if observer is not None:
-            observer.sockets_ready()
-        burst = self._burst = len(ready)
-        self.outbox.hold()
-        calls_before = self.inline_calls
-        is_quiet = True
-        waiting = self._waiting
+        calls_before, self._has_woken = self.calls.count, False
+        self._serve_all(ready)
+        if self._has_woken or len(ready) != 1:
+            return False
+        if self.calls.count:
+            return self.observer.is_answer_near
+        return calls_before > 0 or ready[0][0] not in self._members
+
+    def _serve_all(self, ready: Sequence[tuple[int, int]]) -> None:
+        observer, outbox = self.observer, self.outbox
+        observer.sockets_ready()
+        self._burst, outbox.is_held = len(ready), True
+        self._serve_each(ready)
+        if self.calls.count and observer.is_burst:
+            self._serve_rest_of_burst()
+        observer.sockets_served()
+        self._burst, outbox.is_held = 0, False
+        if outbox.streams or outbox.group:
+            outbox.flush()
+
+    def _serve_each(self, ready: Sequence[tuple[int, int]]) -> None:
+        serving = self._serving
         for fd, events in ready:
-            task, serve = waiting.get(fd, _NOBODY)
-            if serve is None or events != _INPUT:
+            if events != _INPUT or fd not in serving:
                 self._pass_on(fd, events)
-                is_quiet = False
                 continue
             try:
-                is_enough = serve()
-            except Exception as error:  # noqa: BLE001 # it is raised, in the task that waits
-                if waiting.pop(fd, None) is not None:
-                    assert task is not None
-                    trio.lowlevel.reschedule(task, outcome.Error(error))
-                is_quiet = False
-            else:
-                if is_enough:
+                if serving[fd]():
                     self.wake(fd)  # unless it was woken meanwhile
-                    is_quiet = False
-        if observer is not None:
-            observer.sockets_served()
-        self.outbox.flush()
-        self._burst = 0
-        if not is_quiet or burst != 1:
-            return False
-        if self.inline_calls:
-            return observer is not None and observer.is_answer_near
-        return calls_before > 0 or ready[0][0] not in self._members
+            except Exception as error:  # noqa: BLE001 # it is raised, in the task that waits
+                self.wake(fd, error)
+
+    def _serve_rest_of_burst(self) -> None:
+        """Serve what came while the first requests were read: a poll costs a thirtieth of a turn of the scheduler."""
+        end = self._stopwatch() + TURN_SECONDS
+        for _ in range(_POLLS_A_BURST):
+            self.outbox.flush()  # answers that are made do not wait for the others' sync
+            ready = self._epoll.poll(0, _EVENTS_MAX)
+            if not ready:
+                self.observer.sockets_drained()
+                return
+            self._serve_each(ready)
+            if self._stopwatch() >= end:
+                return
 
     def _pass_on(self, fd: int, events: int) -> None:
         """Wake the socket's task; keep an edge for it that came meanwhile, as epoll reports it only once."""
+        self._has_woken = True
         if events & self._ends:
             self._ended.add(fd)
         if events & select.EPOLLPRI:

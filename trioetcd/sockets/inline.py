@@ -21,6 +21,15 @@ class InlineReceiver(Protocol):
         ...
 
 
+class InlineCalls:
+    """The number of calls that are under way while the tasks of their connections sleep; one for all of a reader."""
+
+    __slots__ = ("count",)
+
+    def __init__(self) -> None:
+        self.count = 0
+
+
 class InlineStream(trio.abc.HalfCloseableStream):
     """A stream whose connection may be read, and answered, without waking its task.
 
@@ -30,6 +39,8 @@ class InlineStream(trio.abc.HalfCloseableStream):
 
     unsent: bytes | memoryview
     """Bytes that were handed over and have not left yet."""
+    calls: InlineCalls
+    """A connection counts its inline calls here."""
 
     @property
     @abstractmethod
@@ -43,10 +54,6 @@ class InlineStream(trio.abc.HalfCloseableStream):
     @abstractmethod
     def stop_receiving(self) -> None:
         """Let `receive_inline` return."""
-
-    @abstractmethod
-    def count_inline(self, change: int) -> None:
-        """Change the number of this connection's calls that are under way while its task sleeps."""
 
     @abstractmethod
     def send_nowait(self, data: bytes | memoryview) -> int:

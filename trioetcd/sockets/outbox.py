@@ -41,40 +41,39 @@ class Outbox:
     """The streams that have something to be sent; they are flushed by `run`."""
 
     def __init__(self) -> None:
-        self._streams: list[Gathered] = []
-        self._group: list[Gathered] = []
+        self.streams: Final[list[Gathered]] = []
+        """While it is not empty a flush is on its way, and to append to it is as good as `add`."""
+        self.group: list[Gathered] = []
         self._sender: trio.lowlevel.Task | None = None  # while it waits
-        self._is_held = False  # `flush` is to come in this turn
-
-    def hold(self) -> None:
-        """Let all that is added wait for `flush`, which must come in this turn."""
-        self._is_held = True
+        self.is_held = False
+        """While true, what is added wakes no task. Whoever sets it clears it and calls `flush`, in the same turn."""
 
     def flush(self) -> None:
         """Flush all streams now; those that do not take everything are left to `run`."""
-        self._is_held = False
-        if not self._streams and not self._group:
-            return  # nothing was added, as when a lone request was answered
-        streams, self._streams, self._group = self._streams + self._group, [], []
-        self._streams += [stream for stream in streams if not stream.flush()]
-        if self._streams:
+        self.streams.extend([stream for stream in self._take() if not stream.flush()])
+        if self.streams:
             self._wake()
 
     def add(self, stream: Gathered) -> None:
         """Flush this stream in the next turn."""
-        self._streams.append(stream)
-        if not self._is_held:
+        self.streams.append(stream)
+        if not self.is_held:
             self._wake()
 
     def add_to_group(self, stream: Gathered) -> None:
         """Flush this stream once a group is whole, in the next turn at the latest."""
-        group = self._group
+        group = self.group
         if len(group) == _GROUP:  # the newest may get more before there is another one
-            self._streams += [one for one in group if not one.flush()]
+            self.streams.extend([one for one in group if not one.flush()])
             group.clear()
         group.append(stream)
-        if not self._is_held:
+        if not self.is_held:
             self._wake()
+
+    def _take(self) -> list[Gathered]:
+        streams, self.group = self.streams + self.group, []
+        self.streams.clear()
+        return streams
 
     def _wake(self) -> None:
         if self._sender is not None:
@@ -87,13 +86,12 @@ class Outbox:
             task_status.started()
             while True:
                 await self._wait()
-                streams, self._streams, self._group = self._streams + self._group, [], []
-                for stream in streams:
+                for stream in self._take():
                     if not stream.flush():
                         nursery.start_soon(stream.finish_sending)
 
     async def _wait(self) -> None:
-        if self._streams or self._group:
+        if self.streams or self.group:
             await trio.lowlevel.checkpoint()
             return
         self._sender = trio.lowlevel.current_task()

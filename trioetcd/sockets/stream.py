@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from trioetcd.sockets.epoll_reader import EpollReader
-from trioetcd.sockets.inline import InlineReceiver, InlineStream
+from trioetcd.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.sockets.outbox import Gathered
 
 _RECEIVE_BYTES = 65_536
@@ -42,6 +42,8 @@ class LeanSocketStream(InlineStream):
         self._fd = sock.fileno()
         self._receive = sock.recv
         self._reader = reader
+        self.calls = InlineCalls() if reader is None else reader.calls
+        self._gathered: list[Gathered] = [] if reader is None else reader.outbox.streams  # none once it is closed
         self._send = sock.send
         self.unsent: bytes | memoryview = b""  # handed over by `send_soon`, and not yet to the socket
         self._finishing = trio.Lock()
@@ -68,18 +70,13 @@ class LeanSocketStream(InlineStream):
     def share(self, reader: EpollReader) -> None:
         """Let `reader` wait for this connection with another member from now on, as it does for many others."""
         assert self._reader is None, "a connection has one reader"
-        self._reader = reader
+        self._reader, self.calls = reader, reader.calls
         reader.add(self._fd, is_client=False)
 
     @property
     def is_shared(self) -> bool:
         """True if a reader waits for it, so that requests may be started and answered without waking its task."""
         return self._reader is not None
-
-    def count_inline(self, change: int) -> None:
-        """Count a request that is served while this waits to be read (1), or that has ended (-1)."""
-        if self._reader is not None:
-            self._reader.inline_calls += change
 
     def fileno(self) -> int:
         """The descriptor of the socket; -1 once it is closed."""
@@ -185,7 +182,7 @@ class LeanSocketStream(InlineStream):
         if self.unsent and (self._finishing.locked() or not self.flush()):
             return 0  # the task that waits with the rest goes first: a second one must not wait too
         try:
-            return self._sock.send(data)
+            return self._send(data)
         except BlockingIOError:
             return 0
         except OSError as error:
@@ -206,14 +203,14 @@ class LeanSocketStream(InlineStream):
 
         That is one answer at most: no request is started before it is gone. Needs a reader.
         """
+        if self._gathered and not self.unsent and len(data) <= _GATHERED_BYTES_MAX:
+            self.unsent = data
+            self._gathered.append(self)
+            return
         reader = self._reader
         assert reader is not None, "the outbox is that of the reader"
-        if not self.unsent and not self._closed and len(data) <= _GATHERED_BYTES_MAX and reader.is_gathering():
-            self.unsent = data
-            reader.outbox.add(self)
-            return
         try:
-            sent = self.send_nowait(data)
+            sent = self.send_soon(data) if reader.is_gathering() else self.send_nowait(data)
         except trio.BrokenResourceError:
             return  # the next read says so
         if sent < len(data):
@@ -295,7 +292,7 @@ class LeanSocketStream(InlineStream):
 
     def _close(self) -> None:
         if not self._closed:
-            self._closed = True
+            self._closed, self._gathered = True, []
             self._data_received = _nobody_receives  # the receiver knows this stream: leave no cycle to the collector
             if self._reader is not None:
                 self._reader.remove(self._fd)

@@ -38,7 +38,7 @@ from trioetcd.storage.mvcc.untracked import untracked
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.parts import PARTS, PartContext
-from trioetcd.storage.requests import Proposal, RaftRequest
+from trioetcd.storage.requests import LogRequest, PlainPut, Proposal
 from trioetcd.storage.schema import FORMER_POSITION, POSITION
 from trioetcd.storage.sealed import Sealed
 from trioetcd.storage.v2.store import V2Store
@@ -203,16 +203,18 @@ class StateMachine:
         """True if a proposal is for `apply_in_slices`, as it deletes more keys than a slice has."""
         deleted = 0
         for request in proposal.requests:  # it is asked for every put: sum() would cost as much again
-            op = request.op
-            if type(op) in _MAY_DELETE_MANY:
-                deleted += self._count_deleted(op)
+            if type(request) is not PlainPut and type(request.op) in _MAY_DELETE_MANY:
+                deleted += self._count_deleted(request.op)
         return deleted > self._slice_size.deletions
 
     def _count_deleted(self, op: Any) -> int:
         """The number of keys that a request may delete."""
         if type(op) is m.TxnRequest:
-            inner = [one.request_delete_range or one.request_txn for one in (*op.success, *op.failure)]
-            return sum([self._count_deleted(one) for one in inner if one is not None])
+            deleted = 0
+            for one in (*op.success, *op.failure):
+                if (inner := one.request_delete_range or one.request_txn) is not None:
+                    deleted += self._count_deleted(inner)
+            return deleted
         if type(op) is m.DeleteRangeRequest:
             return self.store.index.count_live(op.key, end_of(op.range_end)) if op.range_end else 1
         lease = self.leases.find(_lease_ended_by(op))
@@ -358,14 +360,14 @@ class StateMachine:
             )
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
-    def _run_all(self, requests: Sequence[RaftRequest]) -> Sequence[object]:
+    def _run_all(self, requests: Sequence[LogRequest]) -> Sequence[object]:
         """The results of an entry's requests."""
         done: Sequence[object] = () if self.alarms.any or self.auth.enabled else self.store.put_plain(requests)
         if len(done) == len(requests):
             return done
         return [*done, *map(self._run, requests[len(done) :])]
 
-    def _run(self, request: RaftRequest) -> object:
+    def _run(self, request: LogRequest) -> object:
         """The result of one request. One that is refused has changed nothing."""
         op = request.op
         try:
@@ -390,13 +392,11 @@ class StateMachine:
         self._writes.flush(sync=sync)
         self._observe_write(self._clock() - started)
         self._written = self.applied
-        changes = self.store.take_changes()
-        if changes:
-            self.watch_hub.publish(changes)
+        if self.store.changes:
+            self.watch_hub.publish(self.store.take_changes())
 
     def _put_position(self) -> None:
-        index, term, _ = self.applied
-        self._writes.put(POSITION, _PACKER.pack((index, term)) + self._conf_state_bytes)
+        self._writes.values[POSITION] = _PACKER.pack(self.applied[:2]) + self._conf_state_bytes
 
     # -- requests
 

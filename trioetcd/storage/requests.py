@@ -11,15 +11,13 @@ input, every value's type is checked, and there is no code in it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from functools import cache
-from operator import contains
-from types import NoneType
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from trioetcd.api import messages as m
+from trioetcd.api.compiled import Compiled
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
 from trioetcd.raft.types import make
 from trioetcd.storage.internal_ops import (
@@ -88,11 +86,11 @@ _PYTHON_TYPES: Final[dict[WireType, type]] = {
     WireType.UINT32: int,
     WireType.ENUM: int,
     WireType.BOOL: bool,
+    WireType.MESSAGE: tuple,
 }
 
 
 _PUT: Final = _NUMBERS[m.PutRequest]
-_PUT_TYPES: Final = tuple([_PYTHON_TYPES[spec.wire_type] for spec in fields_of(m.PutRequest)])
 
 
 class MalformedProposal(Exception):
@@ -107,11 +105,45 @@ class RaftRequest(NamedTuple):
     auth_revision: int = 0
 
 
+class PlainPut:
+    """The most frequent `RaftRequest` in one small object: a key and a value, of no user, with nothing else asked for.
+
+    It is made in a third of the instructions of the two objects that it stands for.
+    """
+
+    __slots__ = ("key", "value")
+    key: bytes
+    value: bytes
+    username: Final = ""
+    auth_revision: Final = 0
+
+    @property
+    def op(self) -> m.PutRequest:
+        """The operation, made anew each time."""
+        return m.PutRequest(self.key, self.value)
+
+    def __eq__(self, other: object) -> bool:
+        return RaftRequest(self.op) == (RaftRequest(other.op) if isinstance(other, PlainPut) else other)
+
+    def __hash__(self) -> int:
+        return hash((self.key, self.value))
+
+
+def plain_put(key: bytes, value: bytes) -> PlainPut:
+    """Make one; an `__init__` takes longer."""
+    put = PlainPut()
+    put.key, put.value = key, value
+    return put
+
+
+LogRequest = RaftRequest | PlainPut
+
+
 class Proposal(NamedTuple):
     """The requests of one entry. By the ID, the member that proposed it finds the tasks that wait for it."""
 
     id: int
-    requests: tuple[RaftRequest, ...]
+    requests: tuple[LogRequest, ...]
 
 
 # -- encoding
@@ -119,72 +151,54 @@ class Proposal(NamedTuple):
 _PACKER: Final = msgpack.Packer()
 """One packer for all, empty between calls: its buffer is made once (`msgpack.packb` makes one a call, 0.7 us)."""
 
+_SHORT_BYTES: Final = 1024
+_VALUE_HEADS: Final = tuple([b"\xc4%c" % n if n < 256 else b"\xc5" + n.to_bytes(2) for n in range(_SHORT_BYTES)])
+_KEY_HEADS: Final = tuple([b"\x94\x01\xa0\x00\x96" + head for head in _VALUE_HEADS])
+"""The msgpack of a plain put before its key and before its value, by their sizes."""
+_PUT_END: Final = b"\x00\xc2\xc2\xc2"
 
-def encode_request(request: RaftRequest) -> bytes:
+
+def encode_request(request: LogRequest) -> bytes:
     """One request's bytes, for `join_proposal`."""
-    op, username, auth_revision = request
-    cls: type = type(op)
-    if cls is m.PutRequest and not (username or auth_revision) and (encoded := _encode_plain_put(op)) is not None:
-        return encoded
-    packed: bytes = _PACKER.pack((_NUMBERS[cls], username, auth_revision, _ENCODERS[cls](op)))
+    if type(request) is PlainPut:  # by hand, in a third of the instructions
+        key, value = request.key, request.value
+        try:
+            return b"".join((_KEY_HEADS[len(key)], key, _VALUE_HEADS[len(value)], value, _PUT_END))
+        except IndexError:  # a long one
+            return encode_request(RaftRequest(request.op))
+    op = request.op
+    cls = type(op)
+    packed: bytes = _PACKER.pack((_NUMBERS[cls], request.username, request.auth_revision, _ENCODERS[cls](op)))
     return packed
 
 
-_HEADS: Final = (
-    *(bytes((0xC4, size)) for size in range(256)),
-    *(b"\xc5" + size.to_bytes(2) for size in range(256, 1024)),
-)
-"""What msgpack has before so many bytes."""
-_PLAIN_PUT: Final = b"\x94\x01\xa0\x00\x96", b"\x00\xc2\xc2\xc2"
-"""What it has around the key and the value of a put that says no more."""
-
-
-def _encode_plain_put(put: Any) -> bytes | None:
-    """The usual put of no user, in half of the instructions; None for any other."""
-    key, value = put.key, put.value
-    if put.lease or put.prev_kv or put.ignore_value or put.ignore_lease or len(key) > 1023 or len(value) > 1023:
-        return None
-    start, end = _PLAIN_PUT
-    return b"".join((start, _HEADS[len(key)], key, _HEADS[len(value)], value, end))
-
-
-def join_proposal(proposal_id: int, encoded: Iterable[bytes]) -> bytes:
+def join_proposal(proposal_id: int, encoded: Sequence[bytes]) -> bytes:
     """An entry's data from requests that are encoded already."""
-    requests = list(encoded)
     pack, pack_array_header = _PACKER.pack, _PACKER.pack_array_header
-    return b"".join((pack_array_header(2), pack(proposal_id), pack_array_header(len(requests)), *requests))
+    return b"".join((pack_array_header(2), pack(proposal_id), pack_array_header(len(encoded)), *encoded))
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
     """An entry's data."""
-    return join_proposal(proposal.id, map(encode_request, proposal.requests))
+    return join_proposal(proposal.id, [*map(encode_request, proposal.requests)])
 
 
-class _Encoders(dict[type, Callable[[Any], tuple[Any, ...]]]):
-    """Functions that turn a message into its fields, compiled when its class is first used.
-
-    Attributes written out: a transaction takes 0.7 us, with `attrgetter` it took 1.25.
-    """
-
-    def __missing__(self, cls: type) -> Callable[[Any], tuple[Any, ...]]:
-        specs = fields_of(cls)
-        namespace: dict[str, Any] = {}
-        source = f"lambda message: ({''.join(f'{_field_source(spec)}, ' for spec in specs)})"
-        encode: Callable[[Any], tuple[Any, ...]] = eval(source, namespace)  # noqa: S307 # our own source
-        self[cls] = encode  # before those of its fields: a transaction may hold itself
-        namespace.update((f"encode_{spec.number}", self[spec.message()]) for spec in specs if spec.message is not None)
-        return encode
-
-
-_ENCODERS: Final = _Encoders()
+def _encoder_source(cls: type) -> Iterator[str]:
+    """The lines of `run(message) -> fields`."""
+    yield "def run(message):"
+    yield "    return ("
+    for spec in fields_of(cls):
+        field = f"message.{spec.name}"
+        if spec.message is None:
+            yield f"        {field},"
+        elif spec.repeated:
+            yield f"        [run_{spec.message().__name__}(one) for one in {field}],"
+        else:
+            yield f"        None if {field} is None else run_{spec.message().__name__}({field}),"
+    yield "    )"
 
 
-def _field_source(spec: FieldSpec) -> str:
-    if spec.message is None:
-        return f"message.{spec.name}"
-    if spec.repeated:
-        return f"[encode_{spec.number}(field) for field in message.{spec.name}]"
-    return f"None if (field := message.{spec.name}) is None else encode_{spec.number}(field)"
+_ENCODERS: Final = Compiled("log encoder", _encoder_source, {})
 
 
 # -- decoding
@@ -212,78 +226,62 @@ def decode_proposal(data: bytes, *, as_id: int | None = None) -> Proposal:
         number, requests = msgpack.unpackb(data, use_list=False)
         if type(number) is not int:
             raise TypeError(f"its ID is {number!r}")
-        decoded = tuple([_decode_request(*request) for request in requests])
-        return make(Proposal, (number if as_id is None else as_id, decoded))
+        return make(Proposal, (number if as_id is None else as_id, _decode_requests(requests)))
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
         raise MalformedProposal(f"an entry of {len(data)} bytes cannot be read: {error}") from error
 
 
-def _decode_request(number: int, username: str, auth_revision: int, fields: tuple[Any, ...]) -> RaftRequest:
-    if type(username) is not str or type(auth_revision) is not int:
-        raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} should be text and number")
-    if number == _PUT and tuple(map(type, fields)) == _PUT_TYPES:  # by hand, in two thirds of the instructions
-        return make(RaftRequest, (m.PutRequest(*fields), username, auth_revision))
-    cls = _OPERATIONS.get(number)
-    if cls is None:
-        raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
-    return RaftRequest(_decoder(cls)(fields), username, auth_revision)
+def _decode_requests(requests: Any) -> tuple[LogRequest, ...]:
+    decoded: list[LogRequest] = []
+    for number, username, auth_revision, fields in requests:
+        if type(username) is not str or type(auth_revision) is not int:
+            raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} should be text and number")
+        if number == _PUT and not username and not auth_revision:
+            key, value, lease, prev_kv, ignore_value, ignore_lease = fields
+            is_plain = type(lease) is int and not lease and prev_kv is ignore_value is ignore_lease is False
+            if is_plain and type(key) is type(value) is bytes:
+                decoded.append(plain_put(key, value))
+                continue
+        cls = _OPERATIONS.get(number)
+        if cls is None:
+            raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
+        if type(fields) is not tuple:
+            raise _wrong(cls, "the request", fields, "a message")
+        decoded.append(make(RaftRequest, (_DECODERS[cls](fields), username, auth_revision)))
+    return tuple(decoded)
 
 
-@cache
-def _decoder(cls: type) -> Callable[[tuple[Any, ...]], object]:
-    """Return the function that makes a message from its fields."""
+def _wrong(cls: type, name: str, value: object, expected: str) -> TypeError:
+    return TypeError(f"{cls.__name__} has a wrong value: {name} is {value!r:.200}, not {expected}")
+
+
+def _decoder_source(cls: type) -> Iterator[str]:
+    """The lines of `run(fields) -> message`."""
     specs = fields_of(cls)
-    if any(spec.repeated or spec.message is not None for spec in specs):
-        decoders = [_field_decoder(spec) for spec in specs]
-
-        def decode(values: tuple[Any, ...]) -> object:
-            return cls(*[decode_field(value) for decode_field, value in zip(decoders, values, strict=True)])
-
-        return decode
-
-    expected = tuple(_PYTHON_TYPES[spec.wire_type] for spec in specs)
-    allowed = [(kind, NoneType) if spec.presence else (kind,) for kind, spec in zip(expected, specs, strict=True)]
-
-    def decode_plain(values: tuple[Any, ...]) -> object:
-        types = tuple(map(type, values))
-        if types != expected and not (len(types) == len(allowed) and all(map(contains, allowed, types))):
-            raise TypeError(f"{cls.__name__} has {values!r}")
-        return cls(*values)
-
-    return decode_plain
+    yield "def run(fields):"
+    yield f"    if len(fields) != {len(specs)}: raise wrong(cls, 'it', fields, '{len(specs)} fields')"
+    yield "    message = new(cls)"
+    for place, spec in enumerate(specs):
+        yield f"    v = fields[{place}]"
+        if spec.repeated:
+            yield f"    if type(v) is not tuple: raise wrong(cls, {spec.name!r}, v, 'a list')"
+            yield f"    message.{spec.name} = items = []"
+            yield "    for v in v:"
+            yield from (f"        {line}" for line in (*_value_source(spec), "items.append(v)"))
+            continue
+        if spec.presence:
+            yield "    if v is not None:"
+        yield from (("        " if spec.presence else "    ") + line for line in _value_source(spec))
+        yield f"    message.{spec.name} = v"
+    yield "    return message"
 
 
-def _field_decoder(spec: FieldSpec) -> Callable[[Any], object]:
-    decode_one = _value_decoder(spec)
-    if spec.repeated:
-
-        def decode_list(value: Any) -> object:
-            if type(value) is not tuple:
-                raise TypeError(f"{spec.name} is {value!r}, not a list")
-            return list(map(decode_one, value))
-
-        return decode_list
-    if spec.presence:
-        return lambda value: None if value is None else decode_one(value)
-    return decode_one
+def _value_source(spec: FieldSpec) -> Iterator[str]:
+    """Check `v`, and turn it into one value."""
+    expected = _PYTHON_TYPES[spec.wire_type].__name__
+    yield f"if type(v) is not {expected}: raise wrong(cls, {spec.name!r}, v, {spec.wire_type.value!r})"
+    if spec.message is not None:
+        yield f"v = run_{spec.message().__name__}(v)"
 
 
-def _value_decoder(spec: FieldSpec) -> Callable[[Any], object]:
-    """Return the decoder of one field. For a nested message it is looked up on use: a message may hold itself."""
-    if spec.message is None:
-        expected = _PYTHON_TYPES[spec.wire_type]
-
-        def checked(value: Any) -> object:
-            if type(value) is not expected:
-                raise TypeError(f"{spec.name} is {value!r}, not {spec.wire_type.value}")
-            return value
-
-        return checked
-    nested = spec.message()
-
-    def decode_message(value: Any) -> object:
-        if type(value) is not tuple:
-            raise TypeError(f"{spec.name} is {value!r}, not a message")
-        return _decoder(nested)(value)
-
-    return decode_message
+_DECODERS: Final = Compiled("log decoder", _decoder_source, {"new": object.__new__, "wrong": _wrong})

@@ -5,37 +5,34 @@ Changes of state in the course of a batch put their bytes here; reads in the sam
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from trioetcd.storage.engine import Engine
-from trioetcd.storage.engine.protocol import Batch
 
 
 class PendingWrites:
     """Writes that the engine does not have yet. The last write of a key wins."""
 
-    __slots__ = ("_engine", "_leaving", "_writes", "put")
-
-    put: Callable[[bytes, bytes], None]
-    """Write a value. It is the dict's own method: a call of Python's takes twice the instructions."""
+    __slots__ = ("_engine", "_leaving", "values")
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._begin()
+        self.values: dict[bytes, bytes | None] = {}
+        """The newest writes. A loop over many may store into it, and so spare the calls of `put`."""
         self._leaving: dict[bytes, bytes | None] = {}  # before those; a large batch is writing them
 
-    def _begin(self) -> None:
-        self._writes: dict[bytes, bytes | None] = {}
-        self.put = self._writes.__setitem__
+    def put(self, key: bytes, value: bytes) -> None:
+        """Write a value."""
+        self.values[key] = value
 
     def delete(self, key: bytes) -> None:
         """Delete a key."""
-        self._writes[key] = None
+        self.values[key] = None
 
     def get(self, key: bytes) -> bytes | None:
         """The value of a key once this is written."""
-        if key in self._writes:
-            return self._writes[key]
+        if key in self.values:
+            return self.values[key]
         if self._leaving and key in self._leaving:
             return self._leaving[key]
         return self._engine.get(key)
@@ -43,15 +40,15 @@ class PendingWrites:
     @property
     def pending(self) -> Mapping[bytes, bytes | None]:
         """The writes that the engine does not have yet."""
-        return {**self._leaving, **self._writes} if self._leaving else self._writes
+        return {**self._leaving, **self.values} if self._leaving else self.values
 
     def __len__(self) -> int:
-        return len(self._writes)
+        return len(self.values)
 
-    def leave(self) -> Batch:
+    def leave(self) -> list[tuple[bytes, bytes | None]]:
         """Return everything, for a large batch; it is read from here until `forget`. Later changes come after it."""
-        self._leaving = self._writes
-        self._begin()
+        self._leaving = self.values
+        self.values = {}
         return list(self._leaving.items())
 
     def forget(self) -> None:
@@ -60,6 +57,6 @@ class PendingWrites:
 
     def flush(self, *, sync: bool = False) -> None:
         """Write everything in one batch, atomically. A failure is final: the state in memory is ahead of the disk."""
-        if self._writes or sync:
-            self._engine.write(list(self._writes.items()), sync=sync)
-            self._writes.clear()
+        if self.values or sync:
+            self._engine.write(self.values.items(), sync=sync)
+            self.values = {}

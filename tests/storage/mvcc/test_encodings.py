@@ -25,4 +25,4 @@ def test_they_are_equal(seed: int) -> None:
     record = encode_record(create, mod, version, lease, key, value)
     kv = m.KeyValue(key, create, mod, version, value, lease)
     assert protobuf_of(record) == proto_codec.encode(m.RangeResponse(kvs=[kv]))
-    assert json_of(record) == json_codec.encode(kv).decode()
+    assert json_of(record) == json_codec.encode(kv)

@@ -18,6 +18,7 @@ from trioetcd import __version__
 from trioetcd.cli.process.log_upkeep import answer_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
+from trioetcd.cli.production.clock import PlainClock
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_replace
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
@@ -91,7 +92,7 @@ def has_log(directory: Path) -> bool:
 def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run) -> int:
     progress = _Progress()
     try:
-        trio.run(_run_with_signals, config, log, files, run, progress)
+        trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
     except BaseException as error:
         reasons = [_expected_failure(leaf, config, progress) for leaf in _leaves(error)]
         if not reasons or None in reasons:

@@ -42,7 +42,7 @@ from trioetcd.http2 import (
     StreamReset,
 )
 from trioetcd.node.calls import ANYONE, CallContext
-from trioetcd.sockets import InlineStream, pace, wait_paced
+from trioetcd.sockets import InlineCalls, InlineStream, pace, wait_paced
 
 _RECEIVE_BYTES: Final = 65_536
 _PREFACE_SECONDS: Final = 120.0
@@ -154,7 +154,7 @@ class GrpcSession:
         self.make_http1 = make_http1
         self._stream = stream
         self._inline_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
-        self.count_inline = _count_nothing if self._inline_stream is None else self._inline_stream.count_inline
+        self.inline_calls = InlineCalls() if self._inline_stream is None else self._inline_stream.calls
         """Count a call that waits without a task (1), or that has ended (-1)."""
         self._find_route = find_route
         self._caller = caller
@@ -470,10 +470,6 @@ class GrpcSession:
             await self._stream.aclose()
         except trio.BrokenResourceError:
             return  # it was gone already
-
-
-def _count_nothing(_: int) -> None:
-    """Stand in for a stream that is read by its own task alone."""
 
 
 def _abandon(stream: Stream) -> None:

@@ -97,7 +97,7 @@ class UnaryMethod(MessageMethod):
             session.start_task(partial(self._call, session, stream, message, context))
         elif call.is_waiting:  # else there was a result at once
             stream.owner = call
-            session.count_inline(1)
+            session.inline_calls.count += 1
 
     async def _call_large(
         self, session: GrpcSession, stream: Stream, steps: Generator[None, None, Any], size: int, context: CallContext
@@ -246,13 +246,13 @@ class _InlineCall(InlineCall, Call):
     def abandon(self) -> None:
         """Give it up; a write may still be applied."""
         if self.is_waiting:
-            self._session.count_inline(-1)
+            self._session.inline_calls.count -= 1
         super().abandon()
 
     def _release(self) -> None:
         if self._stream.owner is not None:  # else the result came before the first step had returned
             self._stream.owner = None
-            self._session.count_inline(-1)
+            self._session.inline_calls.count -= 1
 
 
 class _ObservedInlineCall(ObservedCall, _InlineCall):

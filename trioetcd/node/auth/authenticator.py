@@ -29,7 +29,7 @@ class Authenticator:
         wait_applied: WaitApplied,
         timeout_seconds: float,
     ) -> None:
-        self._machine: Final = machine
+        self.machine: Final = machine
         self._tokens: Final = tokens
         self._wait_applied = wait_applied
         self._timeout_seconds = timeout_seconds
@@ -40,17 +40,17 @@ class Authenticator:
 
     def is_on(self) -> bool:
         """True if auth is on."""
-        return self._machine.auth.enabled
+        return self.machine.auth.enabled
 
     def request(self, op: object, context: CallContext) -> RaftRequest:
         """A request for the log, with its user: permission is checked at apply. Raises INVALID_AUTH_TOKEN."""
-        if not self._machine.auth.enabled:
+        if not self.machine.auth.enabled:
             return make(RaftRequest, (op, "", 0))
         return RaftRequest(op, *self.identify(context))
 
     def identify(self, context: CallContext) -> AuthInfo:
         """The user of a call; `NOBODY` without a token, and while auth is off. Raises INVALID_AUTH_TOKEN."""
-        auth = self._machine.auth
+        auth = self.machine.auth
         if not auth.enabled:
             return NOBODY
         if context.user is not None:
@@ -68,13 +68,13 @@ class Authenticator:
         A token of another revision stays what it is, and is refused for that. Raises INVALID_AUTH_TOKEN.
         """
         info = self.identify(context)
-        is_current = info.revision == self._machine.auth.revision
+        is_current = info.revision == self.machine.auth.revision
         return context._replace(user=info.username) if is_current else context
 
     def check(self, context: CallContext, op: object) -> None:
         """Raise `ApiError` unless the caller has permission: `op` is a request, or the message of a read."""
-        if self._machine.auth.enabled:
-            self._machine.auth.check_op(self.identify(context), op)
+        if self.machine.auth.enabled:
+            self.machine.auth.check_op(self.identify(context), op)
 
     def check_read(self, context: CallContext, op: object) -> None:
         """As `check`, for a read of keys. To be asked with no wait between it and the reading.
@@ -82,7 +82,7 @@ class Authenticator:
         A signed token of another revision than this member's is refused, also of a later one: what it may read here is
         not known yet. The rule is etcd's.
         """
-        auth = self._machine.auth
+        auth = self.machine.auth
         if auth.enabled:
             info = self.identify(context)
             auth.check_op(info, op)
@@ -91,13 +91,13 @@ class Authenticator:
 
     def check_user(self, context: CallContext) -> None:
         """Raise `ApiError` unless the call comes from a user, any user."""
-        if self._machine.auth.enabled:
-            self._machine.auth.check_user(self.identify(context))
+        if self.machine.auth.enabled:
+            self.machine.auth.check_user(self.identify(context))
 
     def check_root(self, context: CallContext) -> None:
         """Raise `ApiError` unless a user with the root role asks."""
-        if self._machine.auth.enabled:
-            self._machine.auth.check_root(self.identify(context))
+        if self.machine.auth.enabled:
+            self.machine.auth.check_root(self.identify(context))
 
     async def wait_known(self, context: CallContext) -> None:
         """Wait until this member has applied the entry that granted the token: so a new token works on all members.
@@ -107,6 +107,6 @@ class Authenticator:
         if context.token is None or not self.is_on():
             return
         index = self._tokens.awaited_index(context.token)
-        if index > self._machine.applied.index:
+        if index > self.machine.applied.index:
             with trio.move_on_after(self._timeout_seconds):
                 await self._wait_applied(index)

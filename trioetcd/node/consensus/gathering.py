@@ -27,26 +27,26 @@ _WEIGHT: Final = 0.05  # of the newest answer in the average of how soon they ca
 class RecentAnswers:
     """Recent rounds, to predict the next: whether a burst is coming, and how soon other members answer."""
 
-    __slots__ = ("_average_seconds", "_last_requests")
+    __slots__ = ("_average_seconds", "last_requests")
 
     def __init__(self) -> None:
         self._average_seconds = 0.0
-        self._last_requests = 0
+        self.last_requests = 0
 
     def note(self, *, seconds: float, requests: int) -> None:
         """Note that so many requests were answered together, the oldest after `seconds`."""
         seconds = min(seconds, 2 * _NEAR_SECONDS)  # a disk or a member is very slow now and then
         self._average_seconds += (seconds - self._average_seconds) * _WEIGHT
-        self._last_requests = requests
+        self.last_requests = requests
 
     def is_burst(self, waiting: int) -> bool:
         """True if more requests are to be expected than `waiting`: clients answered together ask together."""
-        return waiting >= _BURST_MIN or (waiting > 0 and self._last_requests >= _BURST_MIN)
+        return waiting >= _BURST_MIN or (waiting > 0 and self.last_requests >= _BURST_MIN)
 
     @property
     def is_next_near(self) -> bool:
         """True if busy-polling for other members' answers pays: recent ones came soon, for few requests each."""
-        return self._last_requests < _BURST_MIN and self._average_seconds < _NEAR_SECONDS
+        return self.last_requests < _BURST_MIN and self._average_seconds < _NEAR_SECONDS
 
 
 async def gather(waiting: Sized) -> None:

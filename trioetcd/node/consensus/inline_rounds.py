@@ -1,7 +1,7 @@
 """Decides when rounds run inline: in the turn in which a request or another member's message came.
 
-A lone request then costs no step of the scheduler, on one member or on several. Rounds for a burst of requests are left
-to the driver's task, which waits for the whole burst (`gathering`).
+A lone request then costs no step of the scheduler, on one member or on several. Nor does a burst that has come whole.
+One that lacks some of its requests is left to the driver's task, which waits a moment for them (`gathering`).
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.parking import Signal
 from trioetcd.raft.types import APP, APP_RESP, Message
+from trioetcd.sockets.epoll_reader import TurnObserver
 
 _APPENDS: Final = (APP, APP_RESP)
 
 
-class InlineRounds:
-    """Takes the messages of other members, and looks after each batch of sockets. A `TurnObserver` of their reader."""
+class InlineRounds(TurnObserver):
+    """Takes the messages of other members, and looks after each batch of sockets."""
 
     def __init__(
         self,
@@ -42,24 +43,36 @@ class InlineRounds:
         if len(messages) == 1 and messages[0].type in _APPENDS and self._driver.step_inline(messages[0]):
             return
         self._driver.step(messages)
-        self._run()
+        if not self.is_burst:
+            self._run()
 
     def sockets_ready(self) -> None:
         """Do not wake the driver's task yet."""
-        self._work.hold()
+        self._work.is_held = True
+
+    def sockets_drained(self) -> None:
+        """Run the round of a burst of writes if none of them is missing."""
+        if self._proposals.is_burst_whole and not self._reads.is_burst:
+            self._run()
 
     def sockets_served(self) -> None:
         """Run rounds for what came, or wake the driver's task."""
-        if self._work.is_set:
+        work = self._work
+        if work.is_set and not self.is_burst:
             self._run()
-        self._work.release()
+        work.is_held = False
+        if work.is_set:
+            work.set()
 
     def _run(self) -> None:
-        work = self._work
-        if work.is_set and not (self._proposals.is_burst or self._reads.is_burst):
-            work.clear()
-            if not self._driver.run_inline():
-                work.set()
+        self._work.clear()
+        if not self._driver.run_inline():
+            self._work.set()
+
+    @property
+    def is_burst(self) -> bool:
+        """True if more requests are to be expected than those that wait for a round."""
+        return self._proposals.is_burst or self._reads.is_burst
 
     @property
     def is_answer_near(self) -> bool:

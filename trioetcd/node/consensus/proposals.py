@@ -13,6 +13,8 @@ from __future__ import annotations
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
+from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
@@ -20,10 +22,11 @@ from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import RecentAnswers, gather
 from trioetcd.node.parking import Parked, Signal, Waiter
+from trioetcd.raft.types import make
 from trioetcd.storage.requests import (
     PROPOSAL_BYTES_MAX,
+    LogRequest,
     Proposal,
-    RaftRequest,
     decode_proposal,
     encode_request,
     join_proposal,
@@ -55,24 +58,20 @@ class ProposalsStatus(NamedTuple):
     failed: int
 
 
-class _Waiting:
-    """A request whose result `waiter` waits for. `encoded` is what the entry will hold of it."""
-
-    __slots__ = ("encoded", "request", "submitted_at", "waiter")
-
-    def __init__(self, request: RaftRequest, waiter: Waiter, submitted_at: float) -> None:
-        self.request = request
-        self.encoded = encode_request(request)
-        self.submitted_at = submitted_at
-        self.waiter = waiter
+_Waiting = tuple[LogRequest, bytes, Waiter, float]
+"""A request, its bytes in the entry, who waits for its result, and since when. Plain tuples are made in a tenth of the
+instructions of objects, and `zip` turns them into the columns of a batch."""
+_IS_WAITING: Final = attrgetter("is_waiting")
 
 
 class Batch(NamedTuple):
-    """Requests that become one entry, and the entry's data."""
+    """One entry's data, and its requests with their waiters and times of submission."""
 
     id: int
     data: bytes
-    taken: tuple[_Waiting, ...]
+    requests: tuple[LogRequest, ...]
+    waiters: tuple[Waiter, ...]
+    submitted_at: tuple[float, ...]
 
 
 class Proposals:
@@ -105,7 +104,7 @@ class Proposals:
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
         """Of each applied batch, the wait of its oldest request."""
 
-    async def submit(self, request: RaftRequest, *, bounded: bool = True) -> object:
+    async def submit(self, request: LogRequest, *, bounded: bool = True) -> object:
         """Replicate and apply a request; return its response.
 
         Raises `ApiError`: the refusal that apply decided on, a request that is too large, too many at once, or a
@@ -116,21 +115,21 @@ class Proposals:
         self.enqueue(request, parked, bounded=bounded)
         return await parked.wait()
 
-    def enqueue(self, request: RaftRequest, waiter: Waiter, *, bounded: bool = True) -> None:
+    def enqueue(self, request: LogRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # keyword-only costs 300 instructions
         """As `submit`, for a waiter that gets the result, or the error; what is refused at once is raised."""
         if bounded and len(self._waiting) >= self._waiting_max:
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
-        waiting = _Waiting(request, waiter, self._clock())
-        if len(waiting.encoded) >= self._checked_bytes_min:
-            self._check_size(waiting)
-        self._waiting.append(waiting)
+        encoded = encode_request(request)
+        if len(encoded) >= self._checked_bytes_min:
+            self._check_size(request, encoded)
+        self._waiting.append((request, encoded, waiter, self._clock()))
         if not self._work.is_set:
             self._work.set()
 
-    def _check_size(self, waiting: _Waiting) -> None:
+    def _check_size(self, request: LogRequest, encoded: bytes) -> None:
         """Refuse what is larger than `--max-request-bytes`; the exact size is computed only when it may be."""
-        size_bytes = encoded_size(waiting.request.op) + _ENVELOPE_BYTES
-        if size_bytes > self._request_bytes_max or len(waiting.encoded) > PROPOSAL_BYTES_MAX:
+        size_bytes = encoded_size(request.op) + _ENVELOPE_BYTES
+        if size_bytes > self._request_bytes_max or len(encoded) > PROPOSAL_BYTES_MAX:
             raise ApiError.of(ErrorKind.REQUEST_TOO_LARGE)
 
     def note_unapplied(self, entries: int) -> None:
@@ -148,6 +147,11 @@ class Proposals:
         return bool(self._waiting) and self._recent.is_burst(len(self._waiting))
 
     @property
+    def is_burst_whole(self) -> bool:
+        """True if as many requests wait as were answered together."""
+        return len(self._waiting) >= self._recent.last_requests
+
+    @property
     def is_answer_near(self) -> bool:
         """True if requests wait for other members whose answer is worth polling for."""
         return bool(self._in_flight) and self._recent.is_next_near
@@ -161,41 +165,47 @@ class Proposals:
 
         What is cancelled by now is left out.
         """
-        while self._waiting:
-            taken = self._take()
-            if taken:
-                batch_id = self._next_id()
-                batch = Batch(batch_id, join_proposal(batch_id, [one.encoded for one in taken]), taken)
-                self._in_flight[batch_id] = batch
-                return batch
-        return None
+        waiting = self._waiting
+        if not waiting:
+            return None
+        requests, encoded, waiters, submitted_at = zip(*islice(waiting, BATCH_REQUESTS_MAX), strict=True)
+        is_all = len(waiting) <= BATCH_REQUESTS_MAX and sum(map(len, encoded)) <= BATCH_BYTES_MAX
+        if is_all and all(map(_IS_WAITING, waiters)):  # as nearly always
+            waiting.clear()
+        elif taken := self._take_some():
+            requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
+        else:
+            return None
+        batch_id = self._next_id()
+        batch = make(Batch, (batch_id, join_proposal(batch_id, encoded), requests, waiters, submitted_at))
+        self._in_flight[batch_id] = batch
+        return batch
 
     def take_all(self) -> list[bytes]:
         """Return the data of all entries that `take_batch` would give."""
         return [batch.data for batch in iter(self.take_batch, None)]
 
-    def _take(self) -> tuple[_Waiting, ...]:
+    def _take_some(self) -> list[_Waiting]:
+        """Take the first requests that are still waited for, as many as an entry holds."""
         waiting = self._waiting
-        if len(waiting) <= BATCH_REQUESTS_MAX and sum([len(one.encoded) for one in waiting]) <= BATCH_BYTES_MAX:
-            taken = [*waiting]  # as nearly always
-            waiting.clear()
-        else:
-            taken = []
-            size_bytes = 0
-            while waiting and len(taken) < BATCH_REQUESTS_MAX:
-                size_bytes += len(waiting[0].encoded)
-                if taken and size_bytes > BATCH_BYTES_MAX:
-                    break
-                taken.append(waiting.popleft())
-        wanted = tuple([one for one in taken if one.waiter.is_waiting])
-        # As etcd counts those whose clients went away, or set a deadline that passed:
-        self._failed += len(taken) - len(wanted)
-        return wanted
+        taken: list[_Waiting] = []
+        size_bytes = 0
+        while waiting and len(taken) < BATCH_REQUESTS_MAX:
+            _, encoded, waiter, _ = waiting[0]
+            if not waiter.is_waiting:
+                waiting.popleft()
+                self._failed += 1  # as etcd counts those whose clients went away, or set a deadline that passed
+                continue
+            size_bytes += len(encoded)
+            if taken and size_bytes > BATCH_BYTES_MAX:
+                break
+            taken.append(waiting.popleft())
+        return taken
 
     def refuse(self, batch: Batch) -> None:
         """The core did not take the batch: tell everyone in it."""
-        for one in self._in_flight.pop(batch.id).taken:
-            self._fail(one, ApiError(*DROPPED))
+        for waiter in self._in_flight.pop(batch.id).waiters:
+            self._fail(waiter, ApiError(*DROPPED))
 
     def proposal_of(self, data: bytes) -> Proposal:
         """The proposal in an entry: the original object if it was proposed here and is still waited for, else decoded.
@@ -209,55 +219,58 @@ class Proposals:
         batch = oldest if oldest.data is data else self._in_flight.get(proposal_id(data))
         if batch is None or batch.data != data:
             return decode_proposal(data, as_id=NOBODY)
-        return Proposal(batch.id, tuple([one.request for one in batch.taken]))
+        return make(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:
         """Wake everyone in an applied batch with their own result. A batch of another member is nobody's here."""
         batch = self._in_flight.pop(batch_id, None)
         if batch is None:
             return
-        waited = self._clock() - batch.taken[0].submitted_at
+        waited = self._clock() - batch.submitted_at[0]
         self.durations.observe(waited)
         if waited > self._slow_seconds:
-            self._note_slow(batch.taken)
-        self._recent.note(seconds=waited, requests=len(batch.taken))
-        for one, result in zip(batch.taken, results, strict=True):
-            if not one.waiter.is_waiting:
+            for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
+                self._note_slow(waiter, submitted_at)
+        self._recent.note(seconds=waited, requests=len(results))
+        for waiter, result in zip(batch.waiters, results, strict=True):
+            if not waiter.is_waiting:
                 self._failed += 1
-            elif isinstance(result, ApiError):
-                one.waiter.fail(result)
+            elif type(result) is not int and isinstance(result, ApiError):  # most are revisions
+                waiter.fail(result)
             else:
-                one.waiter.wake(result)
+                waiter.wake(result)
 
-    def _note_slow(self, requests: Sequence[_Waiting]) -> None:
-        now = self._clock()
-        for one in requests:
-            if one.waiter.is_waiting and now - one.submitted_at > self._slow_seconds:
-                one.waiter.note_slow(now - one.submitted_at)
+    def _note_slow(self, waiter: Waiter, submitted_at: float) -> None:
+        waited = self._clock() - submitted_at
+        if waiter.is_waiting and waited > self._slow_seconds:
+            waiter.note_slow(waited)
 
     def expire(self) -> None:
         """Fail overdue requests. Both queues, and the requests of a batch, are in the order of submission."""
         overdue = self._clock() - self._timeout_seconds
-        while self._waiting and self._waiting[0].submitted_at <= overdue:
-            one = self._waiting.popleft()
-            self._note_slow([one])
-            self._fail(one, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
+        while self._waiting:
+            _, _, waiter, submitted_at = self._waiting[0]
+            if submitted_at > overdue:
+                break
+            self._waiting.popleft()
+            self._note_slow(waiter, submitted_at)
+            self._fail(waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
         while self._in_flight:
             batch = next(iter(self._in_flight.values()))
-            for one in batch.taken:
-                if one.submitted_at > overdue:
+            for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
+                if submitted_at > overdue:
                     return  # the batch stays for the rest of it, and is counted when it ends
-                if one.waiter.is_waiting:
-                    self._note_slow([one])
-                    one.waiter.fail(self._explain_timeout(one.submitted_at))
+                if waiter.is_waiting:
+                    self._note_slow(waiter, submitted_at)
+                    waiter.fail(self._explain_timeout(submitted_at))
             del self._in_flight[batch.id]
-            self._failed += len(batch.taken)
+            self._failed += len(batch.waiters)
 
-    def _fail(self, one: _Waiting, error: ApiError) -> None:
+    def _fail(self, waiter: Waiter, error: ApiError) -> None:
         self._failed += 1
-        one.waiter.fail(error)
+        waiter.fail(error)
 
     def status(self) -> ProposalsStatus:
         """Return the number of requests at each stage."""
-        in_flight = sum(len(one.taken) for one in self._in_flight.values())
+        in_flight = sum(len(one.waiters) for one in self._in_flight.values())
         return ProposalsStatus(len(self._waiting), in_flight, self._failed)

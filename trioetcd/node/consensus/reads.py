@@ -118,11 +118,7 @@ class LinearizableReads:
         earlier run acknowledged is before that one.
         """
         leadership = self._leadership
-        return (
-            leadership.lead == leadership.member_id
-            and self._applied.applied_term == leadership.term
-            and self._membership.is_only_voter
-        )
+        return leadership.is_leader and self._applied.applied_term == leadership.term and self._membership.is_only_voter
 
     async def wait_linearizable(self) -> None:
         """Return once a read of the local state is linearizable, at once if it is.

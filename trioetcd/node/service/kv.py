@@ -18,7 +18,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.service.one_key import fast_range
+from trioetcd.node.service.one_key import fast_put, fast_range
 from trioetcd.node.turns import next_slice, run_slices
 from trioetcd.node.upkeep.compaction import Compactor
 from trioetcd.storage.engine import EngineClosed
@@ -29,6 +29,7 @@ from trioetcd.storage.mvcc.range_query import NeedsSlices, answer_range, check_s
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import check_work, is_read_only, is_serializable, read_txn
+from trioetcd.storage.requests import plain_put
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "there may be no room, and to find out may take an alarm"
@@ -58,6 +59,7 @@ class KvService:
         self._quota = quota
         self._max_txn_ops = max_txn_ops
         self.fast_range: Final = fast_range(machine=machine, headers=headers, may_read_now=reads.may_read_now)
+        self.fast_put: Final = fast_put(proposals=proposals, quota=quota, headers=headers)
 
     # -- range
 
@@ -138,6 +140,9 @@ class KvService:
             raise WouldBlock(_MAY_BE_FULL)
         if not request.key or request.ignore_value or request.ignore_lease:  # else there is nothing to refuse
             check_put(request)
+        elif not (request.lease or request.prev_kv or self._machine.auth.enabled):
+            self._proposals.enqueue(plain_put(request.key, request.value), waiter)
+            return True
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
         return True
 

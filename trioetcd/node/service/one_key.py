@@ -1,28 +1,32 @@
-"""Ranges of one key, the most frequent requests of all, between bytes and bytes: without the objects of messages.
+"""Ranges and puts of one key, the most frequent requests of all, between bytes and bytes: without messages.
 
-A range over HTTP/1.1 with JSON takes two thirds of the instructions so, and one over gRPC half.
+A range takes half of the instructions so, and a put in JSON three quarters.
 """
 
 from __future__ import annotations
 
-import binascii
+from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
+
+from pybase64 import b64decode
 
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.json_encode import encode as encode_json
 from trioetcd.api.proto_codec import encode
-from trioetcd.node.calls import FastPath
+from trioetcd.node.calls import FastPath, FastWrite
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.requests import PlainPut
 
 _KEY_TAG: Final = encode(m.RangeRequest(key=b"k"))[0]
-_JSON_STARTS: Final = (b'{"key":"', b'{"key": "')
 _JSON_END: Final = b'"}'
-
 _PROTOBUF_END: Final = encode(m.RangeResponse(count=1))
-_ENCODED_JSON_END: Final = '],"count":"1"}'
+_JSON: Final = Encoding.JSON  # as Python takes its time to find a member of an enumeration
 
 
 def front_bytes(request: bytes, encoding: Encoding) -> int:
@@ -30,34 +34,44 @@ def front_bytes(request: bytes, encoding: Encoding) -> int:
 
     The rest is a key in protobuf, and a key with `_JSON_END` in JSON.
     """
-    if encoding is Encoding.JSON:
-        return next((len(start) for start in _JSON_STARTS if request.startswith(start)), 0)
+    if encoding is _JSON:
+        return _json_front_bytes(request)
     size = len(request) - 2
     return 2 if 0 < size < 128 and request[0] == _KEY_TAG and request[1] == size else 0
 
 
+def _json_front_bytes(request: bytes) -> int:
+    """The bytes before the key, in compact JSON and in that of Python's `json.dumps`."""
+    if request[:8] == b'{"key":"':
+        return 8
+    return 9 if request[:9] == b'{"key": "' else 0
+
+
 def key_of_json(rest: bytes) -> bytes | None:
-    """The key in the rest of a request in JSON; None if there is more, or it is written unusually."""
-    if rest[-2:] != _JSON_END or len(rest) % 4 != 2:  # `a2b_base64` takes a `=` too many
-        return None
+    """The key in the rest of a request in JSON; None if there is more, or it is written unusually.
+
+    For so few bytes `binascii` costs a third of `pybase64`. It takes much that Go refuses: hence the way back.
+    """
     try:
-        # Refuses all that is no base64, such as a quote. Of so few bytes it costs half of `pybase64`.
-        return binascii.a2b_base64(rest[:-2], strict_mode=True)
-    except binascii.Error:
+        key = a2b_base64(rest)
+    except ValueError:
         return None
+    return key if b2a_base64(key, newline=False) + _JSON_END == rest else None
 
 
 def fast_range(*, machine: StateMachine, headers: Headers, may_read_now: Callable[[], bool]) -> FastPath:
     """The fast path of `KvService.range`: a key that lives, where this member alone can tell its value."""
     leadership = headers.leadership
 
-    def reader(encoding: Encoding, end: Any) -> Callable[[bytes], Any]:
+    def answer_of(encoding: Encoding) -> Callable[[bytes], bytes | None]:
         revision = term = -1  # those of `start`, which is an encoded response up to its one version
-        start: Any = None
+        start = b""
+        is_json, number = encoding is _JSON, int(encoding)
+        end = b'],"count":"1"}' if is_json else _PROTOBUF_END
 
-        def read(key: bytes) -> Any:
+        def answer(rest: bytes) -> bytes | None:
             nonlocal revision, term, start
-            if not may_read_now():
+            if not may_read_now() or not (key := key_of_json(rest) if is_json else rest):
                 return None
             store = machine.store
             rev = store.index.newest(key)
@@ -67,23 +81,40 @@ def fast_range(*, machine: StateMachine, headers: Headers, may_read_now: Callabl
                 revision, term = store.revision, leadership.term
                 start = _encode_start(headers.current(), encoding)
             store.counts.ranges += 1
-            return start + store.load_encoded[encoding](rev) + end
+            return start + store.load_encoded[number](rev) + end
 
-        return read
+        return answer
 
-    read_as_json = reader(Encoding.JSON, _ENCODED_JSON_END)
-
-    def answer_json(rest: bytes) -> bytes | None:
-        key = key_of_json(rest)
-        answer: str | None = None if key is None else read_as_json(key)
-        return None if answer is None else answer.encode()
-
-    answers = {Encoding.PROTOBUF: reader(Encoding.PROTOBUF, _PROTOBUF_END), Encoding.JSON: answer_json}
-    return FastPath(front_bytes, [answers[encoding] for encoding in Encoding])
+    return FastPath(front_bytes, [answer_of(encoding) for encoding in Encoding])
 
 
-def _encode_start(header: m.ResponseHeader, encoding: Encoding) -> Any:
+def fast_put(*, proposals: Proposals, quota: Quota, headers: Headers) -> FastWrite:
+    """The fast path of `KvService.put`: a key and a value, and nothing else."""
+
+    def begin(rest: bytes, waiter: Waiter) -> bool:
+        encoded_key, _, tail = rest.partition(b'","value":"')
+        if not tail:
+            encoded_key, _, tail = rest.partition(b'", "value": "')
+        encoded_value = tail.removesuffix(_JSON_END)
+        if encoded_value is tail or quota.is_tight:
+            return False
+        try:
+            key, value = a2b_base64(encoded_key), b64decode(encoded_value, None, True)
+        except ValueError:
+            return False
+        if not key or b2a_base64(key, newline=False) != encoded_key:  # as in `key_of_json`
+            return False
+        put = PlainPut()
+        put.key = key
+        put.value = value
+        proposals.enqueue(put, waiter)
+        return True
+
+    return FastWrite(_json_front_bytes, begin, headers.put_response_json)
+
+
+def _encode_start(header: m.ResponseHeader, encoding: Encoding) -> bytes:
     response = m.RangeResponse(header)
     if encoding is Encoding.JSON:
-        return encode_json(response).decode().removesuffix("}") + ',"kvs":['
+        return encode_json(response).removesuffix(b"}") + b',"kvs":['
     return encode(response)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from typing import Protocol, Self
 
-Batch = Sequence[tuple[bytes, bytes | None]]
+Batch = Collection[tuple[bytes, bytes | None]]
 """Keys with their new values, in order; None deletes."""
 
 

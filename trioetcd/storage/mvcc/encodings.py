@@ -5,20 +5,21 @@ An answer may have these in place of its versions, all for the same wire: its en
 
 from __future__ import annotations
 
+from binascii import b2a_base64
 from collections.abc import Callable
 from typing import Final
 
-import pybase64
+from pybase64 import b64encode
 
 from trioetcd.api import json_encode, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.proto_wire import BYTES, HIGHS
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
 
-EncodedKv = bytes | str
+EncodedKv = bytes
 """An encoded version: protobuf, with the tag and length that it has in a `RangeResponse`, or JSON."""
 
-_b64: Final = pybase64.b64encode_as_string
+_JSON: Final = b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d","value":"%b"}'
 
 
 def protobuf_of(record: bytes) -> bytes:
@@ -41,16 +42,14 @@ def protobuf_of(record: bytes) -> bytes:
     return b"\x12%b%b" % (HIGHS[len(encoded)], encoded)
 
 
-def json_of(record: bytes) -> str:
+def json_of(record: bytes) -> bytes:
     """The JSON of a version that is no tombstone."""
     create, mod, version, lease, key_bytes = read_head(record)
     value_at = HEAD_BYTES + key_bytes
-    if lease or value_at == len(record):
-        return json_encode.encode(decode_record(record)).decode()
-    return (
-        f'{{"key":"{_b64(record[HEAD_BYTES:value_at])}","create_revision":"{create}","mod_revision":"{mod}",'
-        f'"version":"{version}","value":"{_b64(record[value_at:])}"}}'
-    )
+    value = record[value_at:]
+    if lease or not value:
+        return json_encode.encode(decode_record(record))
+    return _JSON % (b2a_base64(record[HEAD_BYTES:value_at], newline=False), create, mod, version, b64encode(value))
 
 
 ENCODERS: Final[tuple[Callable[[bytes], EncodedKv], ...]] = (protobuf_of, json_of)

@@ -33,6 +33,9 @@ class KeyIndex:
         self._earlier: dict[bytes, list[int]] = {}  # ascending; each list has at least one; keys are those of _newest
         self._live = SortedKeys()
         self._dead = SortedKeys()  # _live and _dead together are the keys of _newest
+        self.add_first = self._newest.setdefault
+        """Give a key its first revision, and return that; `list_as_live` must follow. A key that has revisions is left
+        to `replace`, and another one is returned."""
 
     @property
     def live_count(self) -> int:
@@ -57,19 +60,21 @@ class KeyIndex:
             self._dead.add(key)
 
     def replace(self, key: bytes, rev: int) -> int:
-        """As `add` for a value; return the revision of the one that it replaces, NO_REVISION if the key had none."""
-        newest = self._newest
-        before = newest.get(key)
-        newest[key] = rev
-        if before is None:
-            self._live.add(key)
-            return NO_REVISION
+        """As `add` for a value, of a key that has revisions; return the revision of the one that it replaces.
+
+        NO_REVISION: the key was deleted. It must then be given to `list_as_live` before anything looks at ranges.
+        """
+        before = self._newest[key]
+        self._newest[key] = rev
         _append(self._earlier, key, before)
         if before & TOMBSTONE:
             self._dead.remove(key)
-            self._live.add(key)
             return NO_REVISION
         return before
+
+    def list_as_live(self, keys: Sequence[bytes]) -> None:
+        """Put the keys that `add_first` and `replace` have created into the order of all."""
+        self._live.add_all(keys)
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
         """Give keys that live, and are in order, their tombstones."""

@@ -119,10 +119,9 @@ def _gather(
         count = index.count_live(request.key, end)
         if not whole and (min(limit, count) if limit else count) > store.slice_size.records:
             raise NeedsSlices
-        keys, newest = index.live(request.key, end, limit), index.newest
+        revs = index.live_revisions(request.key, end, limit)
         if whole or not store.has_large_values:
-            return count, [load(newest(key)) for key in keys]
-        revs = [newest(key) for key in keys]
+            return count, [load(rev) for rev in revs]
     else:
         revs = index.lived(request.key, end, at)
         count = len(revs)

@@ -10,6 +10,7 @@ Two changes never share main and sub, so the tombstone mark in the last bit does
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import Final
 
 from trioetcd.storage.schema import REVISION_PREFIX
@@ -18,6 +19,8 @@ MAIN_SHIFT: Final = 32
 TOMBSTONE: Final = 1
 NO_REVISION: Final = 0
 _SUB_MASK: Final = 2**32 - 1
+pack_record_key: Final = Struct(">cQI").pack
+"""The engine's key of `REVISION_PREFIX`, a main revision, and the bits below that."""
 
 
 def revision(main: int, sub: int, *, tombstone: bool = False) -> int:
@@ -37,7 +40,7 @@ def sub_of(rev: int) -> int:
 
 def record_key(rev: int) -> bytes:
     """The engine's key of a revision."""
-    return REVISION_PREFIX + rev.to_bytes(12, "big")
+    return REVISION_PREFIX + rev.to_bytes(12)
 
 
 def revision_of_record(key: bytes) -> int:

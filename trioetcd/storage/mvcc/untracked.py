@@ -35,6 +35,9 @@ def untracked(items: list[T]) -> list[T]:
 class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
     """A `SortedList` of `bytes`, whose parts are untracked, but for the one that an empty list begins with."""
 
+    DEFAULT_LOAD_FACTOR = 400
+    """A part has up to twice as many keys. With the library's 1,000, to move them is a quarter of an insertion."""
+
     def __init__(self, keys: Iterable[bytes] = ()) -> None:
         super().__init__(keys)
         for part in self._lists:
@@ -42,20 +45,26 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         self._common: set[int] = set()  # the ids of parts that another list may have too; it has the same set
 
     def add(self, key: bytes) -> None:
-        """As in `SortedList`, in half the steps where no part gets too long and no places of keys are counted."""
-        maxes = self._maxes
-        place = bisect_right(maxes, key)
-        if is_last := place == len(maxes):
-            place -= 1
-        if self._index or place < 0 or len(self._lists[place]) >= self._load << 1:
-            super().add(key)
+        """Add a key."""
+        self.add_all((key,))
+
+    def add_all(self, keys: Sequence[bytes]) -> None:
+        """Add keys in any order; in a third of `SortedList`'s steps while that keeps no count of places."""
+        lists, maxes = self._lists, self._maxes
+        if self._index or not lists:
+            for key in keys:
+                super().add(key)
             return
-        if is_last:
-            self._lists[place].append(key)
-            maxes[place] = key
-        else:
-            insort(self._lists[place], key)
-        self._len += 1
+        last, longest = len(lists) - 1, self._load << 1
+        for key in keys:
+            place = bisect_right(maxes, key, 0, last)  # the last part takes all greater keys too
+            part = lists[place]
+            insort(part, key)
+            if len(part) > longest:
+                self._expand(place)
+                last += 1
+        maxes[last] = lists[last][-1]
+        self._len += len(keys)
 
     def _expand(self, pos: int) -> None:
         """After a key was added to a part: if the part is too long, the list is given one more, right behind it."""

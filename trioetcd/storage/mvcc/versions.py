@@ -23,10 +23,12 @@ from trioetcd.storage.mvcc.encodings import ENCODERS, EncodedKv
 from trioetcd.storage.mvcc.index import FROM_KEY
 from trioetcd.storage.mvcc.recent import Recent
 from trioetcd.storage.mvcc.records import (
+    HEAD_BYTES,
     decode_record,
     decode_without_value,
     encode_record,
     encode_tombstone,
+    pack_first_head,
     pack_head,
     read_head,
 )
@@ -35,6 +37,7 @@ from trioetcd.storage.mvcc.revision import (
     NO_REVISION,
     first_record_of,
     main_of,
+    pack_record_key,
     record_key,
     revision,
     sub_of,
@@ -42,7 +45,8 @@ from trioetcd.storage.mvcc.revision import (
 from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.mvcc.slices import SliceSize
 from trioetcd.storage.mvcc.untracked import SortedKeys
-from trioetcd.storage.requests import RaftRequest
+from trioetcd.storage.requests import LogRequest, PlainPut
+from trioetcd.storage.schema import REVISION_PREFIX
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32
@@ -101,7 +105,7 @@ class Versions:
         self.counts = counts
         self.compaction = Compaction(engine=engine, writes=writes, counts=counts)
         self._sub = 0  # changes since the last commit: they belong to revision + 1
-        self._changes: list[Change] = []
+        self.changes: list[Change] = []  # for `take_changes`
         self._got_rev = NO_REVISION  # by `get`, the last time: a guard asks, and then its put
         self._got: m.KeyValue | None = None
         self._recent = Recent(self._read)
@@ -162,57 +166,64 @@ class Versions:
         self._sub += 1
         self.index.add(key, rev)
         record = encode_record(create, main, version, lease, key, value)
-        self._writes.put(record_key(rev), record)
+        self._writes.values[record_key(rev)] = record
         counts = self.counts
         counts.puts += 1
         counts.put_bytes += len(key) + len(value)
         if len(value) > self._large_bytes:
             self.has_large_values = True
+        self._recent.keep(rev, record)
         if previous is not None:  # a key that is written again and again is mostly read in between
-            self._recent.keep(rev, record)
             self._got_rev, self._got = rev, m.KeyValue(key, create, main, version, value, lease)
         if self.is_watched:
-            self._changes.append(Change(m.KeyValue(key, create, main, version, value, lease), previous))
+            self.changes.append(Change(m.KeyValue(key, create, main, version, value, lease), previous))
 
-    def put_plain(self, requests: Iterable[RaftRequest]) -> range:
-        """Make the puts that `requests` begin with, as far as they ask for nothing but a key's value.
+    def put_plain(self, requests: Iterable[LogRequest]) -> range:
+        """Make the plain puts that `requests` begin with. Each is a revision; these are returned.
 
-        Each is a revision; these are returned. It does what `put` and `commit` do, for a whole entry in one loop, which
-        takes half of the instructions.
+        It does what `put` and `commit` do, for a whole entry in one loop, which takes a third of the instructions.
         """
         first = main = self.revision + 1
         if self._in_deletion is not None:
             return range(first, first)
-        replace, write, counts = self.index.replace, self._writes.put, self.counts
-        for request in requests:
-            op = request.op
-            if type(op) is not m.PutRequest or op.lease or op.prev_kv or op.ignore_value or op.ignore_lease:
+        add_first, writes, recent = self.index.add_first, self._writes.values, self._recent.younger
+        created: list[bytes] = []
+        records_bytes = 0
+        for put in requests:
+            if type(put) is not PlainPut:
                 break
-            key, value = op.key, op.value
-            rev = main << MAIN_SHIFT
-            if before := replace(key, rev):
-                previous = self.record(before)
-                create, _, version, lease, _ = read_head(previous)
-                version += 1
-                if lease:
-                    self._leases.detach(key)
+            key, rev = put.key, main << MAIN_SHIFT
+            if add_first(key, rev) is not rev and (before := self.index.replace(key, rev)):
+                record = self._overwrite(put, main, self.record(before))
             else:
-                previous, create, version = None, main, 1
-            record = pack_head(create, main, version, 0, len(key)) + key + value
-            write(record_key(rev), record)
-            if previous is not None:  # a key that is written again and again is mostly read in between
-                self._recent.keep(rev, record)
-            size_bytes = len(value)
-            counts.put_bytes += len(key) + size_bytes
+                created.append(key)
+                record = pack_first_head(main, main, 1, len(key)) + key + put.value
+                if self.is_watched:
+                    self.changes.append(Change(m.KeyValue(key, main, main, 1, put.value), None))
+            writes[pack_record_key(REVISION_PREFIX, main, 0)] = recent[rev] = record
+            size_bytes = len(record)
+            records_bytes += size_bytes
             if size_bytes > self._large_bytes:
                 self.has_large_values = True
-            if self.is_watched:
-                kv = m.KeyValue(key, create, main, version, value)
-                self._changes.append(Change(kv, None if previous is None else decode_record(previous)))
             main += 1
-        counts.puts += main - first
-        self.revision = main - 1
+        if created:
+            self.index.list_as_live(created)
+        count, self.revision = main - first, main - 1
+        self._recent.note_kept(count, records_bytes)
+        self.counts.puts += count
+        self.counts.put_bytes += records_bytes - count * HEAD_BYTES
         return range(first, main)
+
+    def _overwrite(self, put: PlainPut, main: int, previous: bytes) -> bytes:
+        """Return the record that follows `previous`, and do what else an overwritten key needs."""
+        key = put.key
+        create, _, version, lease, key_bytes = read_head(previous)
+        if lease:
+            self._leases.detach(key)
+        record = pack_head(create, main, version + 1, 0, key_bytes) + key + put.value
+        if self.is_watched:
+            self.changes.append(Change(m.KeyValue(key, create, main, version + 1, put.value), decode_record(previous)))
+        return record
 
     def delete_range(self, key: bytes, range_end: bytes) -> int:
         """Delete the keys of a range; return how many there were."""
@@ -303,7 +314,7 @@ class Versions:
         self.index.add(key, rev)
         self._writes.put(record_key(rev), encode_tombstone(main, key))
         if self.is_watched:
-            self._changes.append(Change(m.KeyValue(key, 0, main), previous))
+            self.changes.append(Change(m.KeyValue(key, 0, main), previous))
 
     def commit(self) -> int:
         """End a request: what it changed is one revision. Returns the revision that the store is at now."""
@@ -314,7 +325,7 @@ class Versions:
 
     def take_changes(self) -> list[Change]:
         """The changes since the last call that were kept, in order, for the watchers."""
-        changes, self._changes = self._changes, []
+        changes, self.changes = self.changes, []
         return changes
 
     # -- reads
@@ -359,8 +370,7 @@ class Versions:
         return decode_without_value(self._recent.load(rev))
 
     def _encoded_reader(self, encode: Callable[[bytes], EncodedKv]) -> Callable[[int], EncodedKv]:
-        record = self.record
-        return lambda rev: encode(record(rev))
+        return lambda rev: encode(self._recent.find(rev) or self._read(rev))
 
     def _read(self, rev: int) -> bytes:
         raw = self._writes.get(record_key(rev))
