@@ -52,24 +52,29 @@ def come_back(kind: str, puts: int, way: str, flags: Sequence[str]) -> dict[str,
     with cluster(kind, 3, extra=flags) as (leader, servers):
         follower = next(server for server in servers if server is not leader)
         follower.kill()
+        start_seconds = time_start(follower, leader)
+        follower.kill()
         chance = random.Random(1)
         generator.send_all(leader.address, (random_put(chance) for _ in range(puts)), connections=64)
-        target = int(status(leader)["raftAppliedIndex"])
-        began = time.monotonic()
-        follower.spawn()
-        follower.wait_ready()
-        ready = time.monotonic() - began
-        wait_for(lambda: _has_applied(follower, target), "the follower to catch up", seconds_max=CATCH_UP_SECONDS_MAX)
-        seconds = time.monotonic() - began
+        seconds = time_start(follower, leader)
         used = Usage.of(follower.pid)
         if (way == "snapshot") != (snapshots_received(follower) > 0):
             raise BenchError(f"{kind}: the follower caught up in another way than with the {way}")
     return {
         "seconds": round(seconds, 3),
-        "ready": round(ready, 3),
+        "start_seconds": round(start_seconds, 3),
         "cpu": used.cpu_seconds,
-        "entries": target,
     }
+
+
+def time_start(follower: Server, leader: Server) -> float:
+    """Start the follower; the seconds until it has applied what the leader has."""
+    target = int(status(leader)["raftAppliedIndex"])
+    began = time.monotonic()
+    follower.spawn()
+    follower.wait_ready()
+    wait_for(lambda: _has_applied(follower, target), "the follower to catch up", seconds_max=CATCH_UP_SECONDS_MAX)
+    return time.monotonic() - began
 
 
 def snapshots_received(server: Server) -> float:
@@ -83,6 +88,7 @@ def _has_applied(server: Server, index: int) -> bool | None:
 
 
 ROWS = (
+    ("a start when it has missed nothing, s", "log_start_seconds", "{:.2f}"),
     ("from its start until it has all, with the log, s", "log_seconds", "{:.2f}"),
     ("CPU seconds of the follower", "log_cpu", "{:.2f}"),
     ("from its start until it has all, with a snapshot, s", "snapshot_seconds", "{:.2f}"),

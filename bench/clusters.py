@@ -22,6 +22,7 @@ from tests.conformance.wire import Connection
 T = TypeVar("T")
 
 KINDS = ("etcd", "trioetcd")
+USER = "bench"
 
 
 @cache
@@ -44,7 +45,13 @@ def etcd_version() -> str:
 
 @contextlib.contextmanager
 def cluster(
-    kind: str, members: int, *, extra: Sequence[str] = (), filled: bool = True, secure: bool = False
+    kind: str,
+    members: int,
+    *,
+    extra: Sequence[str] = (),
+    filled: bool = True,
+    secure: bool = False,
+    has_auth: bool = False,
 ) -> Iterator[tuple[Server, list[Server]]]:
     """A fresh cluster of one kind, the leader first; the keys and leases that workloads speak of are there."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
@@ -53,7 +60,25 @@ def cluster(
             leader = wait_leader(servers)
             if filled:
                 generator.send_all(leader.address, fill())
+            if has_auth:
+                _enable_auth(leader)
             yield leader, servers
+
+
+def _enable_auth(server: Server) -> None:
+    """With a user who is not root, and may read and write all keys."""
+    everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
+    for name in ("root", USER):
+        call(server, "/v3/auth/user/add", {"name": name, "password": name})
+        call(server, "/v3/auth/role/add", {"name": name})
+        call(server, "/v3/auth/user/grant", {"user": name, "role": name})
+    call(server, "/v3/auth/role/grant", {"name": USER, "perm": everything})
+    call(server, "/v3/auth/enable", {})
+
+
+def log_in(server: Server) -> str:
+    """A token of that user."""
+    return str(call(server, "/v3/auth/authenticate", {"name": USER, "password": USER})["token"])
 
 
 def call(server: Server, path: str, body: dict[str, Any], *, seconds_max: float = 5.0) -> dict[str, Any]:
@@ -77,7 +102,10 @@ def leader_seen_by(server: Server) -> int:
 
 
 def wait_leader(servers: Sequence[Server]) -> Server:
-    """The member that leads, once one says so."""
+    """The member that leads, once one says so. A single one is not asked, which would need a token with auth on."""
+    if len(servers) == 1:
+        servers[0].wait_ready()
+        return servers[0]
 
     def leader() -> Server | None:
         for server in servers:

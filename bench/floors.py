@@ -10,6 +10,12 @@ from typing import Any
 from bench.lines import Line, table
 
 Told = dict[str, dict[str, Any]]
+SETTINGS = {
+    "three": ", three members",
+    "h11": ", --http-engine h11",
+    "neighbours": ", busy neighbours",
+    "quota": ", half a processor",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,10 +31,8 @@ class Floor:
     @property
     def what(self) -> str:
         """As it stands in the table."""
-        members = ", three members" if self.piece == "three" else ""
-        engine = ", --http-engine h11" if self.piece == "h11" else ""
         load = "" if self.connections is None else f", {self.connections} connections"
-        return f"{self.workload}{members}{engine}{load}{': p99' if self.p99 else ''}"
+        return f"{self.workload}{SETTINGS.get(self.piece, '')}{load}{': p99' if self.p99 else ''}"
 
     def row(self, told: Told) -> tuple[str, str, str, str] | None:
         """Return description, floor, measured ratio, and whether it holds; None when it was not measured."""
@@ -52,20 +56,33 @@ FLOORS = (
     *_floors("three", "put", {1: 1, 64: 2, 256: 1.5}),
     *_floors("three", "range", {64: 2, 256: 2}),
     *_floors("three", "mixed", {64: 2}),
+    *_floors("three", "txn", {64: 2}),
+    *_floors("neighbours", "put", {1: 1}),
+    *_floors("neighbours", "range", {1: 1}),
+    *_floors("quota", "put", {1: 1}),
+    *_floors("quota", "range", {1: 1}),
     *_floors("load", "txn", {64: 2.5}),
     Floor(piece="watch", workload="watch", connections=None, least=1.5),
     *_floors("h11", "put", {64: 1}),
     *_floors("h11", "range", {64: 1.25}),
     *(Floor(piece="load", workload=name, connections=64, least=1, p99=True) for name in ("put", "range", "txn")),
-    *(Floor(piece="three", workload=name, connections=64, least=1, p99=True) for name in ("put", "range")),
+    *(Floor(piece="three", workload=name, connections=64, least=1, p99=True) for name in ("put", "range", "txn")),
 )
-KEYS = (("start with many keys, s", "start_seconds"), ("memory with many keys, after a start", "started_mb"))
+CEILINGS = (
+    ("keys", "start with many keys, s", "start_seconds", 2),
+    ("keys", "memory with many keys, after a start", "started_mb", 2),
+    ("scale", "memory of a lease", "lease_bytes", 1),
+    ("scale", "memory of a key on a lease", "key_bytes", 1),
+    ("catch-up", "start and catch-up with the log", "log_seconds", 1),
+    ("catch-up", "start and catch-up with a snapshot", "snapshot_seconds", 1),
+)
+"""Piece, description, name of the figure, and its greatest ratio."""
 
 
 def floors_table(told: Told) -> str:
     """A row for each floor that was measured."""
     rows = [row for floor in FLOORS if (row := floor.row(told))]
-    rows += _failover(told) + _keys(told)
+    rows += [*_failover(told), *_ceilings(told)]
     return table(("trioetcd / etcd", "floor", "measured", ""), rows) if rows else "Nothing of it was measured."
 
 
@@ -77,11 +94,11 @@ def _failover(told: Told) -> list[tuple[str, str, str, str]]:
     return [_row("time without a leader after kill -9", medians["trioetcd"] / medians["etcd"], 1.0, at_most=True)]
 
 
-def _keys(told: Told) -> list[tuple[str, str, str, str]]:
-    members = told.get("keys", {}).get("members", {})
-    if len(members) < 2:
-        return []
-    return [_row(what, members["trioetcd"][name] / members["etcd"][name], 2.0, at_most=True) for what, name in KEYS]
+def _ceilings(told: Told) -> Iterator[tuple[str, str, str, str]]:
+    for piece, what, name, most in CEILINGS:
+        members = told.get(piece, {}).get("members", {})
+        if len(members) == 2:
+            yield _row(what, members["trioetcd"][name] / members["etcd"][name], most, at_most=True)
 
 
 def _row(what: str, measured: float, floor: float, *, at_most: bool) -> tuple[str, str, str, str]:

@@ -1,4 +1,4 @@
-"""Workloads under load, on both servers in alternation: the pieces `load`, `three`, `large`, `watch` and `h11`."""
+"""Workloads under load, on both servers in alternation: the pieces of `LOADS`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from bench import generator, surroundings, watch, wrk
-from bench.clusters import cluster
+from bench.clusters import cluster, log_in
 from bench.lines import Line, lines_table
 from bench.measure import Measurement, with_servers
 from bench.options import Options
@@ -34,6 +34,7 @@ class Load:
     members: int = 1
     connections: tuple[int, ...] = ()
     http_engine: str | None = None
+    has_auth: bool = False
     surroundings: Callable[[Sequence[int]], AbstractContextManager[None]] = surroundings.quiet
     """Runs beside the servers of these pids while they are measured."""
 
@@ -58,11 +59,12 @@ class Load:
 ONE = ("put", "range", "range-serializable", "range-100", "mixed", "txn", "delete", "lease-grant", "lease-keep-alive")
 LOADS = {
     "load": Load(groups=(ONE,)),
-    "three": Load(groups=(("put", "range", "mixed"),), members=3, connections=(1, 64, 256)),
+    "three": Load(groups=(("put", "range", "mixed", "txn"),), members=3, connections=(1, 64, 256)),
     "large": Load(groups=(("put-64k", "range-64k"), ("put-1m", "range-1m"))),
     "watch": Load(groups=(("watch", "watch-1000", "watch-latency", "watch-10000"),)),
     "neighbours": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.busy_neighbours),
     "quota": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.quota),
+    "auth": Load(groups=(("put", "range", "txn"),), connections=(1, 64), has_auth=True),
     "h11": Load(groups=(("put", "range"),), connections=(64,), http_engine="h11"),
 }
 
@@ -96,7 +98,7 @@ class Runner(Turns):
 
     def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
         """A fresh one, filled."""
-        return cluster(kind, self._load.members, extra=self._options.flags(kind))
+        return cluster(kind, self._load.members, extra=self._options.flags(kind), has_auth=self._load.has_auth)
 
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
         """One measurement, warmed up."""
@@ -115,6 +117,9 @@ class Runner(Turns):
         if workload.name not in self._requests:
             self._requests[workload.name] = workload.requests()
         requests = self._requests[workload.name]
+        if self._load.has_auth:
+            field = b"\r\nAuthorization: %b\r\n" % log_in(leader).encode()
+            requests = [request.replace(b"\r\n", field, 1) for request in requests]
         generator.send_all(leader.address, workload.prepare(), connections=1)
         send = partial(self._send, leader.address, requests, connections=connections or 1)
         send(seconds=warm)
