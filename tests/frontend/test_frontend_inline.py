@@ -49,6 +49,7 @@ class SteppedKv(FakeKv):
         self.defect: Exception | None = None
         self.outcome: ApiError | None = None
         self.value = b"v"
+        self.tokens: list[str | None] = []
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
         return await whole(self.begin_put, self.finish_put, request, context)
@@ -74,6 +75,7 @@ class SteppedKv(FakeKv):
     def begin_range(self, request: m.RangeRequest, context: CallContext, waiter: Waiter) -> bool:
         self._look(waiter)
         self._count(waiter)
+        self.tokens.append(context.token)
         return False
 
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse:
@@ -343,9 +345,6 @@ async def test_a_defect_at_the_beginning_takes_the_listener_down() -> None:
     "field",
     [
         b"Grpc-Timeout: 5S",
-        b"Authorization: abc",
-        b"Grpc-Metadata-Token: abc",
-        b"Grpc-Metadata-Authorization: abc",
         b"Grpc-Metadata-Hasleader: true",
         b"Grpc-Metadata-X-Bin: YQ==",
     ],
@@ -359,6 +358,16 @@ async def test_what_says_more_than_its_body_takes_the_long_way(field: bytes) -> 
         for _ in range(3):
             await client.exchange(get(KEY, b"X-Other: abc"))
         assert server.kv.begun == 2
+
+
+@pytest.mark.parametrize("name", [b"Authorization", b"Grpc-Metadata-Token", b"Grpc-Metadata-Authorization"])
+async def test_an_inline_call_has_the_token_of_its_own_head(name: bytes) -> None:
+    async with running() as server:
+        client = await server.client()
+        for fields in 3 * [[name + b": abc"], [], [name + b": xyz"]]:
+            await client.exchange(get(KEY, *fields))
+        assert server.kv.tokens == 3 * ["abc", None, "xyz"]
+        assert server.kv.begun == 6
 
 
 async def test_what_would_take_longer_takes_the_long_way() -> None:

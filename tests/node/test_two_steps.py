@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from tests.node.auth.auth_calls import ask, set_up
+from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -20,7 +20,7 @@ from trioetcd.node.parking import Waiter
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
-_BY_REQUEST = {rpc.request: rpc for rpc in RPCS if not rpc.server_streaming}
+_BY_REQUEST = {rpc.request: rpc for rpc in RPCS if rpc.client_streaming or not rpc.server_streaming}
 
 BY_PROTOBUF = CallContext(encoding=Encoding.PROTOBUF)
 PUT = m.PutRequest(key=b"a", value=b"1")
@@ -104,22 +104,22 @@ def steps_of(member: MemoryMember, request: object) -> TwoSteps:
     return steps
 
 
-def begin(member: MemoryMember, request: object, waiter: Waiter) -> bool:
-    return steps_of(member, request).begin(request, CallContext(), waiter)
+def begin(member: MemoryMember, request: object, waiter: Waiter, token: str | None = None) -> bool:
+    return steps_of(member, request).begin(request, CallContext(token), waiter)
 
 
-async def ask_in_two_steps(member: MemoryMember, request: object) -> object:
+async def ask_in_two_steps(member: MemoryMember, request: object, token: str | None = None) -> object:
     """The response to a request, as a front end gets it without a task; or the ApiError."""
     if member.services.two_steps(_BY_REQUEST[type(request)]) is None:
-        return await ask(member, request)
+        return await ask(member, request, token)
     heard = Heard()
     value = None
-    if begin(member, request, heard):
+    if begin(member, request, heard, token):
         await heard.came.wait()
         if heard.errors:
             raise heard.errors[0]
         (value,) = heard.values
-    return steps_of(member, request).finish(request, CallContext(), value)
+    return steps_of(member, request).finish(request, CallContext(token), value)
 
 
 async def test_the_calls_that_have_two_steps_are_those_that_clients_make_most(autojump_clock: MockClock) -> None:
@@ -225,13 +225,35 @@ async def test_what_is_refused_at_once_was_not_begun(autojump_clock: MockClock) 
 # -- what takes longer
 
 
-async def test_nothing_is_begun_while_auth_is_on(autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
+async def test_both_ways_permit_the_same(autojump_clock: MockClock, who: str) -> None:
+    found = []
+    for way in (ask, ask_in_two_steps):
+        async with MemoryCluster(1, bcrypt_cost=4) as cluster:
+            (member,) = cluster.members
+            await ask(member, m.LeaseGrantRequest(TTL=60, ID=99))
+            await ask(member, m.PutRequest(key=b"z", lease=99))
+            await set_up(member)
+            tokens = {name: await log_in(member, name, f"{name[0]}pw") for name in ("root", "alice")}
+            token = (tokens | {"nobody": None, "forged": "abc.1"})[who]
+            answers: list[object] = []
+            for request in (*ALL, m.RangeRequest(key=b"z"), m.PutRequest(key=b"y"), m.LeaseKeepAliveRequest(ID=99)):
+                try:
+                    answers.append(await way(member, request, token))
+                except ApiError as error:
+                    answers.append(error.message)
+            found.append(answers)
+    assert found[0] == found[1]
+    assert [isinstance(answer, str) for answer in found[0][-3:]] == 3 * [who != "root"]
+
+
+async def test_nothing_is_begun_with_a_token_that_is_not_applied_yet(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
         for request in (PUT, RANGE, LOCAL_RANGE, DELETE, TXN, READ_TXN, m.LeaseGrantRequest(TTL=60)):
             with pytest.raises(WouldBlock):
-                begin(member, request, Heard())
+                begin(member, request, Heard(), "abc.1000")
         assert member.parts.proposals.status().waiting == 0
 
 

@@ -13,9 +13,9 @@ import trio
 
 from trioetcd.frontend.hosts import Table
 from trioetcd.frontend.limited import NEVER_INLINE, InlineHandler
-from trioetcd.frontend.metadata import is_plain
+from trioetcd.frontend.metadata import inline_metadata
 from trioetcd.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
-from trioetcd.node.calls import CallContext
+from trioetcd.node.calls import ANYONE, CallContext
 
 _HTTP2: Final = b"PRI "
 _CLOSE_SECONDS: Final = 1.0
@@ -84,6 +84,19 @@ class FirstBytes:
         return peek is not None and await peek(len(_HTTP2)) == _HTTP2
 
 
+class _WithToken:
+    """The `InlineHandler` of requests whose head has a token."""
+
+    def __init__(self, handler: InlineHandler, metadata: CallContext) -> None:
+        self._handler = handler
+        self._metadata = metadata
+
+    def begin(
+        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
+    ) -> PendingResponse | None:
+        return self._handler.begin(connection, request, body, anonymous.with_metadata(self._metadata))
+
+
 class Http1Session:
     """Serves one HTTP/1.1 connection."""
 
@@ -138,7 +151,10 @@ class Http1Session:
 
     def _find_inline_handler(self, request: Request) -> InlineHandler:
         """The handler of all requests with the same head, which keeps it."""
-        found = self._routes.find_inline_handler(request) if is_plain(request.headers) else None
+        metadata = inline_metadata(request.headers)
+        found = None if metadata is None else self._routes.find_inline_handler(request)
+        if found is not None and metadata is not None and metadata is not ANYONE:
+            found = _WithToken(found, metadata)
         request.memo = found or NEVER_INLINE
         return found or NEVER_INLINE
 

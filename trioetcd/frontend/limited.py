@@ -32,9 +32,9 @@ class InlineHandler(Protocol):
     """Starts a request inline, without a task; the service sends the answer when it has the result."""
 
     def begin(
-        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
+        self, connection: ServerConnection, request: Request, body: bytes, context: CallContext, /
     ) -> PendingResponse | None:
-        """Start the call of a request with plain header fields. None: nothing was started, use `Handler.handle`.
+        """Start a call whose metadata is a token at most. None: nothing was started, use `Handler.handle`.
 
         The request itself has no body, as it is shared.
         """

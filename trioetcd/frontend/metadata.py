@@ -18,14 +18,16 @@ _TIMEOUT: Final = re.compile(rb"([+-]?[0-9]+)([HMSmun])")
 _TIMEOUT_BYTES_MAX: Final = 64  # zeros in front are allowed, but Python reads no number of thousands of digits
 
 
-def is_plain(headers: Headers) -> bool:
-    """True if the header fields hold no metadata of a call: no token, no deadline, no required leader."""
+def inline_metadata(headers: Headers) -> CallContext | None:
+    """The metadata of a call that may start inline, which is a token at most; None if the fields say more."""
     if b"-bin" in b" ".join(headers):  # metadata that has to be checked
-        return False
+        return None
     try:
-        return checked_timeout(headers) is None and call_context(headers, ANYONE) is ANYONE
+        has_deadline = checked_timeout(headers) is not None
     except ApiError:
-        return False
+        return None
+    metadata = call_context(headers, ANYONE)
+    return None if has_deadline or metadata.require_leader else metadata
 
 
 def call_context(headers: Headers, anonymous: CallContext) -> CallContext:

@@ -140,11 +140,30 @@ class UnaryHandler:
         return self.rpc.steps is not None
 
     def begin(
-        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
+        self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
     ) -> InlineCall | Answered | None:
-        """Start the call of a request with plain header fields inline. None: nothing was started, use `handle`."""
+        """Start a call inline. None: nothing was started, use `handle`."""
         if len(body) > self._message_bytes_max:
             return None
+        if context.token is None and (fast := self._begin_fast(connection, request, body, context)) is not None:
+            return fast
+        try:
+            decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # most are short, and spared a call
+            message: object = decode_soon(self.request_class, body)
+        except JsonError:
+            return None
+        if message is None:
+            return None
+        call = self._inline_class(self, connection, request.headers, message, context)
+        if not call.begin():
+            return None
+        self._calls.received_bytes += len(body)
+        return call
+
+    def _begin_fast(
+        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
+    ) -> InlineCall | Answered | None:
+        """Serve the usual range or put from bytes to bytes; None for any other request."""
         if self._fast_path is not None and (front_bytes := self._fast_path.front_bytes(body, Encoding.JSON)):
             answer = self._answer_at_once(body[front_bytes:], len(body))
             if answer is not None:
@@ -156,18 +175,7 @@ class UnaryHandler:
             write = _FastWriteCall(self, fast_write, connection, request.headers, body[:front_bytes], anonymous)
             if write.repeat(body[front_bytes:], len(body)) is not None:
                 return write
-        try:
-            decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # most are short, and spared a call
-            message: object = decode_soon(self.request_class, body)
-        except JsonError:
-            return None
-        if message is None:
-            return None
-        call = self._inline_class(self, connection, request.headers, message, anonymous)
-        if not call.begin():
-            return None
-        self._calls.received_bytes += len(body)
-        return call
+        return None
 
     async def call_and_discard(self, body: bytes, context: CallContext) -> None:
         """Make a call whose client is gone, and drop the result."""

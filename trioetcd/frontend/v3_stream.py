@@ -235,14 +235,14 @@ class StreamHandler:
         return rpc is not None and rpc.steps is not None and not rpc.is_observed
 
     def begin(
-        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
+        self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
     ) -> InlineCall | None:
-        """Start the call of a request with plain header fields inline. None: nothing was started, use `handle`."""
+        """Start a call inline. None: nothing was started, use `handle`."""
         assert self._unary_rpc is not None, "only an inline handler is asked"
         message = self._decode_only(body)
         if message is None:
             return None
-        call = _OnlyAnswer(self, self._unary_rpc, connection, request.headers, message, anonymous)
+        call = _OnlyAnswer(self, self._unary_rpc, connection, request.headers, message, context)
         if not call.begin():
             return None
         self._count_request(body)

@@ -60,13 +60,22 @@ class Admission:
         return self._unary(rpc, rule, method)
 
     def protect_steps(self, rpc: Rpc, steps: TwoSteps) -> TwoSteps:
-        """The fast path: the two steps of a method. Raises `WouldBlock` for calls that need the checks of `protect`."""
+        """Put the checks before the two steps of a method. `WouldBlock` leaves a call to the method of `protect`.
+
+        A read is decided by its second step, in the turn in which it is answered.
+        """
         rule, begin = RULES.get(rpc.grpc_path), steps.begin
+        is_decided_before = rule not in (Rule.READ, Rule.APPLY)
         authenticator, leadership, membership = self._authenticator, self._leadership, self._membership
 
         def begin_admitted(request: object, context: CallContext, waiter: Waiter) -> bool:
-            if membership.is_learner or authenticator.is_on() or (context.require_leader and not leadership.has_leader):
+            if membership.is_learner or (context.require_leader and not leadership.has_leader):
                 raise WouldBlock("whether this call is admitted takes more than a glance")
+            if authenticator.machine.auth.enabled:
+                if not authenticator.is_known(context):
+                    raise WouldBlock("the entry that grants the token is not applied here yet")
+                if is_decided_before:
+                    self._check_rule(rule, request, context)
             return begin(request, context, waiter)
 
         def refuse(_: object, __: CallContext, ___: Waiter) -> bool:
@@ -140,9 +149,12 @@ class Admission:
             raise ApiError.of(ErrorKind.NO_LEADER)
 
     async def _check_caller(self, rule: Rule | None, request: object, context: CallContext) -> None:
+        await self._authenticator.wait_known(context)
+        self._check_rule(rule, request, context)
+
+    def _check_rule(self, rule: Rule | None, request: object, context: CallContext) -> None:
         """Apply the parts of a rule that are decided before the service sees the call."""
         authenticator = self._authenticator
-        await authenticator.wait_known(context)
         if rule is Rule.USER:
             authenticator.check_user(context)
         elif rule is Rule.ROOT:

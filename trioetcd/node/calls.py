@@ -41,6 +41,10 @@ class CallContext(NamedTuple):
     traceparent: str | None = None
     http_certificate_user: str | None = None
 
+    def with_metadata(self, metadata: CallContext) -> CallContext:
+        """This context of a connection, with `token` and `require_leader` of a call; a third of `_replace`'s cost."""
+        return tuple.__new__(CallContext, metadata[:2] + self[2:])
+
     def __repr__(self) -> str:
         """Without the token, which opens what its user may do."""
         has_token = self.token is not None

@@ -424,13 +424,7 @@ class GrpcSession:
         route = stream.head.memo
         if route is None:
             route = stream.head.memo = self._find_route(stream.head)
-        caller, context = self._caller, route.context
-        if context is ANYONE:
-            context = caller
-        else:
-            context = context._replace(
-                remote=caller.remote, certificate_user=caller.certificate_user, encoding=caller.encoding
-            )
+        context = self._caller if route.context is ANYONE else self._caller.with_metadata(route.context)
         if stream.encoded_varying is not None:
             try:
                 timeout_seconds(stream)

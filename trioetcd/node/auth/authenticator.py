@@ -99,14 +99,15 @@ class Authenticator:
         if self.machine.auth.enabled:
             self.machine.auth.check_root(self.identify(context))
 
+    def is_known(self, context: CallContext) -> bool:
+        """True if `wait_known` has nothing to wait for."""
+        return context.token is None or self._tokens.awaited_index(context.token) <= self.machine.applied.index
+
     async def wait_known(self, context: CallContext) -> None:
         """Wait until this member has applied the entry that granted the token: so a new token works on all members.
 
         Waits no longer than the request timeout. The token itself is checked later, not here.
         """
-        if context.token is None or not self.is_on():
-            return
-        index = self._tokens.awaited_index(context.token)
-        if index > self.machine.applied.index:
+        if context.token is not None and self.is_on() and not self.is_known(context):
             with trio.move_on_after(self._timeout_seconds):
-                await self._wait_applied(index)
+                await self._wait_applied(self._tokens.awaited_index(context.token))

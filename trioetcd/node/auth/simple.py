@@ -9,19 +9,22 @@ from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
 from string import ascii_letters
-from typing import Final, NamedTuple
+from typing import Final
 
 from trioetcd.storage.auth.access import AuthInfo
 
 LETTERS: Final = 16
 TTL_SECONDS_DEFAULT: Final = 300
 """etcd's default, also for `--auth-token-ttl=0`."""
-_INDEX_MAX: Final = 2**64 - 1
+_INDEX_DIGITS_MAX: Final = len(str(2**64))
 
 
-class _Kept(NamedTuple):
-    username: str
-    expires_at: float
+class _Kept:
+    __slots__ = ("expires_at", "info")
+
+    def __init__(self, username: str, expires_at: float) -> None:
+        self.info = AuthInfo(username, 0)  # as it was last asked for
+        self.expires_at = expires_at
 
 
 class KeptTokens:
@@ -45,9 +48,11 @@ class KeptTokens:
         if kept.expires_at <= now:
             self._drop_expired(now)
             return None
-        self._kept[token] = _Kept(kept.username, now + self._ttl_seconds)
+        kept.expires_at = now + self._ttl_seconds
         self._kept.move_to_end(token)
-        return AuthInfo(kept.username, revision)
+        if kept.info.revision != revision:
+            kept.info = AuthInfo(kept.info.username, revision)
+        return kept.info
 
     def choose(self) -> str:
         """Sixteen letters: 91 bits."""
@@ -60,7 +65,7 @@ class KeptTokens:
     def awaited_index(self, token: str) -> int:
         """The number behind the dot; 0 in what is no token."""
         letters, _, index = token.partition(".")
-        if not letters or not index.isascii() or not index.isdigit() or len(index) > len(str(_INDEX_MAX)):
+        if not letters or not index.isascii() or not index.isdigit() or len(index) > _INDEX_DIGITS_MAX:
             return 0
         return int(index)
 
@@ -77,7 +82,7 @@ class KeptTokens:
 
     def drop_user(self, username: str) -> None:
         """Drop the tokens of a user."""
-        for token in [token for token, kept in self._kept.items() if kept.username == username]:
+        for token in [token for token, kept in self._kept.items() if kept.info.username == username]:
             del self._kept[token]
 
     def drop_all(self) -> None:
