@@ -9,7 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.storage.applying import do
+from tests.storage.applying import entry as next_entry
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage import leases
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import Committed, StateMachine, Tell
@@ -343,3 +346,27 @@ def test_a_deletion_that_begins_while_watchers_catch_up_is_told(monkeypatch: pyt
 def keys_told(stream: WatchStream) -> list[bytes]:
     told = [one for one in iter(stream.take, None) if isinstance(one, WatchDelivery)]
     return [event.kv.key for one in told for event in one.response(m.ResponseHeader()).events]
+
+
+def test_an_entry_is_answered_whose_large_deletion_is_refused() -> None:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
+    do(machine, *(m.PutRequest(key=key) for key in KEYS))
+    do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
+    results = []
+    refused = next_entry(machine, m.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True))
+    run_whole(machine.apply_in_slices(refused, tell=lambda _, found: results.extend(found)))
+    assert results == [ApiError.of(ErrorKind.CORRUPT)]
+
+
+def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() -> None:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
+    do(machine, *(m.PutRequest(key=key) for key in KEYS))
+    results = []
+    large = m.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[5], prev_kv=True)
+    long = next_entry(machine, large, *(m.DeleteRangeRequest(key=key) for key in KEYS[5:]))
+    writing = machine.write_behind()  # as it runs for an earlier entry
+    for _ in machine.apply_in_slices(long, tell=lambda _, found: results.extend(found)):
+        next(writing)
+    for write in filter(None, writing):
+        write()
+    assert [kv.key for kv in results[0].prev_kvs] == KEYS[:5]

@@ -247,6 +247,8 @@ class StateMachine:
             before, pending = store.revision, len(store.pending_deletions)
             store.late_revisions = self._look_up_later(request.op, lookups)
             results.append(self._run(request))
+            if store.late_revisions is not None and store.revision == before:
+                lookups.pop()  # it was refused
             store.late_revisions = None
             if deletions := store.pending_deletions[pending:]:
                 self.watch_hub.leave_to_store(before + 1, deletions)
@@ -290,7 +292,8 @@ class StateMachine:
         is_more = True
         while is_more:
             batch = self._engine.large_batch()
-            while self._is_within_entry or store.pending_deletions:
+            while self._has_work_left():
+                yield from self._answer_late()
                 for _ in store.finish_deletions(batch):
                     yield from self._answer_late()
                     yield None
@@ -304,8 +307,11 @@ class StateMachine:
             writes.forget()
             store.unwritten_from = revision + 1
             self.watch_hub.written()
-            is_more = self._is_within_entry or bool(store.pending_deletions) or len(writes) > size
+            is_more = self._has_work_left() or len(writes) > size
         store.end_deletion()
+
+    def _has_work_left(self) -> bool:
+        return self._is_within_entry or bool(self.store.pending_deletions or self._late_answers)
 
     def _answer_late(self) -> Steps[None]:
         """Find the revisions of deleted keys that clients wait for: history has them."""
