@@ -13,6 +13,7 @@ complete text begins with a value, `check` that it is exactly one.
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Final, NamedTuple
 
 from trioetcd.api import go_text
@@ -133,8 +134,9 @@ def _with_flat(value: bytes) -> bytes:
 
 
 _SIMPLE: Final = _with_flat(_SCALAR) + b","
-_ELEMENTS: Final = re.compile(rb"(?:%b){0,256}" % _SIMPLE)
-_MEMBERS: Final = re.compile(rb"(?:%b%b){0,256}" % (_NAME, _SIMPLE))
+_ELEMENTS: Final = rb"(?:%b){0,256}" % _SIMPLE
+_MEMBERS: Final = rb"(?:%b%b){0,256}" % (_NAME, _SIMPLE)
+_compiled: Final = cache(re.compile)  # when they are first needed: it takes 12 ms
 _LEAPS: Final = {
     ("value", "element"): _ELEMENTS,
     ("first element", "element"): _ELEMENTS,
@@ -177,7 +179,7 @@ class Scanner:
                     break
             elif state in _LEAP_STATES and self._open:
                 leap = _LEAPS.get((state, self._open[-1]))
-                run = leap.match(data, position, end) if leap is not None else None
+                run = _compiled(leap).match(data, position, end) if leap is not None else None
                 if run is not None and run.end() > position:
                     position = run.end()
                     state = "key" if self._open[-1] == "key" else "value"

@@ -136,10 +136,10 @@ class LevelEngine:
             raise self._failure
         try:
             changes = self._database.write_batch(sync=sync)
-            put, delete = changes.put, changes.delete
+            put = changes.put
             for key, value in batch:
                 if value is None:
-                    delete(key)
+                    changes.delete(key)
                 else:
                     put(key, value)
             if sync:
