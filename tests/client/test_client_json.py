@@ -225,3 +225,26 @@ async def test_a_line_that_is_no_watch_response_is_said_to_be_so() -> None:
     async with cluster_of(handle) as (client, _), client.watch("k") as watch:
         with pytest.raises(etcd.ProtocolError, match="not a WatchResponse: invalid character '<'"):
             await watch.__anext__()
+
+
+@pytest.mark.parametrize("retry_seconds", [0, 30])
+async def test_a_call_that_outlives_its_client_is_unavailable(autojump_clock, retry_seconds) -> None:
+    ours, theirs = trio.testing.memory_stream_pair()
+
+    async def open_stream(_: object) -> trio.abc.Stream:
+        return ours
+
+    async def call(client: etcd.Client) -> None:
+        with pytest.raises(etcd.Unavailable, match="closed"):
+            await client.get("k")
+
+    endpoints = ["http://one:1", "http://two:1"]
+    async with trio.open_nursery() as nursery:
+        async with etcd.connect(
+            endpoints, open_stream=open_stream, transport="json", retry_seconds=retry_seconds
+        ) as client:
+            nursery.start_soon(call, client)
+            await theirs.receive_some()
+        await theirs.aclose()
+    with pytest.raises(RuntimeError, match="closed"):
+        await client.get("k")

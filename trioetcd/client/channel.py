@@ -205,7 +205,7 @@ class Channel:
         backoff, deadline = Backoff(self._random), self.retry_deadline()
         if failure.may_be_starting:
             deadline = max(deadline, trio.current_time() + _START_SECONDS)
-        while await backoff.wait_until(deadline):
+        while await backoff.wait_until(deadline) and not self._links.preferred.closed:
             try:
                 return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
             except _NobodyServes as error:
@@ -221,6 +221,8 @@ class Channel:
                 answer = await link.call(method, request, token, repeatable=repeatable)
             except (CannotConnect, *BROKEN, EtcdError) as error:
                 self._judge(link, error, failures, repeatable=repeatable)
+                if link.closed:
+                    break
             else:
                 self._links.preferred = link
                 assert isinstance(answer, response_type)

@@ -103,6 +103,7 @@ class Link:
             except BROKEN:
                 if connection.usable or not (repeatable and was_kept):
                     raise
+        self._raise_if_closed()
         async with self._json_calls:
             return await self._call_json(method, request, token, repeatable=repeatable)
 
@@ -146,6 +147,7 @@ class Link:
     async def _take_for_stream(self) -> GrpcConnection | JsonConnection:
         if self._has_grpc and (taken := await self._take_grpc()) is not None:
             return taken[0]
+        self._raise_if_closed()
         return await self._take_kept() or await self._dial_json()
 
     async def aclose(self) -> None:
@@ -255,7 +257,8 @@ class Link:
         return True
 
     async def _open_json(self) -> JsonConnection:
-        self._raise_if_closed()
+        if self.closed:
+            raise CannotConnect("this client was closed meanwhile")
         try:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_stream(self.endpoint)
