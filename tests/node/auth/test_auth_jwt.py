@@ -127,7 +127,7 @@ def test_what_is_remembered_is_bounded() -> None:
     tokens = signed("HS256", "secret")
     for number in range(1200):
         assert tokens.find(tokens.issue("", f"user{number}", 1), 1) is not None
-    assert len(tokens._checked) == 1024  # how much it remembers cannot be seen from outside
+    assert tokens._check_once.cache_info().currsize == 1024  # how much it remembers cannot be seen from outside
 
 
 @pytest.mark.parametrize("public", ["rsa.pub", "rsa.crt"])
@@ -229,3 +229,23 @@ def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
 def test_keys_that_are_no_use_refuse_the_start(method: str, private: str, public: str, reason: str) -> None:
     with pytest.raises(StartRefused, match=reason):
         signed(method, private, public)
+
+
+def test_a_token_that_is_refused_again_and_again_costs_one_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    wall = Wall()
+    tokens = signed("RS256", "rsa", wall=wall)
+    expired = tokens.issue("", "alice", 3)
+    wall.now += 301
+    foreign = signed("RS256", "other", wall=wall).issue("", "alice", 3)
+    verify, checks = jwt.algorithms.RSAAlgorithm.verify, []
+    monkeypatch.setattr(jwt.algorithms.RSAAlgorithm, "verify", lambda *args: checks.append(args) or verify(*args))
+    assert [tokens.find(token, 3) for token in 5 * [expired, foreign]] == 10 * [None]
+    assert len(checks) == 2
+
+
+def test_a_token_that_the_library_fails_on_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise RecursionError("as PyJWT 2.11 does for a header of 1,200 brackets")
+
+    monkeypatch.setattr(jwt.PyJWS, "decode_complete", fail)
+    assert signed("RS256", "rsa").find("a.b.c", 3) is None

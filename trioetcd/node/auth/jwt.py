@@ -8,8 +8,10 @@ remembered until it expires: checking a signature costs as much as answering the
 
 from __future__ import annotations
 
+import math
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeGuard
 
@@ -39,6 +41,7 @@ _KEY_TYPES: Final[dict[str, tuple[type, ...]]] = {
 
 class _Checked(NamedTuple):
     info: AuthInfo
+    begins_at: float
     expires_at: float
 
 
@@ -54,38 +57,27 @@ class SignedTokens:
         self._jws = jwt.PyJWS(algorithms=[self._name])
         self._algorithm = self._jws.get_algorithm_by_name(self._name)
         self._private_key, self._public_key = _load_keys(config, self._algorithm, read_file)
-        self._checked: dict[str, _Checked] = {}
+        # Also of tokens that are refused: a busy client's thousand calls with an expired one took 0.7 s.
+        self._check_once = lru_cache(_REMEMBERED_MAX)(self._check)
 
     def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # the token says at which it was made
         """Return the user of a token, and the auth revision that it was made at."""
-        checked = self._checked.get(token)
-        now = self._wall_seconds()
-        if checked is None:
-            checked = self._check(token, now)
-            if checked is None:
-                return None
-            if len(self._checked) >= _REMEMBERED_MAX:
-                del self._checked[next(iter(self._checked))]
-            self._checked[token] = checked
-        elif checked.expires_at <= now:
-            del self._checked[token]
+        checked = self._check_once(token) if len(token) <= _TOKEN_LETTERS_MAX else None
+        if checked is None or not checked.begins_at <= self._wall_seconds() < checked.expires_at:
             return None
         return checked.info
 
-    def _check(self, token: str, now: float) -> _Checked | None:
-        if len(token) > _TOKEN_LETTERS_MAX:
-            return None
+    def _check(self, token: str) -> _Checked | None:
+        """The claims of a token that this key has signed."""
         try:
             parts = self._jws.decode_complete(token, options={"verify_signature": False})  # which is done below
-        except (ValueError, jwt.PyJWTError):
+            header = parts["header"]
+            if header.get("alg") != self._name or "crit" in header or "b64" in header:
+                return None
+            is_signed = self._algorithm.verify(token.rpartition(".")[0].encode(), self._public_key, parts["signature"])
+        except Exception:  # noqa: BLE001 # the caller is refused; raised within a round, it would end the member
             return None
-        header = parts["header"]
-        if header.get("alg") != self._name or "crit" in header or "b64" in header:
-            return None
-        signed = token.rpartition(".")[0].encode()
-        if not self._algorithm.verify(signed, self._public_key, parts["signature"]):
-            return None
-        return _read_claims(parts["payload"], now)
+        return _read_claims(parts["payload"]) if is_signed else None
 
     def choose(self) -> str:
         """Nothing is kept."""
@@ -116,7 +108,7 @@ class SignedTokens:
         """Signed tokens live as long as they say, as in etcd."""
 
 
-def _read_claims(payload: bytes, now: float) -> _Checked | None:
+def _read_claims(payload: bytes) -> _Checked | None:
     """The claims that count. etcd releases have panicked on some that were missing (its issue 15676)."""
     try:
         claims = orjson.loads(payload)
@@ -127,10 +119,10 @@ def _read_claims(payload: bytes, now: float) -> _Checked | None:
     username, revision, expires_at = claims.get("username"), claims.get("revision"), claims.get("exp")
     if not isinstance(username, str) or not _is_number(revision) or not _is_number(expires_at):
         return None
-    begins_at = claims.get("nbf", now)
-    if expires_at <= now or not _is_number(begins_at) or begins_at > now:
+    begins_at = claims.get("nbf", -math.inf)
+    if not _is_number(begins_at):
         return None
-    return _Checked(AuthInfo(username, int(revision)), expires_at)
+    return _Checked(AuthInfo(username, int(revision)), begins_at, expires_at)
 
 
 def _is_number(value: object) -> TypeGuard[float]:
