@@ -12,6 +12,7 @@ from bench.lines import Line, table
 Told = dict[str, dict[str, Any]]
 SETTINGS = {
     "three": ", three members",
+    "auth": ", with auth",
     "h11": ", --http-engine h11",
     "neighbours": ", busy neighbours",
     "quota": ", half a processor",

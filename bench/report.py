@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.charts import bars, curves
-from bench.floors import floors_table
+from bench.floors import SETTINGS, floors_table
 from bench.lines import Line, meanings
 from bench.load import METHOD
 from bench.pieces import PIECES, Piece
@@ -105,7 +105,7 @@ def _bars(piece: str, lines: Sequence[Line]) -> list[tuple[str, dict[str, float]
     """One row for each workload, at the number of connections that says most: 64, or the only one."""
     shown = [line for line in lines if not line.paced and line.connections in (4, 16, 64, None)]
     chosen = {line.workload: line for line in shown}  # lines stand in the order of their connections, so the most win
-    suffix = {"three": ", three members", "h11": ", h11"}.get(piece, "")
+    suffix = SETTINGS.get(piece, "")
     return [
         (f"{name}{suffix}", {kind: line.median(kind, "rate") for kind in line.samples if line.samples[kind]})
         for name, line in chosen.items()

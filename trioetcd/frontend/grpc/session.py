@@ -155,7 +155,6 @@ class GrpcSession:
         self._stream = stream
         self._inline_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self.inline_calls = InlineCalls() if self._inline_stream is None else self._inline_stream.calls
-        """Count a call that waits without a task (1), or that has ended (-1)."""
         self._find_route = find_route
         self._caller = caller
         self._sessions = sessions

@@ -17,7 +17,7 @@ class Rule(Enum):
     USER = "any user may; decided before the service sees the call"
     ROOT = "users with the root role may; decided before the service sees the call"
     BEFORE = "the request's permissions, before the service sees the call"
-    READ = "the request's permissions, by the service before it reads and again before the answer leaves"
+    READ = "the request's permissions, by the service before it reads; again if the answer leaves in a later turn"
     APPLY = "the request's permissions, where all members decide alike: when it is applied"
     WITHIN = "the permissions of the reads, writes and watches that the service is made of"
 
