@@ -370,3 +370,18 @@ def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() 
     for write in filter(None, writing):
         write()
     assert [kv.key for kv in results[0].prev_kvs] == KEYS[:5]
+
+
+def test_a_revocation_leaves_the_keys_of_a_later_deletion_alone() -> None:
+    """Short parts of the index are joined, one after the other, up to those that the deletion shares."""
+    machine = StateMachine.open(engine=MemoryEngine())
+    keys = [b"%05d" % number for number in range(7000)]
+    do(machine, m.LeaseGrantRequest(ID=1, TTL=99))
+    do(machine, *(m.PutRequest(key=key, lease=int(at >= 3550 and at % 2 == 0)) for at, key in enumerate(keys)))
+    apply_whole(machine, next_entry(machine, m.DeleteRangeRequest(key=keys[2050], range_end=keys[3550])))
+    write_all(machine)
+    for request in (m.LeaseRevokeRequest(ID=1), m.DeleteRangeRequest(key=keys[0], range_end=keys[2020])):
+        apply_whole(machine, next_entry(machine, request))
+    write_all(machine)
+    for state in (machine, StateMachine.open(engine=machine.engine)):
+        assert state.store.index.live(b"", None) == keys[2020:2050] + keys[3551::2]

@@ -149,6 +149,7 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
             self.remove_run(keys)
         else:
             for key in keys:
+                self.own(key, key)  # after each join another part is the one before
                 self.remove(key)
 
     def add_run(self, keys: list[bytes]) -> None:
