@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.node.maintenance.test_cluster_maintenance import read_snapshot
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Client, EtcdError, delete_op, get_op, mod_revision_of, put_op
@@ -138,3 +139,20 @@ async def test_nothing_waits_for_the_engine_behind_a_large_deletion(autojump_clo
         assert [member.parts.leadership.lead for member in cluster.members] == [leader.id] * 3
         assert leader.parts.leadership.term == term
         assert len({member.parts.machine.digest() for member in cluster.members}) == 1
+
+
+@pytest.mark.parametrize("asked", ["snapshot", "hash", "hash after a compaction"])
+async def test_what_reads_the_engine_has_all_that_was_acknowledged(autojump_clock: MockClock, asked: str) -> None:
+    async with MemoryCluster(1, slice_size=SliceSize(keys=4, deletions=2)) as cluster:
+        (member,) = cluster.members
+        for key in KEYS:
+            await member.client.put(key, "")
+        member.thread_seconds = 4.0  # for so long the engine is behind
+        await member.client.delete("k", prefix=True)
+        revision = (await member.client.put("acknowledged", "")).header.revision
+        if asked == "snapshot":
+            assert b"acknowledged" in await read_snapshot(member)
+            return
+        if asked != "hash":
+            await member.client.compact(revision)
+        assert (await member.client.call(m.HashKVRequest())).hash_revision == revision

@@ -103,6 +103,7 @@ class StateMachine:
     """
 
     applied: AppliedPosition  # moved only here, in the batch that has the state up to it
+    written: AppliedPosition  # that of the engine; before `applied` while a large deletion is written behind
     store: MvccStore
     leases: Leases
     # Those of the table PARTS:
@@ -142,7 +143,7 @@ class StateMachine:
     def _load(self, engine: Engine, scanned: Scanned | None = None) -> None:
         self._engine = engine
         self._writes = PendingWrites(engine)
-        self.applied = self._written = _load_position(engine)
+        self.applied = self.written = _load_position(engine)
         if engine.get(FORMER_POSITION) is not None:
             self._writes.delete(FORMER_POSITION)
         self._conf_state_bytes: bytes = msgpack.packb(self.applied.conf_state)
@@ -299,13 +300,13 @@ class StateMachine:
                     yield None
                 yield None
             self._put_position()
-            revision, leaving = store.revision, writes.leave()
+            position, revision, leaving = self.applied, store.revision, writes.leave()
             for start in range(0, len(leaving), size):
                 batch.add(leaving[start : start + size])
                 yield None
             yield batch.write
             writes.forget()
-            store.unwritten_from = revision + 1
+            self.written, store.unwritten_from = position, revision + 1
             self.watch_hub.written()
             is_more = self._has_work_left() or len(writes) > size
         store.end_deletion()
@@ -397,7 +398,7 @@ class StateMachine:
         started = self._clock()
         self._writes.flush(sync=sync)
         self._observe_write(self._clock() - started)
-        self._written = self.applied
+        self.written = self.applied
         if self.store.changes:
             self.watch_hub.publish(self.store.take_changes())
 
@@ -510,7 +511,7 @@ class StateMachine:
     @property
     def is_written(self) -> bool:
         """True if the engine has all that is applied. While a large entry is written behind it has not."""
-        return self._written is self.applied
+        return self.written is self.applied
 
     def scan(self, engine: Engine) -> Steps[Scanned]:
         """Look through an engine's records, in slices, for `reload`. The engine may be closed then."""

@@ -9,6 +9,7 @@ import msgpack
 import trio
 
 from trioetcd.api.errors import ApiError
+from trioetcd.node.maintenance.written import wait_written
 from trioetcd.node.turns import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
@@ -24,6 +25,8 @@ async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool =
     ends the process.
     """
     while True:
+        if not 0 < revision <= machine.store.written_revision:
+            await wait_written(machine)
         machine.engine.check_files()
         try:
             store = machine.store

@@ -19,6 +19,7 @@ from trioetcd.node.maintenance.downgrade import Downgrades, parse_minor
 from trioetcd.node.maintenance.hashing import hash_keys, hash_state
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.maintenance.written import wait_written
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.engine import EngineClosed
@@ -123,6 +124,7 @@ class MaintenanceService:
         """Iterate over the state as of now, for a file that a cluster can be made from; learners have it too."""
         from trioetcd.node.maintenance.snapshot_stream import snapshot_blobs  # noqa: PLC0415 # no start waits for it
 
+        await wait_written(self._machine)
         with self._machine.engine.view() as view:
             try:
                 async with aclosing(snapshot_blobs(view, self._storage_version())) as blobs:
