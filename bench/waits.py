@@ -27,7 +27,7 @@ PUTS_A_TRANSACTION: Final = 128
 PAUSE_SECONDS: Final = 0.002
 AFTER_SECONDS: Final = 0.5  # what a large request leaves behind may still hold up others
 AFTER_SECONDS_A_KEY: Final = 10e-6  # the same of a deletion, whose work goes on behind its answer
-SILENCE_SECONDS_MAX: Final = 120.0
+SILENCE_SECONDS_MAX: Final = 300.0
 LEASE: Final = 77
 PROBED_KEY: Final = b64(b"probe")
 
@@ -164,7 +164,7 @@ class Waits:
         self._probes: dict[str, Probe] = {}
 
     def run(self) -> None:
-        """Fill, read in every way, delete; fill again on a lease, and revoke that."""
+        """Fill, read in every way, delete, compact; fill again on a lease, and revoke that."""
         address = self._leader.address
         _fill(address, self._count)
         everything = {"key": b64(b"waits/"), "range_end": b64(b"waits0")}
@@ -179,6 +179,9 @@ class Waits:
             self.measure("watch from the first revision", partial(run_large, address, request, last))
             delete = http_request("/v3/kv/deleterange", everything)
             self.measure("deletion of all", lambda: run_large(address, delete), deleted=self._count)
+            now = status(self._leader)["header"]["revision"]
+            compact = http_request("/v3/kv/compaction", {"revision": now, "physical": True})
+            self.measure("compaction of all", partial(run_large, address, compact))
         generator.send_all(address, [http_request("/v3/lease/grant", {"ID": LEASE, "TTL": 36_000})])
         _fill(address, self._count, LEASE)
         with ExitStack() as stack:
