@@ -47,6 +47,11 @@ def _json_front_bytes(request: bytes) -> int:
     return 9 if request[:9] == b'{"key": "' else 0
 
 
+def _put_front_bytes(request: bytes) -> int:
+    """As `_json_front_bytes`, but 0 for more than two fields: to find a lease only in `begin` costs it a tenth more."""
+    return _json_front_bytes(request) if request.find(b",") == request.rfind(b",") else 0
+
+
 def key_of_json(rest: bytes) -> bytes | None:
     """The key in the rest of a request in JSON; None if there is more, or it is written unusually.
 
@@ -110,7 +115,7 @@ def fast_put(*, proposals: Proposals, quota: Quota, headers: Headers) -> FastWri
         proposals.enqueue(put, waiter)
         return True
 
-    return FastWrite(_json_front_bytes, begin, headers.put_response_json)
+    return FastWrite(_put_front_bytes, begin, headers.put_response_json)
 
 
 def _encode_start(header: m.ResponseHeader, encoding: Encoding) -> bytes:
