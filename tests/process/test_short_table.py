@@ -27,7 +27,10 @@ def cut_table(server: Server) -> str:
     for number in range(KEYS):
         put(server, f"key{number}", f"{number}" * 50_000)
     call(server, "/v3/maintenance/defragment", {}, seconds_max=30)
-    (table,) = server.data_dir.glob("member/db/*.ldb")
+    server.stop()  # what was written lately is read from memory
+    server.spawn()
+    server.wait_ready()
+    table = max(server.data_dir.glob("member/db/*.ldb"), key=lambda file: file.stat().st_size)
     with table.open("r+b") as file:
         file.truncate(4096)
     return table.name
