@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from bench.instructions import title_of
 from bench.lines import Line, table
 
 Told = dict[str, dict[str, Any]]
@@ -78,12 +79,20 @@ CEILINGS = (
     ("catch-up", "start and catch-up with a snapshot", "snapshot_seconds", 1),
 )
 """Piece, description, name of the figure, and its greatest ratio."""
+INSTRUCTIONS = {
+    ("put", 1, 1, "leader"): 400,
+    ("range", 1, 1, "leader"): 90,
+    ("put", 64, 1, "leader"): 55,
+    ("range", 64, 1, "leader"): 30,
+    ("put", 1, 3, "follower"): 220,
+}
+"""Thousands at most, by workload, connections, members and role. These are no ratios."""
 
 
 def floors_table(told: Told) -> str:
     """A row for each floor that was measured."""
     rows = [row for floor in FLOORS if (row := floor.row(told))]
-    rows += [*_failover(told), *_ceilings(told)]
+    rows += [*_failover(told), *_ceilings(told), *_instructions(told)]
     return table(("trioetcd / etcd", "floor", "measured", ""), rows) if rows else "Nothing of it was measured."
 
 
@@ -100,6 +109,13 @@ def _ceilings(told: Told) -> Iterator[tuple[str, str, str, str]]:
         members = told.get(piece, {}).get("members", {})
         if len(members) == 2:
             yield _row(what, members["trioetcd"][name] / members["etcd"][name], most, at_most=True)
+
+
+def _instructions(told: Told) -> Iterator[tuple[str, str, str, str]]:
+    for line in told.get("instructions", {}).get("costs", ()):
+        if most := INSTRUCTIONS.get((line["workload"], line["connections"], line["members"], line["role"])):
+            what = f"thousand instructions: {title_of(line)}"
+            yield _row(what, line["counts"]["instructions"] / 1e3, most, at_most=True)
 
 
 def _row(what: str, measured: float, floor: float, *, at_most: bool) -> tuple[str, str, str, str]:

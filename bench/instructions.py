@@ -230,13 +230,15 @@ def count(leader: Server, counters: dict[str, Counter], load: Load) -> dict[str,
         }
 
 
+def title_of(line: dict[str, Any]) -> str:
+    """The operation, and on several members whose share of it."""
+    return f"{line['workload']} at {line['connections']}" + (f", {line['role']} of 3" if line["members"] > 1 else "")
+
+
 def page(told: dict[str, Any]) -> str:
     """Thousands of instructions, and bytecodes by layer."""
     costs = told["costs"]
-    titles = [
-        f"{line['workload']} at {line['connections']}" + (f", {line['role']} of 3" if line["members"] > 1 else "")
-        for line in costs
-    ]
+    titles = [title_of(line) for line in costs]
     counts = [line["counts"] for line in costs]
     rows = [
         ("instructions, thousands", *(f"{each['instructions'] / 1e3:,.0f}" for each in counts)),
