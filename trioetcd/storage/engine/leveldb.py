@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -166,7 +167,7 @@ class LevelEngine:
 
     def large_batch(self) -> LevelBatch:
         """See `Engine`."""
-        return LevelBatch(self._database.write_batch(), self._write_large)
+        return LevelBatch(self._database.write_batch, self._write_large)
 
     def _write_large(self, changes: Any) -> None:
         if self._failure is not None:
@@ -261,15 +262,21 @@ class LevelEngine:
 
 
 class LevelBatch:
-    """A `LargeBatch`: LevelDB's own, which takes no more memory than its bytes."""
+    """A `LargeBatch`, gathered in small batches of LevelDB's, which take no more memory than their bytes.
 
-    def __init__(self, changes: Any, write: Callable[[Any], None]) -> None:
-        self._changes = changes
+    One batch would move all it has whenever it doubles: 140 ms at a million tombstones.
+    """
+
+    def __init__(self, new_batch: Callable[[], Any], write: Callable[[Any], None]) -> None:
+        self._new_batch = new_batch
         self._write = write
+        self._pieces: deque[Any] = deque()
 
     def add(self, batch: Batch, /) -> None:
         """See `LargeBatch`."""
-        put, delete = self._changes.put, self._changes.delete
+        piece = self._new_batch()
+        self._pieces.append(piece)
+        put, delete = piece.put, piece.delete
         for key, value in batch:
             if value is None:
                 delete(key)
@@ -278,7 +285,13 @@ class LevelBatch:
 
     def write(self) -> None:
         """See `LargeBatch`."""
-        self._write(self._changes)
+        whole = self._new_batch()
+        # This reserves the memory. plyvel lets other threads run during a `put`, but not during an `append`.
+        whole.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
+        whole.clear()
+        while self._pieces:
+            whole.append(self._pieces.popleft())
+        self._write(whole)
 
 
 class LevelView:
