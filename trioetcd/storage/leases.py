@@ -13,12 +13,14 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
+from zlib import crc32
 
 import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine import Reader
+from trioetcd.storage.mvcc.shards import SHARDS, Shards
 from trioetcd.storage.mvcc.untracked import SortedKeys, untracked
 from trioetcd.storage.schema import LEASE_PREFIX, id_key, prefix_end, unsigned_id
 from trioetcd.storage.writes import PendingWrites
@@ -96,7 +98,7 @@ class Lease:
 class Leases:
     """All leases. Changed only by apply; `on_granted` and the other callbacks tell the lessor, which has the clock."""
 
-    def __init__(self, *, writes: PendingWrites, leases: dict[int, Lease], leased: dict[bytes, Lease]) -> None:
+    def __init__(self, *, writes: PendingWrites, leases: dict[int, Lease], leased: Shards[Lease]) -> None:
         """Start with the leases of an engine, and the keys that are attached to them."""
         self._writes = writes
         self._leases = leases
@@ -176,23 +178,23 @@ class Leases:
 
     def attach(self, lease_id: int, key: bytes) -> None:
         """Attach a key to an existing lease; a put with a missing one is refused before."""
-        lease = self._lease_of[key] = self._leases[lease_id]
+        lease = self._lease_of[crc32(key) % SHARDS][key] = self._leases[lease_id]
         lease.attach(key)
 
     def detach(self, key: bytes) -> None:
         """Detach a key from its lease, if it has one."""
-        lease = self._lease_of.pop(key, None)
+        lease = self._lease_of[crc32(key) % SHARDS].pop(key, None)
         if lease is not None:
             lease.detach([key])
 
     def detach_all(self, keys: Iterable[bytes]) -> None:
         """Detach keys, which are given in order, from their leases, if they have any."""
         lease_of = self._lease_of
-        if not lease_of:
+        if not any(lease_of):
             return
         by_lease: dict[Lease, list[bytes]] = {}
         for key in keys:
-            lease = lease_of.pop(key, None)
+            lease = lease_of[crc32(key) % SHARDS].pop(key, None)
             if lease is not None:
                 by_lease.setdefault(lease, []).append(key)
         for lease, some in by_lease.items():

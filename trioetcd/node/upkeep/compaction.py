@@ -10,8 +10,7 @@ import trio
 from trioetcd.node.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
-PAUSE_SECONDS: Final = 0.01  # etcd's default between batches of 1000 (--experimental-compaction-sleep-interval)
-HASH_PAUSE_SECONDS: Final = 0.002  # as long as a slice of 1000 keys takes: it only reads
+PAUSE_SECONDS: Final = 0.002  # as long as a slice takes; with etcd's 10 ms, history went hardly faster than it can come
 
 
 class Compactor:
@@ -42,16 +41,14 @@ class Compactor:
         while True:
             await self._scheduled.wait()
             started, is_pending = self._clock(), self._machine.store.compaction.is_pending
-            while pause_seconds := self._step():  # noqa: ASYNC110 # it paces work, it waits for nothing
-                await trio.sleep(pause_seconds)
+            while self._step():  # noqa: ASYNC110 # it paces work, it waits for nothing
+                await trio.sleep(PAUSE_SECONDS)
             if is_pending:
                 self._observe(self._clock() - started)
             self._finished.set()
             self._finished = trio.Event()
 
-    def _step(self) -> float:
-        """Hash a slice of the keys, or remove one, and return how long to leave it to others; 0 once all is done."""
+    def _step(self) -> bool:
+        """Hash a slice of the keys, or remove one; return whether more remains."""
         store = self._machine.store
-        if store.compaction_hashes.step():
-            return HASH_PAUSE_SECONDS
-        return PAUSE_SECONDS if store.compaction.step() else 0.0
+        return store.compaction_hashes.step() or store.compaction.step()

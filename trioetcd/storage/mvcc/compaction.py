@@ -39,8 +39,7 @@ class Compaction:
         self.is_awaited: Callable[[], bool] = _nobody_reads
         """Tells if somebody needs the history from `kept_revision` on for a moment longer."""
         self._index = KeyIndex()
-        self._remaining: list[bytes] = []  # keys to look at
-        self._dead_from: bytes | None = None  # then those that are dead, from this one on; then all `compactable`
+        self._remaining: Iterator[bytes] = iter(())  # keys to look at
         self._unremoved: deque[int] = deque()  # revisions that are out of the index, and still in the engine
         self._holders = 0
         self.is_paused = False
@@ -75,8 +74,7 @@ class Compaction:
     def _begin(self) -> None:
         """Begin to remove; a removal under way goes on to the new revision."""
         self.kept_revision = self.revision
-        self._remaining = []
-        self._dead_from = b""
+        self._remaining = self._index.compactable()
 
     def step(self, removals_max: int = _REMOVALS_A_STEP) -> bool:
         """Look at so many keys and remove so many revisions at most, in one engine write; return whether more remains.
@@ -91,21 +89,18 @@ class Compaction:
             if self.is_awaited():
                 return True
             self._begin()
-        unremoved = self._unremoved
-        if not self._remaining and self._dead_from is not None:
-            self._remaining = self._index.dead_from(self._dead_from, removals_max)
-            if self._remaining:
-                self._dead_from = self._remaining[-1] + b"\0"
-            else:  # only now: a dead key that was put before the walk came to it is one of these
-                self._dead_from = None
-                self._remaining = self._index.compactable()
-        for _ in range(min(removals_max, len(self._remaining))):
+        unremoved, is_at_end = self._unremoved, False
+        for _ in range(removals_max):
             if len(unremoved) >= removals_max:
                 break
-            unremoved.extend(self._index.compact(self._remaining.pop(), self.kept_revision))
+            key = next(self._remaining, None)
+            if key is None:
+                is_at_end = True
+                break
+            unremoved.extend(self._index.compact(key, self.kept_revision))
         removed = [record_key(unremoved.popleft()) for _ in range(min(removals_max, len(unremoved)))]
         batch: list[tuple[bytes, bytes | None]] = [(key, None) for key in removed]
-        if not self._remaining and self._dead_from is None and not unremoved:
+        if is_at_end:
             self.finished_revision = self.kept_revision
             batch.append((META_COMPACT_FINISHED, _dump(self.kept_revision)))
         self._engine.write(batch)

@@ -96,7 +96,7 @@ class IndexInDeletion(KeyIndex):
     """The index of the same keys, without those of pending deletions. It shares everything with that index."""
 
     def __init__(self, index: KeyIndex) -> None:
-        self._newest, self._earlier = index._newest, index._earlier  # noqa: SLF001 # it is the same index
+        self.newest_shards, self._earlier = index.newest_shards, index._earlier  # noqa: SLF001 # it is the same index
         self._live, self._dead = index._live, index._dead  # noqa: SLF001
         self.base = index
         self.deletions: list[PendingDeletion] = []

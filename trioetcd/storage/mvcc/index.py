@@ -1,6 +1,6 @@
 """The ordered index of keys: which revisions a key has, and which keys a range holds.
 
-Two dicts hold the revisions (numbers of `mvcc.revision`): the newest of each key, and the earlier ones of those keys
+Two sharded dicts hold the revisions (numbers of `mvcc.revision`): the newest of each key, and the earlier ones of those
 that have any. Two sorted lists hold the keys: those that live now, and those whose newest revision is a tombstone. So
 the common questions (the newest revision of a key, the number of keys in a range now) never look at history, and a
 compaction looks only at keys that have something to remove.
@@ -13,13 +13,18 @@ bytes a key, 3 s to build, 2.8 us to add a revision.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+from typing import TypeVar
+from zlib import crc32
 
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE
+from trioetcd.storage.mvcc.shards import SHARDS, Shards, empty_shards
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.sort_runs import drain
 from trioetcd.storage.mvcc.untracked import SortedKeys, sort_in_slices, untracked
+
+T = TypeVar("T")
 
 FROM_KEY = b"\0"
 """As the end of a range: all keys from its first one on."""
@@ -29,13 +34,11 @@ class KeyIndex:
     """Every retained revision of every key. Ranges are [key, end); an `end` of None is beyond the last key."""
 
     def __init__(self) -> None:
-        self._newest: dict[bytes, int] = {}
-        self._earlier: dict[bytes, list[int]] = {}  # ascending; each list has at least one; keys are those of _newest
+        self.newest_shards: Shards[int] = empty_shards()
+        """A loop over many puts may give keys their first revisions here; `list_as_live` must follow."""
+        self._earlier: Shards[list[int]] = empty_shards()  # ascending; each list has at least one
         self._live = SortedKeys()
-        self._dead = SortedKeys()  # _live and _dead together are the keys of _newest
-        self.add_first = self._newest.setdefault
-        """Give a key its first revision, and return that; `list_as_live` must follow. A key that has revisions is left
-        to `replace`, and another one is returned."""
+        self._dead = SortedKeys()  # _live and _dead together are all keys
 
     @property
     def live_count(self) -> int:
@@ -46,12 +49,14 @@ class KeyIndex:
 
     def add(self, key: bytes, rev: int) -> None:
         """Add a revision newer than all the key has: a value, or a tombstone for a key that lives."""
-        before = self._newest.get(key, NO_REVISION)
-        self._newest[key] = rev
+        shard = crc32(key) % SHARDS
+        newest = self.newest_shards[shard]
+        before = newest.get(key, NO_REVISION)
+        newest[key] = rev
         if not before:
             self._live.add(key)
             return
-        _append(self._earlier, key, before)
+        _append(self._earlier[shard], key, before)
         if before & TOMBSTONE:
             self._dead.remove(key)
             self._live.add(key)
@@ -64,24 +69,26 @@ class KeyIndex:
 
         NO_REVISION: the key was deleted. It must then be given to `list_as_live` before anything looks at ranges.
         """
-        before = self._newest[key]
-        self._newest[key] = rev
-        _append(self._earlier, key, before)
+        shard = crc32(key) % SHARDS
+        newest = self.newest_shards[shard]
+        before, newest[key] = newest[key], rev
+        _append(self._earlier[shard], key, before)
         if before & TOMBSTONE:
             self._dead.remove(key)
             return NO_REVISION
         return before
 
     def list_as_live(self, keys: Sequence[bytes]) -> None:
-        """Put the keys that `add_first` and `replace` have created into the order of all."""
+        """Put the keys that are new in `newest_shards`, or back by `replace`, into the order of all."""
         self._live.add_all(keys)
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
         """Give keys that live, and are in order, their tombstones."""
-        newest, earlier = self._newest, self._earlier
+        newest, earlier = self.newest_shards, self._earlier
         for key, rev in zip(keys, revs, strict=True):
-            _append(earlier, key, newest[key])
-            newest[key] = rev
+            shard = crc32(key) % SHARDS
+            _append(earlier[shard], key, newest[shard][key])
+            newest[shard][key] = rev
         self._live.remove_some(keys)
         self._dead.add_run(keys)
 
@@ -89,23 +96,24 @@ class KeyIndex:
 
     def newest(self, key: bytes) -> int:
         """The revision at which the key has its value now; NO_REVISION if it has none."""
-        rev = self._newest.get(key, NO_REVISION)
+        rev = self.newest_shards[crc32(key) % SHARDS].get(key, NO_REVISION)
         return NO_REVISION if rev & TOMBSTONE else rev
 
     def versions_of(self, key: bytes) -> int:
         """Count the revisions of a key, deletions included."""
-        return (key in self._newest) + len(self._earlier.get(key, ()))
+        shard = crc32(key) % SHARDS
+        return (key in self.newest_shards[shard]) + len(self._earlier[shard].get(key, ()))
 
     def sample(self, count: int) -> tuple[list[bytes], int]:
-        """About so many keys, spread evenly over those there are, and how many each of them stands for."""
-        each = max(1, len(self._newest) // count)
-        return list(islice(self._newest, 0, None, each)), each
+        """About so many keys, spread evenly over those that live, and how many each of them stands for."""
+        each = max(1, len(self._live) // count)
+        return self._live.every(each), each
 
     def at(self, key: bytes, main: int) -> int:
         """The revision at which the key had its value at main revision `main`; NO_REVISION if it had none."""
-        rev = self._newest.get(key, NO_REVISION)
+        rev = self.newest_shards[crc32(key) % SHARDS].get(key, NO_REVISION)
         if rev >> MAIN_SHIFT > main:
-            rev = self._last_up_to(self._earlier.get(key, ()), main)
+            rev = self._last_up_to(self._earlier[crc32(key) % SHARDS].get(key, ()), main)
         return NO_REVISION if rev & TOMBSTONE else rev
 
     @staticmethod
@@ -132,7 +140,8 @@ class KeyIndex:
 
     def live_revisions(self, key: bytes, end: bytes | None, limit: int = 0) -> list[int]:
         """The revisions at which the keys that `live` returns have their values."""
-        return untracked([*map(self._newest.__getitem__, self.live(key, end, limit))])
+        newest = self.newest_shards
+        return untracked([newest[crc32(one) % SHARDS][one] for one in self.live(key, end, limit)])
 
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
         """As `live`, at once for any number of keys; an `IndexInDeletion` has to do all writes from then on."""
@@ -173,26 +182,32 @@ class KeyIndex:
         if dead:
             keys = live + dead
             keys.sort()  # two runs in order, which is what the sort is best at
-        newest, earlier = self._newest, self._earlier
+        newest, earlier = self.newest_shards, self._earlier
         first_after = main + 1 << MAIN_SHIFT
         revs: list[int] = []
         for one in keys:
-            rev = newest[one]
+            shard = crc32(one) % SHARDS
+            rev = newest[shard][one]
             if rev >= first_after:
-                rev = self._last_up_to(earlier.get(one, ()), main)
+                rev = self._last_up_to(earlier[shard].get(one, ()), main)
             if rev and not rev & TOMBSTONE:
                 revs.append(rev)
         return revs
 
     # -- compaction
 
-    def compactable(self) -> list[bytes]:
-        """The keys that a compaction has to look at, but for those of `dead_from`: all others have one revision."""
-        return list(self._earlier)
+    def compactable(self) -> Iterator[bytes]:
+        """Iterate over the keys that a compaction has to look at: all others have one value, and nothing else.
 
-    def dead_from(self, key: bytes, keys_max: int) -> list[bytes]:
-        """The next keys, in order, whose newest revision is a tombstone, and may be all they have."""
-        return list(islice(self._dead.irange(key), keys_max))
+        The index may change meanwhile. A dead key that is put before the walk comes to it has earlier revisions then:
+        so the dead are first.
+        """
+        start = b""
+        while dead := list(islice(self._dead.irange(start), SortedKeys.DEFAULT_LOAD_FACTOR)):
+            yield from dead
+            start = dead[-1] + b"\0"
+        for earlier in self._earlier:
+            yield from list(earlier)
 
     def compact(self, key: bytes, main: int) -> list[int]:
         """Forget what a compaction at `main` removes of the key; return it.
@@ -200,29 +215,30 @@ class KeyIndex:
         Kept are all changes at `main` and after it (who watches from there has to see them, deletions too), and what
         was the key's value at `main` if an earlier change made it.
         """
-        newest = self._newest.get(key, NO_REVISION)
+        shard = crc32(key) % SHARDS
+        newest = self.newest_shards[shard].get(key, NO_REVISION)
         if not newest:
             return []
-        revs = [*self._earlier.get(key, ()), newest]
+        revs = [*self._earlier[shard].get(key, ()), newest]
         kept_from = bisect_left(revs, main << MAIN_SHIFT)
         is_changed_at_main = kept_from < len(revs) and revs[kept_from] >> MAIN_SHIFT == main
         if kept_from and not is_changed_at_main and not revs[kept_from - 1] & TOMBSTONE:
             kept_from -= 1
         if kept_from:
-            self._keep(key, revs[kept_from:])
+            self._keep(shard, key, revs[kept_from:])
         return revs[:kept_from]
 
     def is_kept(self, key: bytes, rev: int, main: int) -> bool:
         """True if a compaction at `main` leaves this revision, whether or not it has come to the key yet."""
         return rev >> MAIN_SHIFT >= main or self.at(key, main) == rev
 
-    def _keep(self, key: bytes, revs: list[int]) -> None:
+    def _keep(self, shard: int, key: bytes, revs: list[int]) -> None:
         if len(revs) > 1:
-            self._earlier[key] = untracked(revs[:-1])
+            self._earlier[shard][key] = untracked(revs[:-1])
             return
-        self._earlier.pop(key, None)
+        self._earlier[shard].pop(key, None)
         if not revs:
-            del self._newest[key]
+            del self.newest_shards[shard][key]
             self._dead.remove(key)
 
     # -- open
@@ -234,33 +250,40 @@ class KeyIndex:
         So many keys a step; in one step without `keys_max`.
         """
         index = cls()
-        newest, earlier = index._newest, index._earlier
-        runs = [records] if keys_max is None else iter(lambda: list(islice(records, keys_max)), [])
-        for run in runs:
-            for key, rev in run:
-                before = newest.get(key)
-                newest[key] = rev
-                if before is not None:
-                    _append(earlier, key, before)
-            yield
-        if keys_max is None:
-            index._live = SortedKeys([key for key, rev in newest.items() if not rev & TOMBSTONE])
-            index._dead = SortedKeys([key for key, rev in newest.items() if rev & TOMBSTONE])
-            return index
-        live: list[bytes] = untracked([])
+        newest, earlier = index.newest_shards, index._earlier
+        live: list[bytes] = untracked([])  # in the order of their creation, which often is nearly theirs
         dead: list[bytes] = untracked([])
-        items = iter(newest.items())
-        while some := list(islice(items, keys_max)):
-            live += [key for key, rev in some if not rev & TOMBSTONE]
-            dead += [key for key, rev in some if rev & TOMBSTONE]
+        tombstones = 0
+        for run in _runs(records, keys_max):
+            for key, rev in run:
+                shard = crc32(key) % SHARDS
+                before = newest[shard].setdefault(key, rev)
+                if before is rev:
+                    live.append(key)
+                else:
+                    _append(earlier[shard], key, before)
+                    newest[shard][key] = rev
+                tombstones += rev & TOMBSTONE
             yield
+        if tombstones:
+            created, live = live, untracked([])
+            for keys in _runs(drain(created), keys_max):
+                for key in keys:
+                    (dead if newest[crc32(key) % SHARDS][key] & TOMBSTONE else live).append(key)
+                yield
         index._live = yield from _sort(live, keys_max)
         index._dead = yield from _sort(dead, keys_max)
         return index
 
 
-def _sort(keys: list[bytes], keys_max: int) -> Steps[SortedKeys]:
-    """Put very many keys in order, slice by slice, in groups between those of a sample; `keys` is empty then."""
+def _runs(items: Iterator[T], items_max: int | None) -> Iterable[Iterable[T]]:
+    return [items] if items_max is None else iter(lambda: list(islice(items, items_max)), [])
+
+
+def _sort(keys: list[bytes], keys_max: int | None) -> Steps[SortedKeys]:
+    """Put very many keys in order, slice by slice, in groups between those of a sample; `keys` is used up."""
+    if keys_max is None:
+        return SortedKeys(keys)
     stride = max(1, keys_max // 4)
     # Not at equal distances: keys may have come in turns, and the sample would have those of one kind alone.
     places = (number * stride + number * number % stride for number in range(len(keys) // stride))

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, load_leases
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of
+from trioetcd.storage.mvcc.shards import SHARDS, Shards, empty_shards
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 
@@ -23,7 +25,7 @@ class Scanned(NamedTuple):
     keys: KeyIndex
     revision: int
     leases: dict[int, Lease]
-    leased: dict[bytes, Lease]  # the lease of each key that has one
+    leased: Shards[Lease]  # the lease of each key that has one
     largest_bytes: int
 
 
@@ -34,19 +36,19 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
         leases[lease.id] = lease
         if keys_max is not None and not len(leases) % keys_max:
             yield
-    leased: dict[bytes, Lease] = {}
+    leased: Shards[Lease] = empty_shards()
     seen = _Seen()
     index = yield from KeyIndex.build(_scan(engine, leases, leased, seen), keys_max)
     yield from _attach(index, leased, keys_max)
     return Scanned(index, main_of(seen.newest), leases, leased, seen.largest_bytes)
 
 
-def _attach(index: KeyIndex, leased: dict[bytes, Lease], keys_max: int | None) -> Steps[None]:
+def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
     """Give the leases their keys: in order, which is how they keep them."""
-    keys = index.live(b"", None, keys_max or 0) if leased else []
+    keys = index.live(b"", None, keys_max or 0) if any(leased) else []
     while keys:
         for key in keys:
-            lease = leased.get(key)
+            lease = leased[crc32(key) % SHARDS].get(key)
             if lease is not None:
                 lease.attach(key)
         yield
@@ -58,9 +60,7 @@ class _Seen:
     largest_bytes = 0
 
 
-def _scan(
-    engine: Reader, leases: dict[int, Lease], leased: dict[bytes, Lease], seen: _Seen
-) -> Iterator[tuple[bytes, int]]:
+def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
     """The keys and revisions of all records. A start waits for each of them, so no function is called for one."""
     rev, largest_bytes, number_of, read = seen.newest, 0, int.from_bytes, read_lease
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
@@ -68,9 +68,9 @@ def _scan(
         lease_id, key_bytes = read(raw)
         key = raw[HEAD_BYTES : HEAD_BYTES + key_bytes]
         if lease_id and lease_id in leases:  # else it was revoked, and a tombstone follows
-            leased[key] = leases[lease_id]
-        elif leased:
-            leased.pop(key, None)
+            leased[crc32(key) % SHARDS][key] = leases[lease_id]
+        elif leases:
+            leased[crc32(key) % SHARDS].pop(key, None)
         if len(raw) > largest_bytes:
             largest_bytes = len(raw)
         yield key, rev

@@ -81,6 +81,15 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
             run.add_run(keys)
         return run
 
+    def every(self, step: int) -> list[bytes]:
+        """The first key and every `step`th behind it, without a walk over the others."""
+        keys: list[bytes] = []
+        start = 0
+        for part in self._lists:
+            keys += part[start::step]
+            start = (start - len(part)) % step
+        return keys
+
     def shared(self, low: int, high: int) -> SortedKeys:
         """The keys between two places, at a cost for each part and not for each key.
 

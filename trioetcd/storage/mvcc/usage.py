@@ -27,7 +27,7 @@ def estimate_usage(store: Versions, largest: int) -> Steps[list[Usage]]:
     for start in range(0, len(sample), _KEYS_A_STEP):
         for key in sample[start : start + _KEYS_A_STEP]:
             rev = store.index.newest(key)
-            if rev:  # else it was deleted meanwhile, or long ago
+            if rev:  # else it was deleted meanwhile
                 sizes[prefix_of(key)] += each * store.index.versions_of(key) * len(store.record(rev))
         yield
     return [Usage(prefix, size_bytes) for prefix, size_bytes in sizes.most_common(largest)]

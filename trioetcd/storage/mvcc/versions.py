@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -43,6 +44,7 @@ from trioetcd.storage.mvcc.revision import (
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
+from trioetcd.storage.mvcc.shards import SHARDS
 from trioetcd.storage.mvcc.slices import SliceSize
 from trioetcd.storage.mvcc.untracked import SortedKeys
 from trioetcd.storage.requests import LogRequest, PlainPut
@@ -186,14 +188,14 @@ class Versions:
         first = main = self.revision + 1
         if self._in_deletion is not None:
             return range(first, first)
-        add_first, writes, recent = self.index.add_first, self._writes.values, self._recent.younger
+        newest, writes, recent = self.index.newest_shards, self._writes.values, self._recent.younger
         created: list[bytes] = []
         records_bytes = 0
         for put in requests:
             if type(put) is not PlainPut:
                 break
             key, rev = put.key, main << MAIN_SHIFT
-            if add_first(key, rev) is not rev and (before := self.index.replace(key, rev)):
+            if newest[crc32(key) % SHARDS].setdefault(key, rev) is not rev and (before := self.index.replace(key, rev)):
                 record = self._overwrite(put, main, self.record(before))
             else:
                 created.append(key)
