@@ -40,6 +40,7 @@ KINDS = (
     "entry chosen",
     "appended directly",
     "proposed directly",
+    "messages alone",
     "acknowledged directly",
 )
 

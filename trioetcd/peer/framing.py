@@ -20,8 +20,8 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
+from trioetcd.peer.fixed_frames import decode_fixed, encode_fixed
 from trioetcd.raft.types import (
-    APP_RESP,
     LOCAL_MESSAGES,
     ConfState,
     Entry,
@@ -30,7 +30,6 @@ from trioetcd.raft.types import (
     MessageType,
     Snapshot,
     SnapshotMetadata,
-    accepted,
     make,
 )
 
@@ -59,7 +58,6 @@ _ENTRY_TYPES: Final = {int(kind): kind for kind in EntryType}
 _PACKER: Final = msgpack.Packer()
 """One packer for all, empty between calls: its buffer is made once."""
 
-_new: Final = object.__new__
 _T = TypeVar("_T")
 
 
@@ -79,46 +77,10 @@ def message_size(message: Message) -> int:
 
 def encode_frame(messages: Sequence[Message]) -> bytes:
     """One frame of these messages, in their order. `responses`, which are local, do not travel."""
-    if len(messages) == 1 and messages[0].type is APP_RESP:
-        return _encode_answer(messages[0])
-    return _pack_frame([_fields_of(message) for message in messages])
-
-
-def _pack_frame(messages: list[tuple[object, ...]]) -> bytes:
-    frame: bytes = _PACKER.pack((FRAME_VERSION, messages))
+    if len(messages) == 1 and (fixed := encode_fixed(messages[0])) is not None:
+        return fixed
+    frame: bytes = _PACKER.pack((FRAME_VERSION, [_fields_of(message) for message in messages]))
     return frame
-
-
-_ANSWERS_MAX: Final = 64
-_answers: Final[dict[tuple[int, int, int], bytes]] = {}  # by their first fields: what is before the index
-_BEHIND_INDEX: Final[bytes] = msgpack.packb((0, 0, False, 0, b"", (), None))[1:]
-
-
-def _encode_answer(message: Message) -> bytes:
-    """The frame of an answer to an append. There is one for each write, and mostly nothing but its index is new.
-
-    So it takes half of the instructions.
-    """
-    to, from_, term = message.to, message.from_, message.term
-    if (
-        message.reject
-        or message.log_term
-        or message.commit
-        or message.vote
-        or message.reject_hint
-        or message.context
-        or message.entries
-        or message.snapshot is not None
-    ):
-        return _pack_frame([_fields_of(message)])
-    before = _answers.get((to, from_, term))
-    if before is None:
-        if len(_answers) == _ANSWERS_MAX:
-            _answers.clear()
-        whole = _pack_frame([_fields_of(accepted(to=to, from_=from_, term=term, index=0))])
-        before = _answers[to, from_, term] = whole[: -len(_BEHIND_INDEX) - 1]
-    index: bytes = _PACKER.pack(message.index)
-    return before + index + _BEHIND_INDEX
 
 
 HEARTBEAT_FRAME: Final = encode_frame(())
@@ -129,22 +91,22 @@ def decode_frame(data: bytes) -> list[Message]:
     size = len(data)
     if size > FRAME_BYTES_MAX:
         raise DamagedFrame(f"a frame of {size} bytes is larger than the {FRAME_BYTES_MAX} bytes that are allowed")
+    if (message := decode_fixed(data)) is not None:
+        return [message]
     try:
         frame = msgpack.unpackb(
             data,
             use_list=False,
-            max_array_len=size if size < ARRAY_LENGTH_MAX else ARRAY_LENGTH_MAX,  # noqa: FURB136 # a tenth of `min`
+            max_array_len=min(size, ARRAY_LENGTH_MAX),
             max_map_len=0,
             max_str_len=0,
             max_ext_len=0,
         )
     except (ValueError, msgpack.UnpackException) as error:
         raise DamagedFrame(f"a frame of {size} bytes is not msgpack of the expected kind: {error}") from error
-    version, messages = frame if type(frame) is tuple and len(frame) == 2 else _array(frame, 2, "frame")
+    version, messages = _array(frame, 2, "frame")
     if version != FRAME_VERSION:
         raise DamagedFrame(f"a frame of version {version!r} came; this member reads version {FRAME_VERSION} only")
-    if type(messages) is tuple and len(messages) == 1:  # nearly always: a comprehension costs as much as it does
-        return [_message(messages[0])]
     return [_message(fields) for fields in _typed(messages, tuple, "messages")]
 
 
@@ -182,15 +144,11 @@ def _message(fields: Any) -> Message:
         _check_message(fields)
     if (kind := _WIRE_TYPES.get(number)) is None:
         raise _unknown("type of message", number, _WIRE_TYPES)
-    message = _new(Message)  # by way of its `__init__` that takes twice the instructions
-    message.type, message.to, message.from_ = kind, to, from_
-    message.term, message.log_term, message.index = term, log_term, index
-    message.commit, message.vote, message.context = commit, vote, context
-    message.reject, message.reject_hint = reject, reject_hint
-    message.entries = (_entry(entries[0]),) if len(entries) == 1 else entries and tuple(map(_entry, entries))
-    message.snapshot = None if snapshot is None else _snapshot(snapshot)
-    message.responses, message.may_wait = (), False
-    return message
+    entries = tuple(map(_entry, entries))
+    snapshot = None if snapshot is None else _snapshot(snapshot)
+    return Message(
+        kind, to, from_, term, log_term, index, entries, commit, vote, snapshot, reject, reject_hint, context
+    )
 
 
 def _check_message(fields: object) -> None:

@@ -15,7 +15,7 @@ from trioetcd.peer.pipeline import WORKERS, Pipeline
 from trioetcd.peer.prober import Prober
 from trioetcd.peer.snapshot import SnapshotSender, SnapshotSlots
 from trioetcd.peer.stream import StreamKind, StreamReader, StreamWriter
-from trioetcd.raft.types import APP, APP_RESP, SNAP, Message
+from trioetcd.raft.types import APP, SNAP, Message
 
 _APPEND: Final = StreamKind.APPEND  # as Python takes its time to find a member of an enumeration
 _MESSAGE: Final = StreamKind.MESSAGE
@@ -37,12 +37,12 @@ class Peer:
         self._scope = trio.CancelScope()
 
     def send_now(self, message: Message) -> bool:
-        """Send a message that replicates the log past the queue, if nothing is in it; False if it is for `send`.
+        """Send an urgent message past the queue, if nothing is in it; False if it is for `send`.
 
         A follower's answer to a lone write takes half of the instructions so.
         """
         is_append = message.type is APP
-        if message.may_wait or not (is_append or message.type is APP_RESP):
+        if message.may_wait or message.type is SNAP:
             return False
         writer = self._writers.get(_APPEND if is_append else _MESSAGE)
         if writer is None or not writer.send_alone(message):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from trioetcd.raft.core import Core
 from trioetcd.raft.membership import restore_configuration
-from trioetcd.raft.types import APP, FOLLOWER, Entry, Message, MessageType, Snapshot, StateType
+from trioetcd.raft.types import APP, FOLLOWER, HEARTBEAT_RESP, Entry, Message, MessageType, Snapshot
 
 
 def handle_append(core: Core, message: Message) -> None:
@@ -54,7 +54,9 @@ def handle_heartbeat(core: Core, message: Message) -> None:
     """Commit as far as the leader says, and answer with the context of the read that it may carry."""
     _follow_sender(core, message)
     core.log.commit_to(message.commit)
-    core.send(Message(MessageType.HEARTBEAT_RESP, to=message.from_, context=message.context))
+    answer = Message(HEARTBEAT_RESP, message.from_, core.id, core.term)
+    answer.context = message.context
+    core.messages.append(answer)
 
 
 def handle_snapshot(core: Core, message: Message) -> None:
@@ -67,7 +69,7 @@ def handle_snapshot(core: Core, message: Message) -> None:
 
 def _follow_sender(core: Core, message: Message) -> None:
     """Take the sender for the leader of the current term, as only a leader sends these; a candidate gives up."""
-    if core.state is StateType.FOLLOWER:
+    if core.state is FOLLOWER:
         core.election_elapsed = 0
         core.lead = message.from_
     else:

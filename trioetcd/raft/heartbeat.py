@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from trioetcd.raft.core import Core
-from trioetcd.raft.types import NO_NODE, Message, MessageType, StateType
+from trioetcd.raft.types import HEARTBEAT, NO_NODE, Message, MessageType, StateType
 
 
 def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] = ()) -> None:
@@ -18,17 +18,9 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
     for member, progress in core.tracker.progress.items():
         if member != core.id:
             commit = min(progress.match, committed)
-            core.messages.append(
-                Message(
-                    MessageType.HEARTBEAT,
-                    to=member,
-                    from_=core.id,
-                    term=core.term,
-                    commit=commit,
-                    context=context,
-                    may_wait=bool(quorum) and member not in quorum,
-                )
-            )
+            beat = Message(HEARTBEAT, member, core.id, core.term, 0, 0, (), commit)
+            beat.context, beat.may_wait = context, bool(quorum) and member not in quorum
+            core.messages.append(beat)
             progress.sent_commit = commit
 
 

@@ -30,17 +30,17 @@ from trioetcd.raft.types import (
     LOCAL_APPLY_THREAD,
     LOCAL_MESSAGES,
     NO_NODE,
+    NORMAL,
+    READ_INDEX,
     ConfChange,
     ConfChangeV2,
     ConfState,
     Entry,
-    EntryType,
     HardState,
     Message,
     MessageType,
+    ReadState,
     Snapshot,
-    StateType,
-    accepted,
     make,
 )
 
@@ -107,7 +107,7 @@ class RawNode:
 
     def propose(self, data: bytes) -> None:
         """Append these data to the log, here or at the leader. Raises `ProposalDropped`."""
-        self._propose(Entry(0, 0, EntryType.NORMAL, data))
+        self._propose(Entry(0, 0, NORMAL, data))
 
     @property
     def may_commit_directly(self) -> bool:
@@ -162,7 +162,7 @@ class RawNode:
         if committed is None:
             return None
         hard_state = self._last_hard_state = core.hard_state()
-        answer = accepted(to=message.from_, from_=core.id, term=core.term, index=message.entries[-1].index)
+        answer = Message(APP_RESP, message.from_, core.id, core.term, 0, message.entries[-1].index)
         return make(Ready, (None, hard_state, (), message.entries, None, committed, (), (answer,), _MUST_SYNC))
 
     def _acknowledge_directly(self, message: Message) -> Ready | None:
@@ -183,7 +183,7 @@ class RawNode:
 
     def _propose(self, entry: Entry) -> None:
         core = self._core
-        if core.state is StateType.LEADER:
+        if core.state is LEADER:
             reason = proposals.try_append(core, (entry,))
             if reason is not None:
                 raise ProposalDropped(reason)
@@ -204,12 +204,13 @@ class RawNode:
 
         The context is unique among requests that are open. There may be no answer: ask again after a timeout.
         """
-        entry = Entry(0, 0, EntryType.NORMAL, context)
-        step.step(self._core, Message(MessageType.READ_INDEX, entries=(entry,)))
+        request = Message(READ_INDEX)
+        request.entries = (make(Entry, (0, 0, NORMAL, context)),)
+        step.step(self._core, request)
 
     def send_commit(self, index: int) -> bool:
         """As a leader, tell followers who do not know yet that `index` is committed; true if there are any."""
-        return self._core.state is StateType.LEADER and replication.send_commit(self._core, index)
+        return self._core.state is LEADER and replication.send_commit(self._core, index)
 
     def transfer_leader(self, member: int) -> None:
         """Hand leadership to this voter, which has one election timeout for it; `status().lead_transferee` tells."""
@@ -240,8 +241,25 @@ class RawNode:
     def has_ready(self) -> bool:
         """True if `ready` would have anything to do in it."""
         core = self._core
+        return True if core.messages or core.read_states else self._has_changed()
+
+    def take_messages(self) -> tuple[Sequence[Message], Sequence[ReadState]] | None:
+        """The messages to send now and the answers to reads, if that is all there is to do; else None.
+
+        In place of `ready` and `advance`, for heartbeats and the reads that they confirm.
+        """
+        if self._accepted is not None or self._async or self._has_changed():
+            return None
+        core = self._core
+        taken = core.messages, core.read_states
+        core.messages, core.read_states = [], []
+        return taken
+
+    def _has_changed(self) -> bool:
+        """True if there is something to save, to apply, or another leader or role to tell of."""
+        core = self._core
         log = core.log
-        if core.messages or core.messages_after_save or core.read_states:
+        if core.messages_after_save:
             return True
         unstable = log.unstable
         if (unstable.entries or unstable.snapshot is not None) and unstable.has_next:
@@ -331,7 +349,7 @@ class RawNode:
         after: list[Message] = []
         for message in core.messages_after_save:
             (self._on_advance if message.to == own else after).append(message)
-        if core.state is StateType.LEADER and not ballot_changed:
+        if core.state is LEADER and not ballot_changed:
             return core.messages, after
         return (), core.messages + after
 

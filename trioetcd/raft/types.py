@@ -143,6 +143,9 @@ class MessageType(IntEnum):
 APP: Final = MessageType.APP
 APP_RESP: Final = MessageType.APP_RESP
 SNAP: Final = MessageType.SNAP
+HEARTBEAT: Final = MessageType.HEARTBEAT
+HEARTBEAT_RESP: Final = MessageType.HEARTBEAT_RESP
+READ_INDEX: Final = MessageType.READ_INDEX
 """For what is asked of every message, as with `NORMAL`."""
 
 
@@ -169,6 +172,8 @@ class Message:
     `context` carries a ReadIndex request's id or the reason of a campaign; `responses` is used only by
     messages to the local append and apply threads, which deliver them when their work is durable. `may_wait` is a hint
     for the sender alone: nobody needs the message at once, and a later one of its type, term and receiver replaces it.
+
+    Those of each write and read are made with positional arguments: keywords take twice the instructions.
     """
 
     type: MessageType
@@ -186,23 +191,6 @@ class Message:
     context: bytes = b""
     responses: tuple[Message, ...] = ()
     may_wait: bool = field(default=False, compare=False)
-
-
-_new: Final = object.__new__
-
-
-def accepted(*, to: int, from_: int, term: int, index: int) -> Message:
-    """The answer to an append after which the log matches up to `index`.
-
-    There is one for each write. The `__init__` of the class takes twice the instructions.
-    """
-    message = _new(Message)
-    message.type, message.to, message.from_, message.term, message.index = APP_RESP, to, from_, term, index
-    message.log_term = message.commit = message.vote = message.reject_hint = 0
-    message.entries = message.responses = ()
-    message.snapshot, message.context = None, b""
-    message.reject = message.may_wait = False
-    return message
 
 
 class ConfChangeType(IntEnum):

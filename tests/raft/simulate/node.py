@@ -233,6 +233,11 @@ class Node:
         """Begin what can be begun."""
         self._checks.observe(self)
         while self.raw is not None and self._ready is None and self.raw.has_ready():
+            if not self._save_delay_max and (taken := self.raw.take_messages()) is not None:
+                self._world.count("messages alone")
+                messages, read_states = taken
+                self._do_directly(Ready(None, None, read_states, (), None, (), messages, (), must_sync=False))
+                continue
             ready = self.raw.ready()
             self._checks.handed_out(self, ready)
             if self.asynchronous:

@@ -253,13 +253,27 @@ class RaftDriver:
                 self._propose(batch)
         self._feed()
         while self._raw_node.has_ready():
-            ready = self._raw_node.ready()
-            self._begin_round(ready)
-            if ready.must_sync:
-                self._disk.sync_inline()
-            self._end_round(ready)
-            self._advance(ready)
+            if not self._run_message_round():
+                ready = self._raw_node.ready()
+                self._begin_round(ready)
+                if ready.must_sync:
+                    self._disk.sync_inline()
+                self._end_round(ready)
+                self._advance(ready)
             self._feed()
+
+    def _run_message_round(self) -> bool:
+        """Run a round that saves and applies nothing, as those of a read; False if the core asks for more."""
+        taken = self._raw_node.take_messages()
+        if taken is None:
+            return False
+        self._rounds += 1
+        messages, read_states = taken
+        if messages:
+            self._transport.send(messages)
+        if read_states:
+            self._reads.take(read_states)
+        return True
 
     def _feed(self) -> None:
         """Give the core what waits; but for a burst of reads, which `run` gathers."""

@@ -17,7 +17,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.consensus.gathering import RecentAnswers, gather
 from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.parking import Parked, Signal, Waiter
-from trioetcd.raft.types import ReadState
+from trioetcd.raft.types import ReadState, make
 
 RETRY_SECONDS: Final = 0.5
 _TURN_SECONDS: Final = 0.02
@@ -163,7 +163,7 @@ class LinearizableReads:
             self._rounds += 1
             leadership = self._leadership
             self._ask()
-            self._round = _Round(served, self._asked_at, leadership.has_leader, leadership.changes_seen)
+            self._round = make(_Round, (served, self._asked_at, leadership.has_leader, leadership.changes_seen))
 
     def _ask(self) -> None:
         self._asked_at = trio.current_time()
@@ -191,15 +191,15 @@ class LinearizableReads:
         assert self._round is not None, "an answer was expected"
         served, began_at, _, _ = self._round
         self._leave()
-        seconds = trio.current_time() - began_at
+        now = trio.current_time()
+        seconds = now - began_at
         self._recent.note(seconds=seconds, requests=len(served))
         if seconds > self._slow_seconds:
             self._note_slow(served, seconds)
-        self._wake(served)
+        self._wake(served, now + _TURN_SECONDS)
 
-    def _wake(self, served: Sequence[Waiter]) -> None:
-        """Let the waiters read; after `_TURN_SECONDS` the rest wait for another round, so that other tasks run."""
-        end = trio.current_time() + _TURN_SECONDS
+    def _wake(self, served: Sequence[Waiter], end: float) -> None:
+        """Let the waiters read; after the time `end` the rest wait for another round, so that other tasks run."""
         for number, waiter in enumerate(served, 1):
             waiter.wake(None)
             if number % _READS_A_LOOK == 0 and trio.current_time() > end and number < len(served):
