@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
+from struct import Struct
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -44,8 +45,8 @@ from trioetcd.storage.sealed import Sealed
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
-_PACKER: Final = msgpack.Packer()
-"""Packs the position, once a batch: its buffer is made once, where `packb` makes one a call."""
+_pack_position: Final = Struct(">2sQBQ").pack
+"""Packs `[index, term]` as msgpack with numbers of 8 bytes, once a batch, in half of the library's instructions."""
 
 
 class AppliedPosition(NamedTuple):
@@ -170,7 +171,6 @@ class StateMachine:
     def apply(
         self,
         batch: Sequence[Committed],
-        *,
         tell: Tell = _ignore_results,
         wait_durable: Callable[[], None] = already_durable,
     ) -> None:
@@ -393,17 +393,18 @@ class StateMachine:
         else:
             self.watch_hub.publish(self.store.take_changes())
 
-    def _flush(self, *, sync: bool = False) -> None:
+    def _flush(self) -> None:
         self._put_position()
         started = self._clock()
-        self._writes.flush(sync=sync)
+        self._writes.flush()
         self._observe_write(self._clock() - started)
         self.written = self.applied
         if self.store.changes:
             self.watch_hub.publish(self.store.take_changes())
 
     def _put_position(self) -> None:
-        self._writes.values[POSITION] = _PACKER.pack(self.applied[:2]) + self._conf_state_bytes
+        index, term, _ = self.applied
+        self._writes.values[POSITION] = _pack_position(b"\x92\xcf", index, 0xCF, term) + self._conf_state_bytes
 
     # -- requests
 
@@ -485,7 +486,9 @@ class StateMachine:
     def durable_barrier(self) -> None:
         """Make everything applied so far durable, with its position: log up to there may then be released."""
         assert not self.is_behind, "an entry that is applied in slices is in the engine as a whole or not at all"
-        self._flush(sync=True)
+        self._put_position()
+        self._writes.flush_durably()
+        self.written = self.applied
 
     def regroup(self, members: Sequence[Member]) -> AppliedPosition:
         """Give the state to the members of a new cluster, durably; return the position that it stands for.

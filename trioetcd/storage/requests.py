@@ -218,7 +218,7 @@ def proposal_id(data: bytes) -> int:
     return number
 
 
-def decode_proposal(data: bytes, *, as_id: int | None = None) -> Proposal:
+def decode_proposal(data: bytes, as_id: int | None = None) -> Proposal:
     """Reverse `encode_proposal`, perhaps with another ID. Raises `MalformedProposal`, and never anything else."""
     if len(data) > PROPOSAL_BYTES_MAX:
         raise MalformedProposal(f"an entry of {len(data)} bytes, where {PROPOSAL_BYTES_MAX} is the most there can be")
@@ -240,7 +240,9 @@ def _decode_requests(requests: Any) -> tuple[LogRequest, ...]:
             key, value, lease, prev_kv, ignore_value, ignore_lease = fields
             is_plain = type(lease) is int and not lease and prev_kv is ignore_value is ignore_lease is False
             if is_plain and type(key) is type(value) is bytes:
-                decoded.append(plain_put(key, value))
+                put = PlainPut()
+                put.key, put.value = key, value
+                decoded.append(put)
                 continue
         cls = _OPERATIONS.get(number)
         if cls is None:

@@ -55,8 +55,13 @@ class PendingWrites:
         """The engine has the larger batch."""
         self._leaving = {}
 
-    def flush(self, *, sync: bool = False) -> None:
+    def flush(self) -> None:
         """Write everything in one batch, atomically. A failure is final: the state in memory is ahead of the disk."""
-        if self.values or sync:
-            self._engine.write(self.values.items(), sync=sync)
+        if self.values:
+            self._engine.write(self.values.items())
             self.values = {}
+
+    def flush_durably(self) -> None:
+        """As `flush`, and sync this batch with all before it."""
+        self._engine.write(self.values.items(), sync=True)
+        self.values = {}

@@ -100,7 +100,7 @@ class Applier:
         """True if everything that was submitted is applied."""
         return not self._queue
 
-    def submit(self, entries: Sequence[Entry], *, wait_durable: Callable[[], None] = already_durable) -> None:
+    def submit(self, entries: Sequence[Entry], wait_durable: Callable[[], None] = already_durable) -> None:
         """Take committed entries, the next in order. A slice of them is applied at once when nothing is before them.
 
         So the requests of a round are answered before the next round's sync, without a turn of the scheduler in
@@ -224,7 +224,7 @@ class Applier:
 
     def _apply_now(self, run: Sequence[Committed], size_bytes: int, wait_durable: Callable[[], None]) -> None:
         started = self._clock()
-        self._machine.apply(run, tell=self._proposals.resolve, wait_durable=wait_durable)
+        self._machine.apply(run, self._proposals.resolve, wait_durable)
         self._note(run, size_bytes, started)
 
     def _note(self, run: Sequence[Committed], size_bytes: int, started: float) -> None:

@@ -214,11 +214,11 @@ class Proposals:
         entry's requests would make this member's state differ from all others'. Nobody here waits for a decoded one.
         """
         if not self._in_flight:
-            return decode_proposal(data, as_id=NOBODY)
+            return decode_proposal(data, NOBODY)
         oldest = next(iter(self._in_flight.values()))  # they are applied in their order
         batch = oldest if oldest.data is data else self._in_flight.get(proposal_id(data))
         if batch is None or batch.data != data:
-            return decode_proposal(data, as_id=NOBODY)
+            return decode_proposal(data, NOBODY)
         return make(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:

@@ -79,6 +79,7 @@ class LevelEngine:
         self._path = path
         self._database = database
         self._failure: EngineDamage | None = None
+        self._batch = database.write_batch()  # for every write: a new one costs a lone put 1,500 instructions
         self._files = LiveFiles(path)
         self.cuts = cuts
 
@@ -136,7 +137,8 @@ class LevelEngine:
         if self._failure is not None:
             raise self._failure
         try:
-            changes = self._database.write_batch(sync=sync)
+            changes = self._database.write_batch(sync=True) if sync else self._batch
+            changes.clear()
             put = changes.put
             for key, value in batch:
                 if value is None:

@@ -37,7 +37,9 @@ class Recent:
         found = self.younger.get(rev)
         if found is None:
             found = self.younger[rev] = self._older.get(rev) or self._read(rev)
-            self.note_kept(1, len(found))
+            self._younger_bytes += len(found) + _OVERHEAD_BYTES
+            if self._younger_bytes > self._half_bytes:
+                self._drop_older()
         return found
 
     def find(self, rev: int) -> bytes | None:
@@ -53,4 +55,7 @@ class Recent:
         """Count what was stored into `younger`, which may be another dict afterwards."""
         self._younger_bytes += size_bytes + count * _OVERHEAD_BYTES
         if self._younger_bytes > self._half_bytes:
-            self._older, self.younger, self._younger_bytes = self.younger, {}, 0
+            self._drop_older()
+
+    def _drop_older(self) -> None:
+        self._older, self.younger, self._younger_bytes = self.younger, {}, 0

@@ -286,12 +286,12 @@ class WriteAheadLog:
     def _write(self, kind: RecordType, body: bytes) -> None:
         if self._failure is not None:
             raise self._failure
-        frame, crc = encode_record(kind, body, previous=self._crc, durable=self._durable, seed=self._seed)
+        frame, crc = encode_record(kind, body, self._crc, self._durable, self._seed)
         if self._position + len(frame) > self._segment_bytes:
             if self._new is not None:
                 self.sync()  # so there is one at most in memory
             self._begin_segment(SegmentName(self._names[-1].sequence + 1, self._last_index + 1))
-            frame, crc = encode_record(kind, body, previous=self._crc, durable=self._durable, seed=self._seed)
+            frame, crc = encode_record(kind, body, self._crc, self._durable, self._seed)
         end = self._position + len(frame)
         if self._new is not None:
             self._new.data.extend(frame)

@@ -126,7 +126,7 @@ def frame_size(body_bytes: int) -> int:
     return HEADER_BYTES + body_bytes + len(_TRAILERS[body_bytes % _ALIGNMENT])
 
 
-def encode_record(kind: RecordType, body: bytes, *, previous: int, durable: int, seed: int) -> tuple[bytes, int]:
+def encode_record(kind: RecordType, body: bytes, previous: int, durable: int, seed: int) -> tuple[bytes, int]:
     """Return the record's bytes, and its `crc` for the next one's `previous`."""
     crc = crc32c(previous, body)
     length = len(body)
