@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
-from struct import Struct
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -45,8 +44,8 @@ from trioetcd.storage.sealed import Sealed
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
-_pack_position: Final = Struct(">2sQBQ").pack
-"""Packs `[index, term]` as msgpack with numbers of 8 bytes, once a batch, in half of the library's instructions."""
+_PACKER: Final = msgpack.Packer()
+"""Packs the position, once a batch: its buffer is made once, where `packb` makes one a call."""
 
 
 class AppliedPosition(NamedTuple):
@@ -403,8 +402,7 @@ class StateMachine:
             self.watch_hub.publish(self.store.take_changes())
 
     def _put_position(self) -> None:
-        index, term, _ = self.applied
-        self._writes.values[POSITION] = _pack_position(b"\x92\xcf", index, 0xCF, term) + self._conf_state_bytes
+        self._writes.values[POSITION] = _PACKER.pack(self.applied[:2]) + self._conf_state_bytes
 
     # -- requests
 

@@ -28,7 +28,7 @@ class Machine:
     def is_large(self, _: Proposal) -> bool:
         return False
 
-    def apply(self, run: list[Committed], *, tell: object, wait_durable: Callable[[], None] = lambda: None) -> None:
+    def apply(self, run: list[Committed], tell: object, wait_durable: Callable[[], None] = lambda: None) -> None:
         self.runs.append(len(run))
         wait_durable()
         self.applied = AppliedPosition(run[-1].index, run[-1].term)

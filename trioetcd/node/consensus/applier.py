@@ -31,6 +31,10 @@ SLICE_BYTES_MAX: Final = 256 << 10
 """Limits of what is applied before other tasks get a turn: an entry may hold a thousand requests, and a log is replayed
 as fast as it can be read. This is some thousands of small requests, tens of milliseconds."""
 
+GROUP_ENTRIES: Final = 4
+_GROUPED_BYTES_MAX: Final = 4096
+"""A follower applies so many small entries as one batch, which saves it a tenth of the instructions of a lone put."""
+
 SLOW_SECONDS: Final = 0.1
 """The time from which an apply counts as slow (etcd's `--experimental-warning-apply-duration`)."""
 
@@ -89,6 +93,7 @@ class Applier:
         self._slow_seconds = slow_seconds or math.inf
         self._note_slow = note_slow
         self._queue: deque[Entry | SnapshotMetadata] = deque()
+        self._deferred: list[Entry] = []  # by `defer`; the queue is empty while there are any
         self._large: Committed | None = None  # the head of the queue, where that is for `_apply_large`
         self._queued = Signal()
         self._applied_waiters: list[tuple[int, Callable[[], None]]] = []
@@ -98,7 +103,7 @@ class Applier:
     @property
     def is_idle(self) -> bool:
         """True if everything that was submitted is applied."""
-        return not self._queue
+        return not self._queue and not self._deferred
 
     def submit(self, entries: Sequence[Entry], wait_durable: Callable[[], None] = already_durable) -> None:
         """Take committed entries, the next in order. A slice of them is applied at once when nothing is before them.
@@ -107,6 +112,8 @@ class Applier:
         between. The rest, and entries that are not normal ones, are left to `run`. `wait_durable` is for entries not
         yet synced: it is called once, after the slice is applied and before any result is visible.
         """
+        if self._deferred:
+            entries, self._deferred = [*self._deferred, *entries], []
         if not self._queue and len(entries) == 1 and (run := self._take_alone(entries[0])) is not None:
             self._apply_now(run, len(entries[0].data), wait_durable)
             self._moved()
@@ -122,8 +129,29 @@ class Applier:
             self._proposals.note_unapplied(len(self._queue))
             self._queued.set()
 
+    def defer(self, entries: Sequence[Entry]) -> None:
+        """As `submit`, when the commit of the next entry is about to follow: a small one may wait for that.
+
+        Not if a write, a linearizable read or a watcher waits here. So only serializable reads can tell, which lag by
+        some milliseconds more; by a tick if the leader falls silent (`queue_deferred`).
+        """
+        is_awaited = self._applied_waiters or self._proposals.is_any_in_flight or self._machine.watch_hub.has_synced
+        is_small = len(entries) == 1 and len(entries[0].data) <= _GROUPED_BYTES_MAX
+        if is_small and not is_awaited and not self._queue and len(self._deferred) + 1 < GROUP_ENTRIES:
+            self._deferred += entries
+        else:
+            self.submit(entries)
+
+    def queue_deferred(self) -> None:
+        """Let `run` apply what `defer` has kept."""
+        if self._deferred:
+            self._queue.extend(self._deferred)
+            self._deferred = []
+            self._queued.set()
+
     def install(self, metadata: SnapshotMetadata) -> None:
         """Take a received snapshot, to be installed when everything before it is applied."""
+        self.queue_deferred()
         self._queue.append(metadata)
         self._queued.set()
 
@@ -134,7 +162,7 @@ class Applier:
             return
         is_applied = trio.Event()
         waiter = (index, is_applied.set)
-        self._applied_waiters.append(waiter)
+        self.when_applied(*waiter)
         try:
             await is_applied.wait()
         except trio.Cancelled:
@@ -145,6 +173,7 @@ class Applier:
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
         """Have `call` called once `index`, which is not applied yet, has been applied."""
         self._applied_waiters.append((index, call))
+        self.queue_deferred()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Apply until cancelled. An error of the engine ends it, and with it the member."""
@@ -268,4 +297,5 @@ class Applier:
     def status(self) -> ApplierStatus:
         """Return the progress of apply."""
         position = self._machine.applied
-        return ApplierStatus(position.index, position.term, len(self._queue), len(self._applied_waiters), self._slow)
+        queued = len(self._queue) + len(self._deferred)
+        return ApplierStatus(position.index, position.term, queued, len(self._applied_waiters), self._slow)

@@ -122,6 +122,7 @@ class RaftDriver:
     def tick(self) -> None:
         """Let one tick of the core's clock pass, and fail the proposals that are overdue."""
         self._raw_node.tick()
+        self._applier.queue_deferred()
         self._proposals.expire()
         self._reads.tick()
         self._reconfiguration.tick()
@@ -214,10 +215,11 @@ class RaftDriver:
         self._raft_log.set_hard_state(hard_state)
         if messages_after_save:
             self._transport.send(messages_after_save)
-        if committed:
+        if committed and self._leadership.is_leader:
             self._applier.submit(committed)
-            if self._leadership.is_leader:
-                self._commit_notices.note(hard_state.commit)
+            self._commit_notices.note(hard_state.commit)
+        elif committed:
+            self._applier.defer(committed)  # they came with new entries
 
     def run_inline(self) -> bool:
         """Run rounds now, for whatever came; False if something is left to `run`.

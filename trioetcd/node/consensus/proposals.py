@@ -142,6 +142,11 @@ class Proposals:
         return bool(self._waiting)
 
     @property
+    def is_any_in_flight(self) -> bool:
+        """True if anything was proposed here, and is not applied yet."""
+        return bool(self._in_flight)
+
+    @property
     def is_burst(self) -> bool:
         """True if more requests are to be expected than those that wait."""
         return bool(self._waiting) and self._recent.is_burst(len(self._waiting))
