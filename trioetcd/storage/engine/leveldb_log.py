@@ -31,6 +31,7 @@ from typing import Final, NamedTuple
 from trioetcd.storage.engine.leveldb_format import FIRST, FULL, LAST, Broken, read_parts
 from trioetcd.storage.filesystem import OsFileSystem, replace_file
 from trioetcd.storage.wal.record import crc32c
+from trioetcd.storage.write_back import write_in_steps
 
 _BATCH: Final = struct.Struct("<QI")
 _SYNCED: Final = struct.Struct("<QQ")
@@ -113,7 +114,9 @@ def _log_files(directory: Path) -> dict[int, Path]:
 def _sync_file(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fdatasync(descriptor)
+        write_in_steps(descriptor)
+        if os.fstat(descriptor).st_nlink:  # else it was removed meanwhile
+            os.fdatasync(descriptor)
     finally:
         os.close(descriptor)
 

@@ -1,0 +1,49 @@
+"""A barrier writes the engine's log back in steps, and loses no failure by that."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from trioetcd.storage import write_back
+from trioetcd.storage.engine import EngineDamage, LevelEngine
+from trioetcd.storage.write_back import STEP_BYTES
+
+
+def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> list[object]:
+    """The steps and syncs of the log, in their order; each step ends with `error`."""
+    calls: list[object] = []
+
+    def step(_descriptor: int, offset: int, size: int, _flags: int) -> int:
+        calls.append((offset, size))
+        ctypes.set_errno(error)
+        return -1 if error else 0
+
+    def sync(descriptor: int) -> None:
+        if Path(f"/proc/self/fd/{descriptor}").readlink().suffix == ".log":
+            calls.append("sync")
+
+    with closing(LevelEngine.open(path / "db", create=True)) as engine:
+        engine.write([(b"a", bytes(2 * STEP_BYTES))])
+        monkeypatch.setattr(write_back, "_HINT", step)
+        monkeypatch.setattr(os, "fdatasync", sync)
+        engine.barrier()()
+    return calls
+
+
+def test_the_sync_follows_the_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run_barrier(tmp_path, monkeypatch) == [(0, STEP_BYTES), (STEP_BYTES, STEP_BYTES), "sync"]
+
+
+def test_where_the_system_has_no_steps_the_sync_does_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run_barrier(tmp_path, monkeypatch, errno.ENOSYS) == [(0, STEP_BYTES), "sync"]
+
+
+def test_a_failed_step_fails_the_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(EngineDamage, match="Input/output error"):
+        run_barrier(tmp_path, monkeypatch, errno.EIO)
