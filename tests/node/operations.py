@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from random import Random
+from tempfile import NamedTemporaryFile
 
 import trio
 
@@ -13,6 +15,7 @@ from tests.node.history import KEYS
 from tests.node.random_clients import LeasingClients
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
+from trioetcd.storage.etcd_files.summary import summarise_database
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
@@ -28,7 +31,7 @@ class Operations(Faults):
 
     def kinds(self) -> tuple[Callable[[MemoryMember], Awaitable[None]], ...]:
         often = (self._compact, self._compact, self._defragment, self._change_roles)
-        return (*super().kinds(), *often, self._grow, self._shrink, self._delete_slowly)
+        return (*super().kinds(), *often, self._grow, self._shrink, self._delete_slowly, self._look_behind_deletion)
 
     async def _compact(self, member: MemoryMember) -> None:
         """No newer revision than `Watching` has seen: it has to see them all."""
@@ -52,6 +55,29 @@ class Operations(Faults):
         await self._ask(member, m.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
         await trio.sleep(self._random.choice([0, 0.1, 1]))
         member.thread_seconds = 0.0
+
+    async def _look_behind_deletion(self, member: MemoryMember) -> None:
+        """While a deletion is written behind, a backup has it, and so has a hash."""
+        member.thread_seconds = 0.5
+        with suppress(EtcdError), trio.move_on_after(10):
+            if member.is_running and (gone := await member.client.delete("", prefix=True)).deleted:
+                await self._random.choice((self._check_backup, self._check_hashes))(member, gone.header.revision)
+        member.thread_seconds = 0.0
+
+    async def _check_backup(self, member: MemoryMember, revision: int) -> None:
+        with NamedTemporaryFile(buffering=0) as file:
+            async with member.client.snapshot() as pieces:
+                async for piece in pieces:
+                    file.write(piece)
+            assert summarise_database(Path(file.name)).revision >= revision
+
+    async def _check_hashes(self, member: MemoryMember, revision: int) -> None:
+        own = await member.client.call(m.HashKVRequest())
+        assert own.hash_revision >= revision
+        for other in self._cluster.others(member):
+            if other.is_running:
+                told = await other.client.call(m.HashKVRequest(revision=own.hash_revision))
+                assert told.hash == own.hash or told.compact_revision != own.compact_revision
 
     async def _ask(self, member: MemoryMember, request: object) -> None:
         """One request, answered or not."""

@@ -30,7 +30,7 @@ class Clients:
     def calls(self) -> tuple[Call, ...]:
         """What is called, each as often as it is here."""
         one_key = (self._put, self._put, self._put, self._get, self._get, self._swap, self._delete)
-        return (*one_key, self._get_all, self._get_all, self._delete_all)
+        return (*one_key, self._get_all, self._get_all, self._delete_all, self._put_in_a_row)
 
     async def run(self) -> None:
         calls = self.calls()
@@ -50,6 +50,15 @@ class Clients:
         value = self._new_value(key)
         revision = header_revision((await client.put(key, value)).header)
         return Seen(began, trio.current_time(), key, revision, written=value)
+
+    async def _put_in_a_row(self, client: Client, key: bytes, began: float) -> Seen:
+        """Followers apply such puts in groups; a read through any member has the last one all the same."""
+        for _ in range(3):
+            self.seen.append(await self._put(client, key, began))
+            began = trio.current_time()
+        return await self._get(
+            self._random.choice([client, *(one.client for one in self._cluster.running)]), key, began
+        )
 
     async def _get(self, client: Client, key: bytes, began: float) -> Seen:
         got = await client.get(key)
