@@ -10,7 +10,8 @@ A frame is one msgpack array; a WebSocket message or a pipeline's body is one fr
 Fields are positional, so that nothing but values is on the wire, and named tuples are packed as they are. Decoding
 is strict: another version, a field too many or of another type, a number outside 0..2^64-1, a message that a member
 only ever sends to itself, or a byte left over make the whole frame `DamagedFrame`. It allocates in proportion to
-what arrived: no array may claim more members than the frame has bytes.
+what arrived: no array may claim more members than the frame has bytes. The most frequent frames have a fast path
+(`fixed_frames.py`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Starts write-back of the page cache to the disk: Linux's `sync_file_range`, which Python does not have.
+"""Write-back of the page cache to the disk: Linux's `sync_file_range`, which Python does not have.
 
-It starts the writing of a range's dirty pages and does not wait for it. (`posix_fadvise` with DONTNEED starts it as
+It starts the writing of a range's dirty pages, and need not wait for it. (`posix_fadvise` with DONTNEED starts it as
 well, but then tries to drop the pages, and for those that are being written it may wait for every processor.)
 """
 
@@ -41,6 +41,7 @@ def begin_writing(descriptor: int, offset: int, size_bytes: int) -> None:
 def write_in_steps(descriptor: int) -> None:
     """Write a file back step by step, so that a sync of another one waits for a step and not for all. No sync.
 
+    It follows a file that grows, to leave little to the sync; a log of LevelDB ends with its write buffer.
     Raises OSError: a failure that was waited for here is not told again by the sync that follows.
     """
     offset = 0

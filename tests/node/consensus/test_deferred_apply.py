@@ -48,6 +48,12 @@ async def test_a_watcher_is_not_kept_waiting(autojump_clock: MockClock) -> None:
         assert await lags(leader, follower, 3) == [0, 0, 0]
 
 
+async def test_nor_is_one_of_the_v2_store(autojump_clock: MockClock) -> None:
+    async with quiet_cluster() as (_, leader, follower):
+        follower.parts.machine.v2.watch(b"/a", recursive=False, stream=False, since=0, wake=lambda: None)
+        assert await lags(leader, follower, 3) == [0, 0, 0]
+
+
 async def test_who_waits_for_a_deferred_entry_has_it_at_once(autojump_clock: MockClock) -> None:
     async with quiet_cluster() as (_, leader, follower):
         assert await lags(leader, follower, 3) == [0, 1, 2]

@@ -132,10 +132,11 @@ class Applier:
     def defer(self, entries: Sequence[Entry]) -> None:
         """As `submit`, when the commit of the next entry is about to follow: a small one may wait for that.
 
-        Not if a write, a linearizable read or a watcher waits here. So only serializable reads can tell, which lag by
-        some milliseconds more; by a tick if the leader falls silent (`queue_deferred`).
+        Not if a write, a linearizable read or a watcher waits here. To all else, such as a serializable read or a new
+        watch, this follower lags by some milliseconds more; by a tick if the leader falls silent (`queue_deferred`).
         """
-        is_awaited = self._applied_waiters or self._proposals.is_any_in_flight or self._machine.watch_hub.has_synced
+        is_watched = self._machine.watch_hub.has_synced or self._machine.v2.watchers
+        is_awaited = is_watched or self._applied_waiters or self._proposals.is_any_in_flight
         is_small = len(entries) == 1 and len(entries[0].data) <= _GROUPED_BYTES_MAX
         if is_small and not is_awaited and not self._queue and len(self._deferred) + 1 < GROUP_ENTRIES:
             self._deferred += entries

@@ -34,6 +34,7 @@ except ImportError:  # From Python 3.13 on the fork has the wheels; the interfac
 # With the default 4 MiB, one batch in a hundred waits 1 ms and more; and what is no more in the buffer takes 2.5 us
 # longer to read, as its block is verified each time. The large files that come of it are why `LiveFiles` is there.
 WRITE_BUFFER_BYTES: Final = 64 << 20
+_KEPT_BATCH_BYTES_MAX: Final = 4 << 20
 _CACHE_BYTES: Final = 64 << 20
 _TABLE_BYTES: Final = 8 << 20  # fewer, larger files than the default of 2 MiB
 _DATA_SUFFIXES: Final = frozenset([".log", ".ldb", ".sst"])
@@ -152,7 +153,10 @@ class LevelEngine:
                 note_synced(self._path, end_of_logs(self._path))
         except (plyvel.Error, OSError) as error:
             raise self._fail(error) from error
-        self._files.note_written(changes.approximate_size())
+        size_bytes = changes.approximate_size()
+        if size_bytes > _KEPT_BATCH_BYTES_MAX:  # `clear` gives no memory back
+            self._batch = self._database.write_batch()
+        self._files.note_written(size_bytes)
 
     def barrier(self) -> Callable[[], None]:
         """See `Engine`. A failure is final, as that of a synced write."""

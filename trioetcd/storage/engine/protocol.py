@@ -49,7 +49,7 @@ class LargeBatch(Protocol):
 
 
 class Engine(Reader, Protocol):
-    """See the module. Reads may run beside each other; a write excludes nothing but another write."""
+    """See the module. Any threads may read, also beside a write; one thread at a time may call `write`."""
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """Apply a batch as a whole; with `sync` it and all batches before it are durable on return."""

@@ -1,13 +1,12 @@
 """The ordered index of keys: which revisions a key has, and which keys a range holds.
 
-Two sharded dicts hold the revisions (numbers of `mvcc.revision`): the newest of each key, and the earlier ones of those
+Two dicts hold the revisions (numbers of `mvcc.revision`): the newest of each key, and the earlier ones of those keys
 that have any. Two sorted lists hold the keys: those that live now, and those whose newest revision is a tombstone. So
 the common questions (the newest revision of a key, the number of keys in a range now) never look at history, and a
 compaction looks only at keys that have something to remove.
 
 Keys and numbers are no containers, and lists of them are untracked, so the cyclic garbage collector looks at nothing
-but one pointer a key that has earlier revisions. Measured with 1,000,000 keys of 20 bytes and one revision each: 154
-bytes a key, 3 s to build, 2.8 us to add a revision.
+but one pointer a key that has earlier revisions. The dicts are sharded (`shards.py`).
 """
 
 from __future__ import annotations
