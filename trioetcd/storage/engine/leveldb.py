@@ -32,8 +32,9 @@ except ImportError:  # From Python 3.13 on the fork has the wheels; the interfac
     import plyvel_next as plyvel
 
 # With the default 4 MiB, one batch in a hundred waits 1 ms and more; and what is no more in the buffer takes 2.5 us
-# longer to read, as its block is verified each time. The large files that come of it are why `LiveFiles` is there.
-WRITE_BUFFER_BYTES: Final = 64 << 20
+# longer to read, as its block is verified each time. With 64 MiB syncs of the raft log wait behind each new table: the
+# p99 of puts of 64 KiB is 69 ms instead of 37.
+WRITE_BUFFER_BYTES: Final = 16 << 20
 _KEPT_BATCH_BYTES_MAX: Final = 4 << 20
 _CACHE_BYTES: Final = 64 << 20
 _TABLE_BYTES: Final = 8 << 20  # fewer, larger files than the default of 2 MiB
@@ -100,7 +101,7 @@ class LevelEngine:
         database that is there is opened, for the caller to see whether it holds anything. `EngineDamage` for what
         cannot be trusted, its `EngineMissing` for what was lost. The directory's names are durable on return.
 
-        The next call writes again what is left in the write buffer: 64 MiB take 0.5 s. Tables that are written without
+        The next call writes again what is left in the write buffer: 8 ms for each MiB. Tables that are written without
         compression keep their form until LevelDB merges them with others.
         """
         is_new = create and _prepare_new(path)

@@ -1,14 +1,14 @@
 """Writing back LevelDB's tables early and closing removed files late, so that requests and log syncs wait less.
 
-- **A growing table.** LevelDB writes a whole table, 58 MB when its memory table was full, into the page cache, and
+- **A growing table.** LevelDB writes a whole table, as large as its write buffer, into the page cache, and
   syncs it once at the end. Syncs of the raft log wait behind that. So write-back is started while the table grows, a
   few MB at a time.
 - **Removed files.** LevelDB (1.22, which plyvel carries) removes files while it holds the lock that every read and
   write needs, and removing the last reference to a file frees its page cache: 20 ms for each 60 MB. So a descriptor of
   each new file is kept open, and closed in a thread after the file was removed.
 
-Measured with 64 connections that put values which do not compress, in seconds in which a table was written or files
-were removed: the p99 was 17 to 44 ms with neither, 8 to 49 with the first alone, 5 to 15 with both.
+Measured with tables of 58 MB and 64 connections that put values which do not compress, while a table was written or
+files were removed: the p99 was 17 to 44 ms with neither, 8 to 49 with the first alone, 5 to 15 with both.
 """
 
 from __future__ import annotations
