@@ -247,5 +247,6 @@ def page(told: dict[str, Any]) -> str:
     ]
     return (
         "Instructions in user space that one operation costs a member, and Python's bytecodes by layer, with "
-        f"Python {told['settings']['python']}.\n\n{table(('', *titles), rows)}"
+        f"Python {told['settings']['python']}.\n\n{table(('', *titles), rows)}\n\n"
+        "One follower confirms a range. Where the one that is counted has next to nothing, it was the other."
     )
