@@ -27,7 +27,7 @@ DISK = ("storage/filesystem.py", "storage/engine/leveldb_log.py")
 LIVE_FILES = "storage/engine/live_files.py"  # looks at LevelDB's files, and writes none
 
 # Clock, chance, threads, files and sockets are given to the parts, so that the whole tree runs in a simulation.
-# (The time of day in http11 is the default of the Date field, which decides nothing.)
+# (The time of day in http11 is the default of the Date field; a member's client listeners are given their own.)
 BANS = (
     Ban(
         "time.",

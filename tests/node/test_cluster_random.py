@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
+import trio
 
 from tests.node.random_clients import LeasingClients
 from tests.node.random_clusters import run_cluster
@@ -29,5 +30,22 @@ def test_operators_disturb_nothing() -> None:
     assert clients.replays
 
 
-def test_a_seed_replays_exactly() -> None:
-    assert simulate(run_cluster, 7, 10.0, seed=7).seen == simulate(run_cluster, 7, 10.0, seed=7).seen
+class Steps(trio.abc.Instrument):
+    """Notes every step of every task: two runs differ in these long before their clients can tell."""
+
+    def __init__(self) -> None:
+        self.taken: list[tuple[float, str]] = []
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.taken.append((trio.current_time(), task.name))
+
+
+@pytest.mark.parametrize(("disk_seconds", "is_operated"), [(0.02, False), (0.0, True)])
+def test_a_seed_replays_exactly(disk_seconds: float, *, is_operated: bool) -> None:
+    async def run() -> list[object]:
+        trio.lowlevel.add_instrument(steps := Steps())
+        clients = await run_cluster(7, 10.0, disk_seconds=disk_seconds, is_operated=is_operated)
+        return [*steps.taken, *clients.seen]
+
+    for first, second in zip(simulate(run, seed=7), simulate(run, seed=7), strict=True):
+        assert first == second

@@ -13,7 +13,7 @@ from trioetcd.frontend.heads import Cors
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
 from trioetcd.frontend.routes import Route, Routes, build_metrics_routes, build_routes
-from trioetcd.http11 import Engine
+from trioetcd.http11 import DateField, Engine
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.monitoring.member_view import MemberView
@@ -74,6 +74,7 @@ class ClientFrontEnd:
             routes=build_metrics_routes(member=self._member),
             log=self._environment.log,
             engine=self._engine,
+            date=DateField(self._environment.wall_seconds),
             connections_max=METRICS_CONNECTIONS_MAX,
             contains_defects=self._environment.contains_defects,
         )
@@ -87,6 +88,7 @@ class ClientFrontEnd:
             grpc=grpc,
             log=self._environment.log,
             engine=self._engine,
+            date=DateField(self._environment.wall_seconds),
             connections_max=connections_max // 2 if self._config.listen_client_http_urls else connections_max,
             reader=self._reader,
             contains_defects=self._environment.contains_defects,
