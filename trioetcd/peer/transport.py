@@ -26,8 +26,9 @@ from trioetcd.sockets import EpollReader
 LOG_INTERVAL_SECONDS: Final = 10.0
 """A repeated fault of a peer is logged once in this time."""
 
-DELAY_SECONDS: Final = 0.002
-"""Messages that may wait leave after this, if no urgent one took them along."""
+DELAY_SECONDS: Final = 0.01
+"""Messages that may wait leave after this, if no urgent one took them along. A read waits that long when the follower
+that confirmed the last one falls silent. With 2 ms every fourth read of a lone client woke the other follower too."""
 
 REMOTES_MAX: Final = 64
 """Limit for senders that are answered although the log here has not named them yet."""
