@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from itertools import product
+
 import pytest
 
 from trioetcd.api import messages as m
@@ -48,3 +51,11 @@ def test_the_key_of_protobuf() -> None:
     assert front_bytes(encode(m.RangeRequest(key=b"a" * 127)), Encoding.PROTOBUF) == 2
     for request in (m.RangeRequest(), m.RangeRequest(key=b"a" * 128), m.RangeRequest(key=b"a", limit=1)):
         assert not front_bytes(encode(request), Encoding.PROTOBUF)
+
+
+def test_no_key_is_taken_with_a_byte_that_is_no_base64_or_out_of_its_place() -> None:
+    well_formed = re.compile(rb"([AR]{4})*([AR]{2}==|[AR]{3}=)?")
+    for size in range(9):
+        for letters in product(b'AR="', repeat=size):
+            encoded = bytes(letters)
+            assert (key_of_json(encoded + b'"}') is not None) == bool(well_formed.fullmatch(encoded)), encoded

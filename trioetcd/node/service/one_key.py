@@ -5,7 +5,7 @@ A range takes half of the instructions so, and a put in JSON three quarters.
 
 from __future__ import annotations
 
-from binascii import a2b_base64, b2a_base64
+from binascii import a2b_base64
 from collections.abc import Callable
 from typing import Final
 
@@ -55,13 +55,15 @@ def _put_front_bytes(request: bytes) -> int:
 def key_of_json(rest: bytes) -> bytes | None:
     """The key in the rest of a request in JSON; None if there is more, or it is written unusually.
 
-    For so few bytes `binascii` costs a third of `pybase64`. It takes much that Go refuses: hence the way back.
+    For so few bytes `binascii` costs a third of `pybase64`. It skips bytes that Go refuses; the length tells if there
+    were any.
     """
+    encoded = rest.removesuffix(_JSON_END)
     try:
-        key = a2b_base64(rest)
+        key = a2b_base64(encoded)
     except ValueError:
         return None
-    return key if b2a_base64(key, newline=False) + _JSON_END == rest else None
+    return key if encoded is not rest and len(encoded) == (len(key) + 2) // 3 * 4 else None
 
 
 def fast_range(*, machine: StateMachine, headers: Headers, may_read_now: Callable[[], bool]) -> FastPath:
@@ -107,7 +109,7 @@ def fast_put(*, proposals: Proposals, quota: Quota, headers: Headers) -> FastWri
             key, value = a2b_base64(encoded_key), b64decode(encoded_value, None, True)
         except ValueError:
             return False
-        if not key or b2a_base64(key, newline=False) != encoded_key:  # as in `key_of_json`
+        if not key or len(encoded_key) != (len(key) + 2) // 3 * 4:  # as in `key_of_json`
             return False
         put = PlainPut()
         put.key = key

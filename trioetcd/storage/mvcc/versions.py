@@ -372,7 +372,8 @@ class Versions:
         return decode_without_value(self._recent.load(rev))
 
     def _encoded_reader(self, encode: Callable[[bytes], EncodedKv]) -> Callable[[int], EncodedKv]:
-        return lambda rev: encode(self._recent.find(rev) or self._read(rev))
+        recent = self._recent
+        return lambda rev: encode(recent.younger.get(rev) or self.record(rev))
 
     def _read(self, rev: int) -> bytes:
         raw = self._writes.get(record_key(rev))
