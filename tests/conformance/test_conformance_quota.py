@@ -41,7 +41,8 @@ FULL = case(
     Call(ALARM, {"action": "DEACTIVATE", "memberID": "$MEMBER", "alarm": "NOSPACE"}, hide=HIDDEN),
     hidden(put("k", "v")),
     hidden(txn(success=(op_put("k", "v"), op_delete("small")))),
-    *[hidden(put("k", BIG))] * 10,
+    # Half of the quota. In smaller values, as etcd copies its last page at each commit, and commits by the clock.
+    *[hidden(put("k", "v" * 20_000))] * 100,
     Call("/health", None, "GET"),
     Call(ALARM, {}, hide=HIDDEN),
 )
