@@ -28,7 +28,7 @@ LOG_INTERVAL_SECONDS: Final = 10.0
 
 DELAY_SECONDS: Final = 0.01
 """Messages that may wait leave after this, if no urgent one took them along. A read waits that long when the follower
-that confirmed the last one falls silent. With 2 ms every fourth read of a lone client woke the other follower too."""
+that confirmed the last one falls silent. With 2 ms every fourth read of a lone client wakes the other follower too."""
 
 REMOTES_MAX: Final = 64
 """Limit for senders that are answered although the log here has not named them yet."""

@@ -240,7 +240,7 @@ def _decode_requests(requests: Any) -> tuple[LogRequest, ...]:
             key, value, lease, prev_kv, ignore_value, ignore_lease = fields
             is_plain = type(lease) is int and not lease and prev_kv is ignore_value is ignore_lease is False
             if is_plain and type(key) is type(value) is bytes:
-                put = PlainPut()
+                put = PlainPut()  # as `plain_put`: a follower is spared a call for each put
                 put.key, put.value = key, value
                 decoded.append(put)
                 continue

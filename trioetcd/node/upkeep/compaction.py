@@ -10,7 +10,7 @@ import trio
 from trioetcd.node.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
-PAUSE_SECONDS: Final = 0.002  # as long as a slice takes; with etcd's 10 ms, history went hardly faster than it can come
+PAUSE_SECONDS: Final = 0.002  # as long as a slice takes; with etcd's 10 ms, removal hardly keeps up with puts
 
 
 class Compactor:

@@ -37,7 +37,7 @@ class Recent:
         found = self.younger.get(rev)
         if found is None:
             found = self.younger[rev] = self._older.get(rev) or self._read(rev)
-            self._younger_bytes += len(found) + _OVERHEAD_BYTES
+            self._younger_bytes += len(found) + _OVERHEAD_BYTES  # as `note_kept`: a range is spared the call
             if self._younger_bytes > self._half_bytes:
                 self._drop_older()
         return found

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-SHARDS: Final = 251  # a prime: the lowest bits of a CRC alone would spread keys with a counter unevenly
+SHARDS: Final = 251  # with ten million keys, one has 40,000
 
 Shards = tuple[dict[bytes, T], ...]
 
