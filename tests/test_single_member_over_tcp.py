@@ -120,7 +120,7 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
-async def test_fast_paths_answer_as_the_codecs_do(network: AnyPort) -> None:
+async def test_inline_calls_respond_like_calls_with_a_task(network: AnyPort) -> None:
     random = Random(0)
     requests = []
     for path, body in (
@@ -147,7 +147,7 @@ async def test_fast_paths_answer_as_the_codecs_do(network: AnyPort) -> None:
     assert outcomes[0] == outcomes[1]
 
 
-async def test_puts_that_are_alike_are_refused_once_auth_is_on(network: AnyPort) -> None:
+async def test_repeated_puts_are_refused_once_auth_is_on(network: AnyPort) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         connection = await network.connect()

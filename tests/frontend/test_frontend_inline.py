@@ -38,8 +38,6 @@ WAITS = 8
 class SteppedKv(FakeKv):
     """Puts wait until a test wakes or fails them; ranges wait for nothing, and end as `outcome` says."""
 
-    fast_range = fast_put = None
-
     def __init__(self) -> None:
         super().__init__()
         self.waiters: list[Waiter] = []

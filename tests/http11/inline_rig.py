@@ -10,7 +10,6 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.http11 import (
-    Answered,
     BadRequest,
     DateField,
     KnownHeads,
@@ -77,7 +76,6 @@ class Rig:
         self.calls: list[Call] = []
         self.inline_bodies: list[bytes] = []
         self.now_body: bytes | None = None  # of what is answered at once
-        self.alike = 0  # requests that were answered as the one before
         self.handling = trio.Event()  # a handler of the connection's task answers once this is set
         self.handling.set()
         self.scope = trio.CancelScope()
@@ -86,12 +84,9 @@ class Rig:
         self.on_begin: Callable[[], object] = bool
         self.error: Exception | None = None
 
-    def begin(self, _: Request, body: bytes) -> Call | Answered | None:
+    def begin(self, _: Request, body: bytes) -> Call | None:
         if body.startswith(b"long"):
             return None
-        if body.startswith(b"fast"):
-            self.connection.answer_inline(HEAD, body)
-            return Answered(4, self.answer_alike, HEAD)
         if body.startswith(b"broken"):
             raise ValueError("a defect")
         call = Call(self.connection, body)
@@ -104,14 +99,6 @@ class Rig:
         else:
             self.calls.append(call)
         return call
-
-    def answer_alike(self, rest: bytes, body_bytes: int) -> bytes | None:
-        """Answer a body that begins with `fast`, unless it ends with `later`."""
-        assert body_bytes == 4 + len(rest)
-        if rest.endswith(b"later"):
-            return None
-        self.alike += 1
-        return b"fast" + rest
 
     async def serve(self) -> None:
         try:

@@ -509,38 +509,24 @@ async def test_a_request_that_waits_is_not_idle(
     assert await rig.received() == ok(b"slow")
 
 
-async def test_a_connection_whose_requests_are_alike_is_not_idle(
+async def test_a_connection_whose_requests_are_answered_inline_is_not_idle(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
     open_rigs.append(rig)
     await rig.exchange(post(b"long.1"))
     for _ in range(20):
-        assert await rig.exchange(post(b"fast.1")) == ok(b"fast.1")
+        assert await rig.exchange(post(b"now..1")) == ok(b"now..1")
         await trio.sleep(10)
-    assert rig.alike == 19
+    assert len(rig.inline_bodies) == 20
     assert not rig.ended.is_set()
     await trio.sleep(121)  # they are noticed when the time is over, which begins anew then
     assert await ends(rig)
 
 
-async def test_a_request_like_the_last_is_answered_without_a_look_at_its_head(rig: Rig) -> None:
-    for body in (b"long.1", b"long.later"):
-        await rig.exchange(post(body))  # their heads are known then
-    for alike, body in enumerate((b"fast.1", b"fast.2", b"fast.3")):
-        assert await rig.exchange(post(body)) == ok(body)
-        assert rig.alike == alike
-    assert await rig.exchange(post(b"now..4")) == ok(b"now..4")
-    assert await rig.exchange(post(b"fast.5") + post(b"fast.6")) == ok(b"long:fast.5") + ok(b"long:fast.6")
-    assert rig.alike == 2, "two at once are for the connection's task"
-    assert await rig.exchange(post(b"fast.later")) == ok(b"fast.later")
-    assert await rig.exchange(post(b"fast.later")) == ok(b"fast.later")
-    assert rig.alike == 2, "it was left to `begin`"
-
-
-async def test_a_connection_that_is_told_to_finish_answers_none_like_the_last(rig: Rig) -> None:
+async def test_a_connection_that_is_told_to_finish_starts_no_inline_request(rig: Rig) -> None:
     await rig.exchange(post(b"long.1"))
-    assert await rig.exchange(post(b"fast.1")) == ok(b"fast.1")
+    assert await rig.exchange(post(b"now..1")) == ok(b"now..1")
     rig.connection.finish()
-    assert await rig.exchange(post(b"fast.2")) == b""
-    assert rig.alike == 0
+    assert await rig.exchange(post(b"now..2")) == b""
+    assert rig.inline_bodies == [b"now..1"]

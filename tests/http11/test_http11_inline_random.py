@@ -75,7 +75,7 @@ async def converse(rig: Rig, bodies: list[bytes], random: Random) -> list[bytes]
 async def test_every_request_is_answered_once_and_in_its_turn(autojump_clock: MockClock, seed: int) -> None:
     """Pipelined or not, in pieces or not; answered whenever it may be, to a client that reads when it likes."""
     random = Random(seed)
-    kinds = random.choices([b"now", b"slow", b"long", b"fast"], k=60)
+    kinds = random.choices([b"now", b"slow", b"long"], k=60)
     bodies = [b"%b%03d%b" % (kind, number, b"." * random.choice([0, 0, 500])) for number, kind in enumerate(kinds)]
     async with serving() as rig:
         answers = await converse(rig, bodies, random)

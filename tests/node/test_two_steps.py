@@ -12,8 +12,6 @@ from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.json_codec import encode as encode_json
-from trioetcd.api.proto_codec import encode
 from trioetcd.api.services import RPCS
 from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, whole
 from trioetcd.node.parking import Waiter
@@ -164,50 +162,6 @@ async def test_only_what_needs_others_waits(autojump_clock: MockClock) -> None:
         member = await cluster.wait_leader()
         assert [begin(member, request, Heard()) for request in (RANGE, READ_TXN)] == [True, True]
         assert [begin(member, request, Heard()) for request in (LOCAL_RANGE, LOCAL_READ_TXN)] == [False, False]
-
-
-async def test_a_key_that_can_be_read_now_is_answered_encoded(autojump_clock: MockClock) -> None:
-    keys = [b"a", b"k" * 127, b"k" * 128, b"k" * 130]
-
-    def answer_encoded(member: MemoryMember, request: bytes, encoding: Encoding) -> bytes | None:
-        fast_path = steps_of(member, RANGE).fast_path
-        assert fast_path is not None
-        front_bytes = fast_path.front_bytes(request, encoding)
-        return fast_path.answers[encoding](request[front_bytes:]) if front_bytes else None
-
-    def answer(member: MemoryMember, request: m.RangeRequest) -> bytes | None:
-        return answer_encoded(member, encode(request), Encoding.PROTOBUF)
-
-    def answer_json(member: MemoryMember, request: bytes) -> bytes | None:
-        return answer_encoded(member, request, Encoding.JSON)
-
-    async with MemoryCluster(1, bcrypt_cost=4) as cluster:
-        (member,) = cluster.members
-        for round_number in range(2):
-            for key in keys:
-                await cluster.client.put(key, b"%d" % round_number)
-            for key in keys[:2]:
-                request = m.RangeRequest(key=key)
-                assert answer(member, request) == encode(await ask(member, request))
-                assert answer_json(member, encode_json(request)) == encode_json(await ask(member, request))
-        for key in (b"", b"none", *keys[2:]):
-            assert answer(member, m.RangeRequest(key=key)) is None
-        assert answer(member, m.RangeRequest(key=b"a", revision=2)) is None
-        assert answer_json(member, b'{"key": "YQ=="}')
-        for unusual in (
-            b"",
-            b"{}",
-            b'{"key":"YQ="}',
-            b'{"key":"YQ==","limit":"1"}',
-            b'{"key":"bm9uZQ=="}',
-            b'{"key":""}',
-        ):
-            assert answer_json(member, unusual) is None
-        await set_up(member)
-        assert answer(member, RANGE) is None
-    async with MemoryCluster(3) as cluster:
-        await cluster.client.put("a", "1")
-        assert answer(await cluster.wait_leader(), RANGE) is None
 
 
 async def test_what_is_refused_at_once_was_not_begun(autojump_clock: MockClock) -> None:

@@ -12,44 +12,15 @@ from typing import Any, Final
 
 import trio
 
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.refusals import deadline_exceeded, unimplemented
 from trioetcd.metrics import CallMonitor, RpcCalls
-from trioetcd.node.calls import CallContext, FastPath, Later, WouldBlock
+from trioetcd.node.calls import CallContext, Later, WouldBlock
 
 _OK: Final = int(Code.OK)
 _Method = Callable[[Any, CallContext], Awaitable[object]]
-
-
-class FastCalls:
-    """The calls of an RPC that its fast path answers (`node/calls.py`), which are counted."""
-
-    def __init__(self, fast_path: FastPath, calls: RpcCalls) -> None:
-        self.front_bytes: Final = fast_path.front_bytes
-        self._answers = fast_path.answers
-        self._calls = calls
-
-    def answer_of(self, encoding: Encoding) -> Callable[[bytes, int], bytes | None]:
-        """The function that takes what is behind `front_bytes` of a request, and the size of all of it.
-
-        It returns the encoded response, or None if the call needs its steps.
-        """
-        answer, calls = self._answers[encoding], self._calls
-        handled_counts = calls.handled_counts
-
-        def answer_counted(rest: bytes, request_bytes: int) -> bytes | None:
-            response = answer(rest)
-            if response is not None:
-                calls.started_count += 1
-                calls.received_bytes += request_bytes
-                calls.sent_bytes += len(response)
-                handled_counts[_OK] += 1
-            return response
-
-        return answer_counted
 
 
 class UnaryRpc:
@@ -58,7 +29,7 @@ class UnaryRpc:
     Metrics count the calls that get as far as the service, as etcd's gRPC server does. Wires count the bytes.
     """
 
-    __slots__ = ("_method", "_monitor", "_rpc", "begin", "calls", "fast_path", "fast_write", "finish", "steps")
+    __slots__ = ("_method", "_monitor", "_rpc", "begin", "calls", "finish", "steps")
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
@@ -66,12 +37,8 @@ class UnaryRpc:
         self.calls = calls
         self._monitor = calls.monitor
         self.steps = services.two_steps(rpc)
-        self.fast_path = None
-        self.fast_write = None if self.steps is None or self.is_observed else self.steps.fast_write
         if self.steps is not None:
             self.begin, self.finish = self.steps.begin, self.steps.finish  # a look into a tuple's fields takes longer
-            if self.steps.fast_path is not None and not self.is_observed:
-                self.fast_path = FastCalls(self.steps.fast_path, calls)
 
     @property
     def is_observed(self) -> bool:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Final, Self
+from typing import Final
 
 import trio
 
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
 from trioetcd.api.go_scanner import LONG_BYTES
 from trioetcd.api.json_codec import JsonError, decode, decode_at_once, decode_in_steps, encode, encode_unary_error
@@ -21,15 +20,14 @@ from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeou
 from trioetcd.frontend.observed import ObservedCall
 from trioetcd.frontend.refusals import message_bytes_max, message_too_large
 from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
-from trioetcd.http11 import Answered, BadBody, BodyTooLarge, Headers, Repeatable, Request, ServerConnection
+from trioetcd.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
 from trioetcd.metrics import RpcCalls
-from trioetcd.node.calls import CallContext, FastWrite, Later
+from trioetcd.node.calls import CallContext, Later
 from trioetcd.node.turns import next_slice
 from trioetcd.storage.engine import EngineClosed
 
 UNFIT_BODY_BYTES_MAX: Final = 32 << 20
 """A body up to this size is read even if its message is too large; etcd reads bodies of any size."""
-_OK: Final = int(Code.OK)
 
 
 class ErrorHeads:
@@ -64,9 +62,6 @@ class UnaryHandler:
         max_request_bytes: int,
     ) -> None:
         self.rpc = UnaryRpc(rpc=rpc, services=services, calls=calls)
-        self._fast_path = self.rpc.fast_path
-        if self._fast_path is not None:
-            self._answer_at_once = self._fast_path.answer_of(Encoding.JSON)
         self._calls = calls
         self.request_class = rpc.request
         self.head = Head(cors, 200, GRPC_JSON)
@@ -141,12 +136,10 @@ class UnaryHandler:
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
-    ) -> InlineCall | Answered | None:
+    ) -> InlineCall | None:
         """Start a call inline. None: nothing was started, use `handle`."""
         if len(body) > self._message_bytes_max:
             return None
-        if context.token is None and (fast := self._begin_fast(connection, request, body, context)) is not None:
-            return fast
         try:
             decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # most are short, and spared a call
             message: object = decode_soon(self.request_class, body)
@@ -159,23 +152,6 @@ class UnaryHandler:
             return None
         self._calls.received_bytes += len(body)
         return call
-
-    def _begin_fast(
-        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
-    ) -> InlineCall | Answered | None:
-        """Serve the usual range or put from bytes to bytes; None for any other request."""
-        if self._fast_path is not None and (front_bytes := self._fast_path.front_bytes(body, Encoding.JSON)):
-            answer = self._answer_at_once(body[front_bytes:], len(body))
-            if answer is not None:
-                head = self.head.prepared(request.headers)
-                connection.answer_inline(head, answer)
-                return Answered(front_bytes, self._answer_at_once, head)
-        fast_write = self.rpc.fast_write
-        if fast_write is not None and (front_bytes := fast_write.front_bytes(body)):
-            write = _FastWriteCall(self, fast_write, connection, request.headers, body[:front_bytes], anonymous)
-            if write.repeat(body[front_bytes:], len(body)) is not None:
-                return write
-        return None
 
     async def call_and_discard(self, body: bytes, context: CallContext) -> None:
         """Make a call whose client is gone, and drop the result."""
@@ -236,60 +212,6 @@ class _HttpInlineCall(InlineCall):
         """Send the error."""
         head = self._handler.errors.of(error).prepared(self._headers)
         self._connection.answer_inline(head, encode_unary_error(error))
-
-
-class _FastWriteCall(_HttpInlineCall, Repeatable):
-    """The calls of one connection that take a `FastWrite`, one after the other.
-
-    `_message` is the rest of the body, until the call has succeeded. So none follows one that timed out, whose late
-    result it would take for its own.
-    """
-
-    __slots__ = ("_begin", "_calls", "_finish", "_front", "front_bytes", "head")
-    _message: bytes
-
-    def __init__(
-        self,
-        handler: UnaryHandler,
-        fast_write: FastWrite,
-        connection: ServerConnection,
-        headers: Headers,
-        front: bytes,
-        context: CallContext,
-    ) -> None:
-        _HttpInlineCall.__init__(self, handler, connection, headers, b"", context)
-        _, self._begin, self._finish = fast_write
-        self._calls = handler.rpc.calls
-        self._front, self.front_bytes = front, len(front)
-        self.head = handler.head.prepared(headers)
-
-    def repeat(self, rest: bytes, body_bytes: int) -> Self | None:
-        """Start the next call; None if it is for the two steps, which also make all refusals."""
-        try:
-            if self._message or not self._begin(rest, self):
-                return None
-        except ApiError:
-            return None
-        self._message = rest
-        self.is_waiting = True
-        calls = self._calls
-        calls.started_count += 1
-        calls.received_bytes += body_bytes
-        return self
-
-    def wake(self, value: object) -> None:
-        """Send the response."""
-        if self.is_waiting:
-            self._message = b""
-            self.is_waiting = False
-            data, calls = self._finish(value), self._calls
-            calls.handled_counts[_OK] += 1
-            calls.sent_bytes += len(data)
-            self._connection.answer_inline(self.head, data)
-
-    def note_slow(self, seconds: float) -> None:
-        """Tell of this call, which is decoded for it."""
-        self._rpc.slow(decode(self._handler.request_class, self._front + self._message), self._context, seconds)
 
 
 class _ObservedInlineCall(ObservedCall, _HttpInlineCall):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from trioetcd.http11.client import ClientConnection, ClientExchange
 from trioetcd.http11.engines import Engine
-from trioetcd.http11.inline import Answered, PendingResponse, Repeatable
+from trioetcd.http11.inline import PendingResponse
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import (
     BadBody,
@@ -30,7 +30,6 @@ from trioetcd.http11.responses import DateField, prepare_head
 from trioetcd.http11.server import Phase, ServerConnection
 
 __all__ = [
-    "Answered",
     "BadBody",
     "BadRequest",
     "BadResponse",
@@ -49,7 +48,6 @@ __all__ = [
     "PendingResponse",
     "Phase",
     "Reaper",
-    "Repeatable",
     "Request",
     "Response",
     "ServerConnection",

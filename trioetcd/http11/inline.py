@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Protocol
 
 from trioetcd.http11.messages import Request
 
@@ -26,33 +26,3 @@ Begin = Callable[[Request, bytes], PendingResponse | None]
 
 The request is shared by all that have its head, so its body is given beside it.
 """
-
-
-class Repeatable:
-    """A response that can also serve the next requests of its connection, if they are alike.
-
-    A request that differs only behind the first `front_bytes` of its body is not parsed, which saves 10 thousand
-    instructions. `repeat` takes the rest of the body, and the size of all of it. It returns the body of a response with
-    the same `head`; or a `PendingResponse` that waits, and ends by `answer_inline`; or None, which leaves the request
-    to `Begin`.
-    """
-
-    __slots__ = ()
-    front_bytes: int
-    head: bytes
-    repeat: Any
-
-
-class Answered(Repeatable):
-    """The response to a request that was answered where it began."""
-
-    __slots__ = ("front_bytes", "head", "repeat")
-    is_waiting = False
-
-    def __init__(self, front_bytes: int, repeat: Callable[[bytes, int], bytes | None], head: bytes) -> None:
-        self.front_bytes = front_bytes
-        self.repeat = repeat
-        self.head = head
-
-    def abandon(self) -> None:
-        """Do nothing: it has its answer."""

@@ -20,7 +20,7 @@ import trio
 
 from trioetcd.http11.engines import Engine, head_parser
 from trioetcd.http11.incoming import Incoming
-from trioetcd.http11.inline import Begin, PendingResponse, Repeatable
+from trioetcd.http11.inline import Begin, PendingResponse
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
 from trioetcd.http11.outgoing import Outgoing
@@ -36,17 +36,6 @@ _NO_CONTENT: Final = b"HTTP/1.1 204 "
 
 _LAST_ANSWER_SECONDS: Final = 0.25
 """The time for which an answer under way is awaited once the client has ended its side: it may have left."""
-
-
-class _Alike:
-    """Requests that differ from one only in the end of their body."""
-
-    __slots__ = ("body_bytes", "front", "head", "repeat", "request", "rest_bytes")
-
-    def __init__(self, data: bytes, request: Request, body_bytes: int, response: Repeatable) -> None:
-        self.request, self.body_bytes, self.rest_bytes = request, body_bytes, body_bytes - response.front_bytes
-        self.front = data[: len(data) - self.rest_bytes]
-        self.repeat, self.head = response.repeat, response.head
 
 
 def _begin_nothing(_: Request, __: bytes) -> None:
@@ -102,7 +91,6 @@ class ServerConnection:
         self._call: PendingResponse | None = None  # has taken `_request`, and not answered yet
         self._answered: trio.Event | None = None  # while the task waits for that answer
         self._returned = False  # `_request` was started inline, and the task is to go on with it
-        self._alike: _Alike | None = None  # only while the task sleeps in `_serve_inline`
 
     # -- requests
 
@@ -176,10 +164,7 @@ class ServerConnection:
     async def _serve_inline(self, stream: InlineStream, begin: Begin) -> bool:
         """Receive until something comes that needs this task; False at the end of what the client sends."""
         self._begin = begin
-        try:
-            await self._incoming.receive_inline(stream, self)
-        finally:
-            self._alike = None
+        await self._incoming.receive_inline(stream, self)
         has_ended = self._incoming.has_ended
         if self._call is not None:
             self._answered = trio.Event()
@@ -192,27 +177,10 @@ class ServerConnection:
 
     def data_received(self, data: bytes) -> bool:
         """Start a plain request inline; True when there is none, or the connection's task has to go on with it."""
-        alike = self._alike
         stream = self._shared_stream
         assert stream is not None, "only what a reader reads comes here"
         if self.on_activity is not None and data:
             self.on_activity()
-        if alike is not None:
-            rest = data.removeprefix(alike.front)
-            if rest is not data and len(rest) == alike.rest_bytes and self._request is None and not stream.unsent:
-                response = alike.repeat(rest, alike.body_bytes)
-                if response is not None:
-                    self.requests_served += 1
-                    if type(response) is bytes:
-                        stream.send_whole(self._date.response(alike.head, response))
-                    else:
-                        self._request, self._call = alike.request, response
-                        stream.calls.count += 1
-                    return False
-            self._alike = None
-        return self._begin_inline(stream, data)
-
-    def _begin_inline(self, stream: InlineStream, data: bytes) -> bool:
         if not data:
             self._incoming.has_ended = True
             return True
@@ -222,8 +190,6 @@ class ServerConnection:
             call = self._begin(request, body)
             if call is not None:
                 self.requests_served += 1
-                if isinstance(call, Repeatable):
-                    self._alike, self._body = _Alike(data, request, len(body), call), b""
                 if not call.is_waiting:
                     return self._returned
                 self._call = call
@@ -237,11 +203,6 @@ class ServerConnection:
         """Answer the request that `begin` took. What the socket does not take at once is sent later."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
-        if self._alike is not None:  # so the call has waited, the task sleeps, and the connection stays
-            stream.send_whole(self._date.response(head, body))
-            self._request = self._call = None
-            stream.calls.count -= 1
-            return
         stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
         self._request = None
         self._end_inline(stream)
@@ -387,7 +348,6 @@ class ServerConnection:
     def finish(self) -> None:
         """Serve no request after the present one. An idle connection is ended by cancelling its task."""
         self._last = True
-        self._alike = None
 
     def detach(self) -> trio.abc.Stream:
         """Give the stream away, as if the present request had not been read: for the WebSocket handshake."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from trioetcd.http2.blocks import NO_TRAILERS, Block, encode_block
 from trioetcd.http2.client import ClientConnection, ClientStream, Fields
-from trioetcd.http2.connection import AtOnce, FastAnswers, ServerConnection
+from trioetcd.http2.connection import ServerConnection
 from trioetcd.http2.frames import PREFACE, ConnectionFault, ErrorCode
 from trioetcd.http2.heads import HeadCache, RequestHead, decode_string
 from trioetcd.http2.streams import DataReceived, Drained, Event, PingAnswered, Pinged, Stream, StreamReset
@@ -15,7 +15,6 @@ from trioetcd.http2.streams import DataReceived, Drained, Event, PingAnswered, P
 __all__ = [
     "NO_TRAILERS",
     "PREFACE",
-    "AtOnce",
     "Block",
     "ClientConnection",
     "ClientStream",
@@ -24,7 +23,6 @@ __all__ = [
     "Drained",
     "ErrorCode",
     "Event",
-    "FastAnswers",
     "Fields",
     "HeadCache",
     "PingAnswered",

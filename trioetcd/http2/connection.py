@@ -2,7 +2,6 @@
 
 Theory of operation. `receive` parses what came and returns events; the methods that answer (`responses.py`), and
 `receive` itself, put frames into the output. Most requests come whole, as HEADERS and one DATA, and are one event.
-Those that need not wait for anything are not even that: `AtOnce` is asked first, and its answer joins the output.
 
 Windows of ours: a request's last piece is credited at once, what comes before it when `take` is called for the stream.
 So a stream that is not served holds up to its window, and all of them together the connection's.
@@ -15,14 +14,13 @@ streams that are reset, frames that carry nothing. What is written and not read 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 from trioetcd.http2 import frames as f
-from trioetcd.http2.blocks import Block
 from trioetcd.http2.floods import FloodGuard
 from trioetcd.http2.frames import ConnectionFault, ErrorCode, Setting, StreamFault
 from trioetcd.http2.head_reader import HeadReader
-from trioetcd.http2.heads import HEADER_LIST_BYTES_MAX, HeadCache, RequestHead
+from trioetcd.http2.heads import HEADER_LIST_BYTES_MAX, HeadCache
 from trioetcd.http2.responses import Responses
 from trioetcd.http2.streams import DataReceived, Event, PingAnswered, Pinged, Stream, StreamReset
 
@@ -41,70 +39,16 @@ _TOO_LARGE: Final = f.FRAME_BYTES_MAX + 1 << 8
 
 _FINAL_PING: Final = b"goingoff"
 
-_ALIKE_BLOCK_BYTES_MAX: Final = 512
-_ALIKE_SIZES_MAX: Final = 8
-"""Limits for what is kept of requests with the same head: of each size of the body that has a copy of the block."""
-
-
-class FastAnswers(Protocol):
-    """Answers usual requests with the same head in the moment in which they have come whole."""
-
-    answer: Callable[[bytes, int], bytes | None]
-    """Takes what is behind `front_bytes` of a body, and the size of all of it, and returns the data of the response;
-    None leaves the request to whoever gets the events."""
-
-    def front_bytes(self, body: bytes) -> int:
-        """The bytes that usual bodies of this size begin with; 0 for another body."""
-        ...
-
-
-class AtOnce(NamedTuple):
-    """Finds `FastAnswers` by head and encoded varying field. `head` and `trailers` are those of all such responses."""
-
-    find: Callable[[RequestHead, bytes | None], FastAnswers | None]
-    head: Block
-    trailers: Block
-
-
-class _Alike:
-    """Requests that differ only in their stream and in the end of their body."""
-
-    __slots__ = ("answer", "around_stream", "body_bytes", "head", "response_head", "rest_at", "size", "trailers")
-
-    def __init__(
-        self, at_once: AtOnce, fast: FastAnswers, head: RequestHead, block: bytes, body: bytes, front_bytes: int
-    ) -> None:
-        self.head = head
-        self.answer = fast.answer
-        _, self.response_head, self.trailers = at_once
-        self.around_stream = (  # each frame has the stream behind its first five bytes
-            len(block).to_bytes(3) + bytes((_HEADERS, _END_HEADERS)),
-            block + len(body).to_bytes(3) + bytes((_DATA, _END_STREAM)),
-            body[:front_bytes],
-        )
-        self.body_bytes = len(body)
-        self.size = 2 * _HEAD_BYTES + len(block) + len(body)
-        self.rest_at = self.size - len(body) + front_bytes
-
 
 class ServerConnection(Responses):
     """The server's side of one connection."""
 
-    def __init__(
-        self,
-        *,
-        heads: HeadCache,
-        clock: Callable[[], float],
-        streams_max: int = f.STREAM_MAX,
-        at_once: AtOnce | None = None,
-    ) -> None:
+    def __init__(self, *, heads: HeadCache, clock: Callable[[], float], streams_max: int = f.STREAM_MAX) -> None:
         """`heads` is shared by all connections; `clock` is in seconds."""
         super().__init__()
         self.fault: ConnectionFault | None = None
         self.is_open = False  # the preface has come
         self._streams_max = streams_max
-        self._at_once = at_once
-        self._alike: _Alike | None = None  # while the last thing that came was such a request, and answered at once
         self._heads = HeadReader(heads)
         self._floods = FloodGuard(clock)
         self._partial = b""
@@ -124,25 +68,18 @@ class ServerConnection(Responses):
 
     # -- the end
 
-    def drop(self) -> None:
-        """The client is gone: keep nothing for it, and nobody."""
-        super().drop()
-        self._at_once = self._alike = None
-
     def announce_end(self) -> None:
         """Tell the client to begin no more requests here. It has heard of it when `PingAnswered` comes."""
         self.output.append(f.goaway(f.STREAM_MAX, ErrorCode.NO_ERROR) + f.ping(_FINAL_PING))
 
     def refuse_more(self) -> None:
         """Serve what is there to its end, and nothing else."""
-        self._alike = None
         if self._streams_max:
             self._streams_max = 0
             self.output.append(f.goaway(self._last_id, ErrorCode.NO_ERROR))
 
     def fail(self, code: ErrorCode, reason: str) -> None:
         """End the connection for what the client did."""
-        self._alike = None
         if self.fault is None:
             self.fault = ConnectionFault(code, reason)
             self.output.append(f.goaway(self._last_id, code, reason))
@@ -170,7 +107,6 @@ class ServerConnection(Responses):
     def receive(self, data: bytes) -> list[Event]:
         """Parse what came. Nothing is parsed behind a fault."""
         events: list[Event] = []
-        self._alike = None
         if self.fault is not None:
             return events
         if self._partial:
@@ -184,38 +120,8 @@ class ServerConnection(Responses):
         except ConnectionFault as fault:
             self.fail(fault.code, fault.reason)
             position = len(data)
-        if position < len(data):
-            self._partial, self._alike = data[position:], None
-        else:
-            self._partial = b""
+        self._partial = data[position:]
         return events
-
-    def answer_alike(self, data: bytes) -> bytes | None:
-        """The fast path: answer a request that is like the last. None: nothing was done, `receive` the data.
-
-        The response is to be sent behind `output`, where one that does not fit the windows already is. Measured with
-        ranges among 100 connections: 33 instead of 50 thousand instructions each.
-        """
-        alike = self._alike
-        if alike is None or len(data) != alike.size or self.unsent_bytes or self.outgoing_bytes:
-            return None
-        stream_id = self._last_id + 2
-        name, rest_at = stream_id.to_bytes(4), alike.rest_at
-        if data[:rest_at] != name.join(alike.around_stream) or stream_id > _STREAM_MAX:
-            return None
-        answer = alike.answer(data[rest_at:], alike.body_bytes)
-        if answer is None:
-            return None
-        self._last_id = stream_id
-        self._uncredited += alike.body_bytes
-        if self._uncredited >= _CREDIT_FROM:
-            self._credit(0)
-        response = self._encode_whole(name, alike.response_head, answer, alike.trailers)
-        if response is None:
-            stream = self._add_whole(stream_id, alike.head, None, b"")
-            self.respond(stream, alike.response_head, answer, alike.trailers)
-            return b""
-        return response
 
     def _read_preface(self, data: bytes) -> int:
         """The position behind the preface, once the head of the first frame is there too."""
@@ -255,7 +161,6 @@ class ServerConnection(Responses):
             if stop > end:
                 break
             position = stop
-            self._alike = None
             stream_id &= _STREAM_MAX  # the highest bit is reserved, and ignored
             if self._heads.is_gathering:
                 block = self._heads.go_on(kind, flags, stream_id, data[start:stop])
@@ -276,10 +181,7 @@ class ServerConnection(Responses):
     # -- requests
 
     def _read_whole(self, stream_id: int, block: bytes, body: bytes, events: list[Event]) -> bool:
-        """The fast path: read a request that is whole, and answer it if that can be done at once.
-
-        False for one that is out of the ordinary: nothing of it was read.
-        """
+        """Read a HEADERS frame and the final DATA frame after it; return False to have them read one at a time."""
         if not self._last_id < stream_id <= _STREAM_MAX or not stream_id & 1 or len(self.streams) >= self._streams_max:
             return False
         head, varying = self._heads.known.get(block), None
@@ -293,36 +195,11 @@ class ServerConnection(Responses):
         self._uncredited += len(body)
         if self._uncredited >= _CREDIT_FROM:
             self._credit(0)
-        if (
-            (at_once := self._at_once) is not None
-            and not self.unsent_bytes
-            and not self.outgoing_bytes
-            and (fast := at_once.find(head, varying)) is not None
-            and (front_bytes := fast.front_bytes(body))
-            and (answer := fast.answer(body[front_bytes:], len(body))) is not None
-        ):
-            response = self._encode_whole(stream_id.to_bytes(4), at_once.head, answer, at_once.trailers)
-            if response is None:
-                self.respond(self._add_whole(stream_id, head, varying, b""), at_once.head, answer, at_once.trailers)
-            else:
-                self.output.append(response)
-            if varying is None:
-                alike = head.alike.get(len(body))
-                if alike is None and len(block) <= _ALIKE_BLOCK_BYTES_MAX:
-                    if len(head.alike) == _ALIKE_SIZES_MAX:
-                        head.alike.clear()
-                    alike = head.alike[len(body)] = _Alike(at_once, fast, head, block, body, front_bytes)
-                self._alike = alike
-            return True
-        self._alike = None
-        events.append(self._add_whole(stream_id, head, varying, body))
-        return True
-
-    def _add_whole(self, stream_id: int, head: RequestHead, varying: bytes | None, body: bytes) -> Stream:
         self.streams[stream_id] = stream = Stream(stream_id, head, varying, self._batch)
         stream.body = body
         stream.ended = True
-        return stream
+        events.append(stream)
+        return True
 
     def _read_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if (

@@ -35,13 +35,9 @@ _OF_A_CONNECTION: Final = frozenset(
 
 
 class RequestHead:
-    """The fields of a request, in order. Equal heads are mostly one object.
+    """The header fields of a request. Instances are cached and shared; the application may store data in `memo`."""
 
-    `memo` is for who serves it, `alike` for the connections: what they know of requests with this head, by the size of
-    the body.
-    """
-
-    __slots__ = ("alike", "content_length", "fields", "memo", "method", "path")
+    __slots__ = ("content_length", "fields", "memo", "method", "path")
 
     def __init__(self, fields: tuple[tuple[bytes, bytes], ...]) -> None:
         self.fields = fields
@@ -49,7 +45,6 @@ class RequestHead:
         self.path = self.first(b":path") or b""
         self.content_length: int | None = None
         self.memo: Any = None
-        self.alike: dict[int, Any] = {}
 
     def first(self, name: bytes) -> bytes | None:
         """The value of the first field of that name, which is in lower case."""

@@ -83,22 +83,7 @@ class Admission:
 
         if rule is None:
             return TwoSteps(refuse, steps.finish)
-        fast_path, fast_write = steps.fast_path, steps.fast_write
-        if fast_path is not None:
-            fast_path = fast_path._replace(answers=[self._admit_read(answer) for answer in fast_path.answers])
-        if fast_write is not None:
-            assert rule is Rule.APPLY, "a fast write is checked when it is applied"
-            fast_write = fast_write._replace(front_bytes=self._admit_writes(fast_write.front_bytes))
-        return TwoSteps(begin_admitted, steps.finish, fast_path, fast_write)
-
-    def _admit_read(self, answer: Callable[[bytes], bytes | None]) -> Callable[[bytes], bytes | None]:
-        membership, machine = self._membership, self._authenticator.machine
-        return lambda rest: None if membership.is_learner or machine.auth.enabled else answer(rest)
-
-    def _admit_writes(self, front_bytes: Callable[[bytes], int]) -> Callable[[bytes], int]:
-        """Check the first of a run of writes that are alike: no voter becomes a learner, and apply looks at auth."""
-        membership, machine = self._membership, self._authenticator.machine
-        return lambda request: 0 if membership.is_learner or machine.auth.enabled else front_bytes(request)
+        return TwoSteps(begin_admitted, steps.finish)
 
     def _unary(self, rpc: Rpc, rule: Rule | None, method: Method) -> Method:
         authenticator = self._authenticator

@@ -9,7 +9,7 @@ as a coroutine function.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
 import trio
@@ -77,30 +77,6 @@ def in_slices(response: object) -> Later:
     return Later(make)
 
 
-class FastPath(NamedTuple):
-    """Answers the usual request of an RPC at once, from bytes to bytes, for callers without metadata.
-
-    Usual requests of one size begin alike: `front_bytes` takes an encoded request, and returns how much of it they
-    share; 0 for a request that is out of the ordinary. `answers` has, by `Encoding`, what takes the rest and returns
-    the encoded response. It returns None for a call that has to wait, or may be refused: that takes the steps.
-    """
-
-    front_bytes: Callable[[bytes, Encoding], int]
-    answers: Sequence[Callable[[bytes], bytes | None]]
-
-
-class FastWrite(NamedTuple):
-    """The two steps of the usual write in JSON, from bytes to bytes, for callers without metadata.
-
-    `front_bytes` is as that of `FastPath`. `begin` takes the rest and a waiter. If it returns False or raises
-    `ApiError`, nothing was done; else the waiter gets a result in a later step, of which `finish` makes the response.
-    """
-
-    front_bytes: Callable[[bytes], int]
-    begin: Callable[[bytes, Waiter], bool]
-    finish: Callable[[Any], bytes]
-
-
 class TwoSteps(NamedTuple):
     """The two steps of an RPC.
 
@@ -111,8 +87,6 @@ class TwoSteps(NamedTuple):
 
     begin: Callable[[Any, CallContext, Waiter], bool]
     finish: Callable[[Any, CallContext, Any], object]
-    fast_path: FastPath | None = None
-    fast_write: FastWrite | None = None
 
 
 async def whole(

@@ -25,12 +25,12 @@ class Served(NamedTuple):
 SERVED: Final[dict[str, Served]] = {
     "/etcdserverpb.KV/Range": Served(
         lambda of: of.kv.range,
-        lambda of: TwoSteps(of.kv.begin_range, of.kv.finish_range, of.kv.fast_range),
+        lambda of: TwoSteps(of.kv.begin_range, of.kv.finish_range),
     ),
     "/etcdserverpb.KV/RangeStream": Served(lambda of: of.kv.range_stream),
     "/etcdserverpb.KV/Put": Served(
         lambda of: of.kv.put,
-        lambda of: TwoSteps(of.kv.begin_put, of.kv.finish_put, fast_write=of.kv.fast_put),
+        lambda of: TwoSteps(of.kv.begin_put, of.kv.finish_put),
     ),
     "/etcdserverpb.KV/DeleteRange": Served(
         lambda of: of.kv.delete_range,

@@ -340,7 +340,7 @@ async def test_large_answers_to_one_client_leave_others_their_turn(
             served.append(0)
             await trio.lowlevel.checkpoint()
 
-    steps = {"begin_range": begin, "finish_range": find, "fast_range": None}
+    steps = {"begin_range": begin, "finish_range": find}
     for name, step in steps.items():
         monkeypatch.setattr(member.services.kv, name, step, raising=False)
     async with serving(member, tcp=tcp) as server:

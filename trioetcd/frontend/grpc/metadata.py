@@ -48,14 +48,6 @@ def timeout_seconds(stream: Stream) -> float | None:
     return _seconds_of(encoded)
 
 
-def is_timeout(encoded: bytes) -> bool:
-    """True if an encoded `grpc-timeout` is well formed."""
-    try:
-        return _seconds_of(encoded) is not None
-    except ApiError:
-        return False
-
-
 @lru_cache(maxsize=4096)  # a client that always gives its calls as long sends some hundred values
 def _seconds_of(encoded: bytes) -> float | None:
     return parse_timeout(decode_string(encoded))

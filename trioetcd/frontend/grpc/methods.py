@@ -63,7 +63,7 @@ class Methods:
             method = make_method(client_version_of(head))
         except ApiError as error:
             return Route(Refusal(error))
-        return Route(method, context_of(head), method.fast_answers if isinstance(method, UnaryMethod) else None)
+        return Route(method, context_of(head))
 
     def _unknown(self, path: bytes) -> Refusal:
         name = path.decode("latin-1")

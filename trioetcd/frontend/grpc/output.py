@@ -22,10 +22,6 @@ class Output(Protocol):
 
     is_blocked: bool  # the client does not read as fast as it is sent to
 
-    def send(self, response: bytes) -> None:
-        """Send what there is and this behind it, now or in the next turn."""
-        ...
-
     def flush_soon(self) -> None:
         """Send what there is, now or in the next turn."""
         ...
@@ -53,15 +49,6 @@ class InlineOutput:
         self._is_requested = False
         self._sent: trio.Event | None = None  # while somebody waits
         self.is_blocked = False
-
-    def send(self, response: bytes) -> None:
-        """Send what there is and this behind it, now or in the next turn."""
-        if self._is_requested or self._connection.output:
-            self._connection.output.append(response)
-            self.flush_soon()
-        else:
-            self._rest, self._is_requested = response, True
-            self._stream.flush_soon(self)
 
     def flush_soon(self) -> None:
         """Send what there is, now or in the next turn."""
@@ -125,11 +112,6 @@ class TaskOutput:
         self._wanted = Signal()
         self._sent: trio.Event | None = None  # while somebody waits
         self.is_blocked = False
-
-    def send(self, response: bytes) -> None:
-        """Hand it to the task."""
-        self._connection.output.append(response)
-        self._wanted.set()
 
     def flush_soon(self) -> None:
         """Wake the task."""

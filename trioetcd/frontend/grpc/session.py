@@ -21,18 +21,16 @@ import trio
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.grpc.call import Call
 from trioetcd.frontend.grpc.keepalive import Keepalive, PingGuard, SilenceWatch
-from trioetcd.frontend.grpc.metadata import is_timeout, timeout_seconds
+from trioetcd.frontend.grpc.metadata import timeout_seconds
 from trioetcd.frontend.grpc.output import make_output
 from trioetcd.frontend.grpc.plain_requests import MakeSession
 from trioetcd.frontend.grpc.sessions import Sessions
-from trioetcd.frontend.grpc.status import HEAD, OK, trailers_only
+from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.http2 import (
-    AtOnce,
     DataReceived,
     Drained,
     ErrorCode,
     Event,
-    FastAnswers,
     HeadCache,
     PingAnswered,
     Pinged,
@@ -109,22 +107,11 @@ class Method(Protocol):
 class Route:
     """The method and the context for a request's fields; remembered with them."""
 
-    __slots__ = ("context", "fast_answers", "method")
+    __slots__ = ("context", "method")
 
-    def __init__(self, method: Method, context: CallContext = ANYONE, fast_answers: FastAnswers | None = None) -> None:
-        """`fast_answers` are asked first, but not for a context other than `ANYONE`."""
+    def __init__(self, method: Method, context: CallContext = ANYONE) -> None:
         self.method = method
         self.context = context
-        self.fast_answers = fast_answers if context is ANYONE else None
-
-
-def _find_fast_answers(head: RequestHead, timeout: bytes | None) -> FastAnswers | None:
-    """Those for requests that need not wait, and whose time is not over as they come."""
-    route: Route | None = head.memo
-    return None if route is None or (timeout is not None and not is_timeout(timeout)) else route.fast_answers
-
-
-_AT_ONCE: Final = AtOnce(_find_fast_answers, HEAD, OK)
 
 
 class GrpcSession:
@@ -143,12 +130,7 @@ class GrpcSession:
         make_http1: MakeSession,
     ) -> None:
         """While it runs it is among the `sessions`, whose owner calls `tick`."""
-        self.connection = ServerConnection(
-            heads=heads,
-            clock=trio.current_time,
-            streams_max=streams_max,
-            at_once=_AT_ONCE,
-        )
+        self.connection = ServerConnection(heads=heads, clock=trio.current_time, streams_max=streams_max)
         self.partial_bytes = 0  # of requests that have not ended
         self.postponed_bytes = 0
         self.make_http1 = make_http1
@@ -366,9 +348,6 @@ class GrpcSession:
         if not self._is_watched:
             self.note_busy()
         connection = self.connection
-        if (response := connection.answer_alike(data)) is not None:
-            self._output.send(response)
-            return self._output.is_blocked
         self._is_serving = True
         for event in connection.receive(data):
             if type(event) is Stream:

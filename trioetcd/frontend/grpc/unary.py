@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
 import trio
 
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, proto_slices
 from trioetcd.frontend.grpc.call import Call
-from trioetcd.frontend.grpc.framing import PREFIX_BYTES, frame_message, prefix
+from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
 from trioetcd.frontend.grpc.session import GrpcSession
@@ -30,8 +29,8 @@ from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT
 from trioetcd.frontend.observed import ObservedCall
 from trioetcd.frontend.refusals import deadline_exceeded, message_bytes_max
-from trioetcd.frontend.unary_calls import FastCalls, InlineCall, UnaryRpc
-from trioetcd.http2 import FastAnswers, Stream
+from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
+from trioetcd.http2 import Stream
 from trioetcd.metrics import RpcCalls
 from trioetcd.node.calls import CallContext, Later
 from trioetcd.node.parking import Signal
@@ -42,27 +41,6 @@ _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The largest message that is sent: the limit of etcd's server."""
 
 
-class _FastAnswers:
-    """The fast path of an RPC, in the messages of gRPC."""
-
-    def __init__(self, calls: FastCalls) -> None:
-        self._front_bytes = calls.front_bytes
-        answer_message = calls.answer_of(Encoding.PROTOBUF)
-
-        def answer(rest: bytes, body_bytes: int) -> bytes | None:
-            message = answer_message(rest, body_bytes - PREFIX_BYTES)
-            return None if message is None else b"\0" + len(message).to_bytes(4) + message
-
-        self.answer: Callable[[bytes, int], bytes | None] = answer
-
-    def front_bytes(self, body: bytes) -> int:
-        """Those of the message, and its prefix; 0 if the message is compressed, or not whole."""
-        if int.from_bytes(body[:PREFIX_BYTES]) != len(body) - PREFIX_BYTES:
-            return 0
-        found = self._front_bytes(body[PREFIX_BYTES:], Encoding.PROTOBUF)
-        return found and PREFIX_BYTES + found
-
-
 class UnaryMethod(MessageMethod):
     """Serves one unary RPC."""
 
@@ -70,8 +48,6 @@ class UnaryMethod(MessageMethod):
         super().__init__(message_bytes_max(max_request_bytes))
         self.rpc = UnaryRpc(rpc=rpc, services=services, calls=calls)
         self._request_class = rpc.request
-        self.fast_answers: FastAnswers | None = None if self.rpc.fast_path is None else _FastAnswers(self.rpc.fast_path)
-        """Answers requests that need no wait; None if all have to be served."""
         self._inline_class = _ObservedInlineCall if self.rpc.is_observed else _InlineCall
 
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:

@@ -18,7 +18,6 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.service.one_key import fast_put, fast_range
 from trioetcd.node.turns import next_slice, run_slices
 from trioetcd.node.upkeep.compaction import Compactor
 from trioetcd.storage.engine import EngineClosed
@@ -29,7 +28,6 @@ from trioetcd.storage.mvcc.range_query import NeedsSlices, answer_range, check_s
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import check_work, is_read_only, is_serializable, read_txn
-from trioetcd.storage.requests import plain_put
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "there may be no room, and to find out may take an alarm"
@@ -58,8 +56,6 @@ class KvService:
         self._compactor = compactor
         self._quota = quota
         self._max_txn_ops = max_txn_ops
-        self.fast_range: Final = fast_range(machine=machine, headers=headers, may_read_now=reads.may_read_now)
-        self.fast_put: Final = fast_put(proposals=proposals, quota=quota, headers=headers)
 
     # -- range
 
@@ -130,31 +126,23 @@ class KvService:
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
         """Write one key."""
         await self._find_room(request)
-        context = context._replace(encoding=None)
-        response = await whole(partial(self.begin_put, has_room=True), self.finish_put, request, context)
-        return cast("m.PutResponse", response)
+        return await whole(partial(self.begin_put, has_room=True), self.finish_put, request, context)
 
     def begin_put(self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False) -> bool:
         """The first step of `put`."""
         if self._quota.is_tight and not has_room:
             raise WouldBlock(_MAY_BE_FULL)
-        if not request.key or request.ignore_value or request.ignore_lease:  # else there is nothing to refuse
-            check_put(request)
-        elif not (request.lease or request.prev_kv or self._machine.auth.enabled):
-            self._proposals.enqueue(plain_put(request.key, request.value), waiter)
-            return True
+        check_put(request)
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
         return True
 
-    def finish_put(self, _: m.PutRequest, context: CallContext, written: int | m.PutResponse) -> m.PutResponse | bytes:
-        """The second step of `put`. The usual response is a header, which is encoded here."""
+    def finish_put(self, _: m.PutRequest, __: CallContext, written: int | m.PutResponse) -> m.PutResponse:
+        """The second step of `put`."""
         if type(written) is not int:
             assert isinstance(written, m.PutResponse), "apply answers a put with a response or a revision"
             self._headers.complete(written.header)
             return written
-        if context.encoding is None:
-            return m.PutResponse(self._headers.at(written))
-        return self._headers.encode_put_response(written, context.encoding)
+        return m.PutResponse(self._headers.at(written))
 
     # -- delete
 
