@@ -16,7 +16,7 @@ serve: .venv/ready ## A member that answers on 127.0.0.1:2379, its data in defau
 	$(BIN)/trioetcd serve
 
 test: .venv/ready-to-develop ## The test suite.
-	$(BIN)/python -m tests.clients.programs
+	$(BIN)/python -m tests.harness.programs
 	$(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile
 
 lint: .venv/ready-to-develop ## Format, lint, types, import contracts.

@@ -15,7 +15,8 @@ from bench.measure import BenchError
 from bench.options import Options, parse_arguments
 from bench.pieces import PIECES, piece_of
 from bench.report import machine, write_piece, write_results
-from tests.conformance.servers import ServerError
+from tests.harness.servers import ServerError
+from tests.harness.tiers import Unavailable
 
 
 def main() -> int:
@@ -27,7 +28,7 @@ def main() -> int:
     for name in options.pieces:
         try:
             told[name] = run_piece(name, options)
-        except (BenchError, ServerError, OSError, subprocess.SubprocessError) as error:
+        except (BenchError, ServerError, Unavailable, OSError, subprocess.SubprocessError) as error:
             failed.append(name)
             print(f"FAILED: {name}: {error}", file=sys.stderr, flush=True)
     if options.json:

@@ -12,13 +12,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from bench import generator
-from bench.clusters import cluster, server_of, status, wait_for
+from bench.clusters import cluster, server_of
 from bench.keys import side_by_side
 from bench.measure import BenchError, Usage
 from bench.options import Options
 from bench.requests import random_put
-from tests.conformance.servers import Server
-from tests.conformance.wire import Connection
+from tests.harness.calls import status, wait_for
+from tests.harness.servers import Server
+from tests.harness.wire import Connection
 
 PUTS = 30_000
 # From 3.6 on etcd keeps 5,000 entries where no flag says more; 3.5 has no such flag, and compacts at 100,000.

@@ -22,9 +22,9 @@ from bench.clusters import cluster
 from bench.lines import table
 from bench.measure import BenchError, percentile, with_servers
 from bench.options import Options
-from tests.clients.installs import python_etcd3
-from tests.clients.programs import program
-from tests.conformance.servers import Server
+from tests.harness.installs import python_etcd3
+from tests.harness.programs import program
+from tests.harness.servers import Server
 
 CALLERS: Final = 64
 CALLS: Final = {"get": "range of one key, linearizable", "put": "put, 256-byte value"}

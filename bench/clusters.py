@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
 
 from bench import generator
-from bench.measure import BenchError
 from bench.requests import fill
-from tests.clients.programs import program
-from tests.conformance.servers import Server, cluster_of, command_of, running
-from tests.conformance.wire import Connection
-
-T = TypeVar("T")
+from tests.harness.calls import call, status, wait_leader
+from tests.harness.programs import program
+from tests.harness.servers import Server, cluster_of, command_of, running
+from tests.harness.tiers import Unavailable
 
 KINDS = ("etcd", "trioetcd")
 USER = "bench"
@@ -32,7 +27,7 @@ def server_of(kind: str) -> str:
         return kind
     try:
         program("etcd")
-    except FileNotFoundError:
+    except Unavailable:
         return "etcd"
     return "newest-etcd"
 
@@ -81,47 +76,6 @@ def log_in(server: Server) -> str:
     return str(call(server, "/v3/auth/authenticate", {"name": USER, "password": USER})["token"])
 
 
-def call(server: Server, path: str, body: dict[str, Any], *, seconds_max: float = 5.0) -> dict[str, Any]:
-    """One request; raises OSError when there is no answer, `BenchError` when it is an error."""
-    with Connection(server.address, seconds_max=seconds_max) as connection:
-        answer = connection.request("POST", path, json.dumps(body).encode())
-    if answer.status != 200:
-        raise BenchError(f"{server.name}: {path} was answered with {answer.status}: {answer.body[:300]!r}")
-    decoded: dict[str, Any] = json.loads(answer.body)
-    return decoded
-
-
-def status(server: Server) -> dict[str, Any]:
-    """Ask the member for its status, without asking any other."""
-    return call(server, "/v3/maintenance/status", {}, seconds_max=2.0)
-
-
 def leader_seen_by(server: Server) -> int:
     """The ID of the leader that a member follows; 0 for none."""
     return int(status(server).get("leader", 0))
-
-
-def wait_leader(servers: Sequence[Server]) -> Server:
-    """The member that leads, once one says so. A single one is not asked, which would need a token with auth on."""
-    if len(servers) == 1:
-        servers[0].wait_ready()
-        return servers[0]
-
-    def leader() -> Server | None:
-        for server in servers:
-            told = status(server)
-            if told.get("leader") == told["header"]["member_id"]:
-                return server
-        return None
-
-    return wait_for(leader, "a member that says that it leads", seconds_max=20)
-
-
-def wait_for(look: Callable[[], T | None], what: str, *, seconds_max: float, every: float = 0.005) -> T:
-    """Look again and again until there is something to see; `BenchError` when the time is over."""
-    deadline = time.monotonic() + seconds_max
-    while (seen := look()) is None:
-        if time.monotonic() > deadline:
-            raise BenchError(f"waited {seconds_max} s in vain for {what}")
-        time.sleep(every)
-    return seen

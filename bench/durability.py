@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 
 from bench import generator
-from bench.clusters import call, wait_leader
 from bench.lines import table
 from bench.measure import BenchError
 from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, http_request, put
-from tests.conformance.servers import Server, cluster_of, running, trioetcd_command
+from tests.harness.calls import call, wait_leader
+from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 
 CONNECTIONS = 64
 PAGE_KEYS = 5_000

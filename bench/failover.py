@@ -7,12 +7,12 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from bench.clusters import call, cluster, leader_seen_by, wait_for, wait_leader
+from bench.clusters import cluster, leader_seen_by
 from bench.lines import table
-from bench.measure import BenchError
 from bench.options import Options
 from bench.requests import b64
-from tests.conformance.servers import Server
+from tests.harness.calls import call, wait_for, wait_leader
+from tests.harness.servers import Server, ServerError
 
 KILLS_A_ROUND = 3
 ELECTION_SECONDS_MAX = 15.0
@@ -56,7 +56,7 @@ def _follows_another(survivors: Sequence[Server], deposed: int) -> bool | None:
 def _put(server: Server) -> bool | None:
     try:
         call(server, "/v3/kv/put", {"key": b64(b"after"), "value": b64(b"the kill")})
-    except (OSError, BenchError):  # it does not lead any more, or not yet: asked again
+    except (OSError, ServerError):  # it does not lead any more, or not yet: asked again
         return None
     return True
 

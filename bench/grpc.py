@@ -18,8 +18,8 @@ from bench.measure import BenchError, Measurement, run_generator, with_servers
 from bench.options import Options
 from bench.requests import present_key
 from bench.turns import Cluster, Turns
-from tests.clients.programs import program
-from tests.conformance.servers import Server
+from tests.harness.programs import program
+from tests.harness.servers import Server
 
 CLIENTS = (1, 100, 1000)
 CONNECTIONS_MAX = 100

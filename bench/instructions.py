@@ -26,7 +26,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench import generator
-from bench.clusters import call, status, wait_for, wait_leader
 from bench.lines import table
 from bench.measure import BenchError
 from bench.options import Options
@@ -34,8 +33,9 @@ from bench.package_layers import NAMES
 from bench.requests import fill
 from bench.slowed_member import COUNT, SLOW_DOWN
 from bench.workloads import RequestWorkload, workload_of
-from tests.conformance.servers import Server, cluster_of
-from tests.conformance.wire import Connection
+from tests.harness.calls import call, status, wait_for, wait_leader
+from tests.harness.servers import Server, cluster_of
+from tests.harness.wire import Connection
 
 START_SECONDS_MAX = 180.0
 ANSWER_SECONDS_MAX = 60.0

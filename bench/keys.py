@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from bench import generator
-from bench.clusters import call, server_of, wait_for
+from bench.clusters import server_of
 from bench.lines import table
 from bench.measure import BenchError, Usage, disk_bytes
 from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, http_request, present_key
-from tests.conformance.servers import Server, lone_member, running
+from tests.harness.calls import call, wait_for
+from tests.harness.servers import Server, lone_member, running
 
 KEYS_A_TRANSACTION = 8  # so that a million keys are 125,000 entries: a snapshot, and a log behind it
 READY_SECONDS_MAX = 120.0

@@ -25,7 +25,7 @@ from bench.measure import BenchError, cpu_times
 from bench.options import Options
 from bench.package_layers import NAMES, layer_of
 from bench.workloads import workload_of
-from tests.conformance.servers import Server
+from tests.harness.servers import Server
 
 SAMPLES_A_SECOND = 250
 PROFILE_SECONDS = 4.0

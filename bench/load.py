@@ -15,7 +15,7 @@ from bench.measure import Measurement, with_servers
 from bench.options import Options
 from bench.turns import Cluster, Turns
 from bench.workloads import RequestWorkload, Workload, workload_of
-from tests.conformance.servers import Server
+from tests.harness.servers import Server
 
 WARM_SECONDS = 1.0
 METHOD = """\

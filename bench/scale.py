@@ -19,8 +19,8 @@ from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, http_request, large_put, lease_grant
 from bench.streams import FanOut
 from bench.workloads import workload_of
-from tests.conformance.servers import Server
-from tests.conformance.wire import Connection
+from tests.harness.servers import Server
+from tests.harness.wire import Connection
 
 LEASES = KEYS = 100_000
 WATCHERS = 10_000

@@ -9,11 +9,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
-from bench.clusters import wait_for, wait_leader
 from bench.lines import Line
 from bench.measure import Measurement, Usage
 from bench.options import Options
-from tests.conformance.servers import Server
+from tests.harness.calls import wait_for, wait_leader
+from tests.harness.servers import Server
 
 Cluster = tuple[Server, list[Server]]
 

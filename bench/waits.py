@@ -13,12 +13,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple, Self
 
 from bench import generator
-from bench.clusters import cluster, status
+from bench.clusters import cluster
 from bench.lines import table
 from bench.measure import BenchError
 from bench.options import Options
 from bench.requests import b64, http_request
-from tests.conformance.servers import Server
+from tests.harness.calls import status
+from tests.harness.servers import Server
 
 MEMBERS: Final = 3
 SHARES: Final = (100, 10, 1)  # of the number of keys: each request is tried on a hundredth, a tenth, and all

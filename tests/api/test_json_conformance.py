@@ -12,7 +12,7 @@ from decimal import Decimal
 
 import pytest
 
-from tests.conformance.servers import etcd_binary, lone_member, running
+from tests.harness.servers import etcd_binary, lone_member, running
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 

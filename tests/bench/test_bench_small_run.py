@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import REPOSITORY
+from tests.harness.servers import REPOSITORY
 
 pytestmark = pytest.mark.process
 

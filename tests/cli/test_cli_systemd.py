@@ -15,7 +15,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.conformance.servers import lone_member
+from tests.harness.servers import lone_member
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.log import null_logger
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, lone_member, running
+from tests.harness.servers import Server, lone_member, running
 
 pytestmark = pytest.mark.process
 

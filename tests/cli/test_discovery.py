@@ -16,7 +16,7 @@ import pytest
 import trio
 import trustme
 
-from tests.conformance.servers import Server, cluster_of, free_ports, lone_member, running
+from tests.harness.servers import Server, cluster_of, free_ports, lone_member, running
 from tests.process.client import call, put
 from tests.tls.authority import Authority
 from trioetcd.cli.discovery.discover import discover

@@ -8,10 +8,11 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.clients.secured import Certificates
 from tests.conformance.pair import subject_kind
-from tests.conformance.servers import Server, etcd_binary, lone_member, running
-from tests.conformance.wire import Connection
+from tests.harness.certificates import Certificates
+from tests.harness.servers import Server, etcd_binary, lone_member, running
+from tests.harness.tiers import require
+from tests.harness.wire import Connection
 
 
 @pytest.fixture(scope="module", params=["trioetcd", "etcd"])
@@ -22,6 +23,12 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     with running(member):
         wait_version(member)
         yield member
+
+
+@pytest.fixture(scope="session")
+def go() -> None:
+    """Skip a test that needs Go before its servers are started."""
+    require("go")
 
 
 class SecuredServer(NamedTuple):

@@ -19,8 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.clients.programs import program
-from tests.conformance.servers import Server
+from tests.harness.programs import program
+from tests.harness.servers import Server
 
 SECONDS_MAX = 60
 HIDDEN = (

@@ -16,8 +16,8 @@ import pytest
 from etcd3.models import EventEventType
 from etcd3.stateful.lock import EtcdLockAcquireTimeout
 
-from tests.conformance.servers import Server
-from tests.conformance.wire import Connection
+from tests.harness.servers import Server
+from tests.harness.wire import Connection
 
 pytestmark = [
     pytest.mark.process,

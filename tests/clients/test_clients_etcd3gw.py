@@ -13,7 +13,7 @@ from etcd3gw import Etcd3Client, client
 from etcd3gw.exceptions import Etcd3Exception
 from etcd3gw.utils import _encode as encoded
 
-from tests.conformance.servers import Server
+from tests.harness.servers import Server
 
 pytestmark = [
     pytest.mark.process,

@@ -17,10 +17,9 @@ from tests.clients.etcdctl import (
     newest_etcdctl,
     released_etcdctl,
 )
-from tests.clients.programs import go_command
-from tests.clients.secured import Certificates
 from tests.conformance.pair import subject_kind
-from tests.conformance.servers import cluster_of, running
+from tests.harness.certificates import Certificates
+from tests.harness.servers import cluster_of, running
 
 pytestmark = pytest.mark.process
 
@@ -215,22 +214,25 @@ APART = {
 }
 
 
-def binaries() -> dict[str, tuple[str, Path]]:
-    """Each etcdctl with the kind of server that it is compared on."""
-    newest = {"newest": ("newest-etcd", newest_etcdctl())} if go_command() else {}
-    return {"3.5.1": ("etcd", released_etcdctl())} | newest
+def etcdctl_of(version: str) -> tuple[str, Path]:
+    """Return the kind of etcd server that matches an etcdctl version, and the etcdctl binary."""
+    return ("newest-etcd", newest_etcdctl()) if version == "newest" else ("etcd", released_etcdctl())
 
 
-CLUSTERS = [("3.5.1", 1, False), ("newest", 3, False), ("3.5.1", 3, True), ("newest", 1, True)]
-"""Each etcdctl meets one and three members, and both with TLS and auth and without: the version, how many, whether."""
+NEWEST_CLUSTERS = [("newest", 3, False), ("newest", 1, True)]
+CLUSTERS = [*NEWEST_CLUSTERS, ("3.5.1", 1, False), ("3.5.1", 3, True)]
+"""Each entry has the etcdctl version, the number of members, and whether TLS and authentication are enabled."""
 
 
-@pytest.fixture(scope="module", params=CLUSTERS, ids=lambda of: f"{of[0]}-on-{of[1]}{'-secured' * of[2]}")
+def cluster_id(cluster: tuple[str, int, bool]) -> str:
+    version, members, secured = cluster
+    return f"{version}-on-{members}{'-secured' * secured}"
+
+
+@pytest.fixture(scope="module", params=CLUSTERS, ids=cluster_id)
 def terminals(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Terminal]]:
     version, members, secured = request.param
-    if version == "newest" and go_command() is None:
-        pytest.skip("no Go on the path")
-    kind, binary = binaries()[version]
+    kind, binary = etcdctl_of(version)
     folder = tmp_path_factory.mktemp("etcdctl")
     clusters = [
         cluster_of(each, folder / name, count=members, extra=["--bcrypt-cost=4"])
@@ -271,16 +273,16 @@ def test_the_same_is_printed(terminals: list[Terminal], name: str) -> None:
     check(GROUPS[name], terminals)
 
 
+@pytest.mark.parametrize("terminals", NEWEST_CLUSTERS, ids=cluster_id, indirect=True)
 def test_what_newer_etcdctls_have_is_printed_the_same(terminals: list[Terminal]) -> None:
-    if "--stream" in terminals[0].help_of("get"):
-        check(NEWER, terminals)
+    assert "--stream" in terminals[0].help_of("get")
+    check(NEWER, terminals)
 
 
-@pytest.mark.skipif(go_command() is None, reason="no Go on the path")
 def test_every_command_is_compared() -> None:
     steps = [*(step for group in GROUPS.values() for step in group), *NEWER]
     tried = [(step.command if isinstance(step, Run) else step).removeprefix("--user=root:pw ") for step in steps]
-    for _, binary in binaries().values():
+    for _, binary in map(etcdctl_of, ("3.5.1", "newest")):
         missing = [
             command
             for command in commands_of(binary)

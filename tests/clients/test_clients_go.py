@@ -14,14 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from bench.clusters import call, wait_leader
-from bench.measure import BenchError
 from tests.clients.conftest import SecuredServer
-from tests.clients.programs import HERE, go_command, program
 from tests.conformance.pair import subject_kind
-from tests.conformance.servers import Server, cluster_of, running
+from tests.harness.calls import call, wait_leader
+from tests.harness.programs import GO_MODULES, program
+from tests.harness.servers import Server, ServerError, cluster_of, running
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(go_command() is None, reason="no Go on the path")]
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("go")]
 SECONDS_MAX = 60
 LEADERS_DEATH = "TestWatchOverTheLeadersDeath"
 
@@ -35,8 +34,7 @@ def names_of(folder: Path) -> list[str]:
 def run_go_test(binary: str, name: str, servers: Sequence[Server], **variables: str) -> None:
     """Run one test of a binary of Go tests; fail with what it prints."""
     __tracebackhide__ = True
-    scheme = "http" if servers[0].tls is None else "https"
-    endpoints = ",".join(f"{scheme}://127.0.0.1:{each.client_port}" for each in servers)
+    endpoints = ",".join(server.client_url for server in servers)
     environment = os.environ | variables | {"ENDPOINTS": endpoints}
     command = [str(program(binary)), f"-test.run=^{name}$", "-test.v", f"-test.timeout={SECONDS_MAX}s"]
     done = subprocess.run(
@@ -53,15 +51,15 @@ def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         yield members
 
 
-@pytest.mark.parametrize("name", [name for name in names_of(HERE / "go" / "clientv3") if name != LEADERS_DEATH])
+@pytest.mark.parametrize("name", [name for name in names_of(GO_MODULES / "go" / "clientv3") if name != LEADERS_DEATH])
 def test_clientv3(servers: list[Server], name: str) -> None:
     run_go_test("clientv3", name, servers)
 
 
-@pytest.mark.parametrize("name", names_of(HERE / "kubernetes"))
+@pytest.mark.parametrize("name", names_of(GO_MODULES / "kubernetes"))
 def test_kubernetes(servers: list[Server], name: str) -> None:
     for lease in call(servers[0], "/v3/lease/leases", {}).get("leases", ()):  # its end would be a revision more
-        with contextlib.suppress(BenchError):  # it has just ended
+        with contextlib.suppress(ServerError):  # it has just ended
             call(servers[0], "/v3/lease/revoke", lease)
     run_go_test("kubernetes", name, servers)
 

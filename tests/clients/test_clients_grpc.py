@@ -13,8 +13,8 @@ import aetcd
 import pytest
 
 from tests.clients.conftest import SecuredServer
-from tests.clients.installs import node_etcd3, python_etcd3
-from tests.conformance.servers import Server
+from tests.harness.installs import node_etcd3, python_etcd3
+from tests.harness.servers import Server
 
 pytestmark = pytest.mark.process
 SCRIPTS = Path(__file__).parent / "scripts"
@@ -36,10 +36,7 @@ def run_python_etcd3(server: Server, **variables: str) -> None:
 
 
 def run_node_etcd3(server: Server, **variables: str) -> None:
-    try:
-        modules = node_etcd3()
-    except FileNotFoundError as absent:
-        pytest.skip(str(absent))
+    modules = node_etcd3()
     run_script("node", str(SCRIPTS / "etcd3_client.js"), str(server.client_port), NODE_PATH=str(modules), **variables)
 
 

@@ -10,7 +10,7 @@ import etcd
 import pytest
 from etcd.auth import Auth, EtcdRole, EtcdUser
 
-from tests.conformance.servers import Server, etcd_binary, lone_member, running
+from tests.harness.servers import Server, etcd_binary, lone_member, running
 
 pytestmark = [
     pytest.mark.process,

@@ -9,11 +9,11 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 import pytest
 import trio
 
-from tests.clients.programs import go_command, program
-from tests.conformance.servers import Server
+from tests.harness.programs import program
+from tests.harness.servers import Server
 from trioetcd.client import connect
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(go_command() is None, reason="no Go on the path")]
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("go")]
 MOMENT = 0.3
 
 

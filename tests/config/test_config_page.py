@@ -7,9 +7,8 @@ import subprocess
 
 import pytest
 
-from tests.clients.programs import go_command
 from tests.config.flag_tables import PAGE, tables
-from tests.conformance.servers import command_of, etcd_binary
+from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
@@ -20,7 +19,7 @@ def test_the_page_has_the_flags_as_they_are() -> None:
 @pytest.mark.conformance
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 def test_every_flag_of_etcd_is_known(kind: str) -> None:
-    if (etcd_binary() if kind == "etcd" else go_command()) is None:
+    if kind == "etcd" and etcd_binary() is None:
         pytest.skip("no etcd whose flags could be asked for")
     done = subprocess.run([*command_of(kind), "--help"], capture_output=True, text=True, check=True)
     names = set(re.findall(r"^ *--([a-zA-Z0-9-]+)", done.stdout + done.stderr, re.MULTILINE))

@@ -21,8 +21,8 @@ from tests.conformance.normalise import (
     normalise_headers,
     without_later_fields,
 )
-from tests.conformance.servers import Server
-from tests.conformance.wire import (
+from tests.harness.servers import Server
+from tests.harness.wire import (
     Answer,
     BodyStream,
     ChunkedStream,

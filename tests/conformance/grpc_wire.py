@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import grpc
 
-from tests.conformance.wire import Answer
+from tests.harness.wire import Answer
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api.go_scanner import JsonError
 from trioetcd.api.services import RPCS, Rpc

@@ -23,8 +23,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from tests.conformance.servers import Server
-from tests.conformance.wire import Answer
+from tests.harness.servers import Server
+from tests.harness.wire import Answer
 
 PLACEHOLDERS = (
     (re.compile(rb'"cluster_id":"[0-9]+"'), b'"cluster_id":"CLUSTER"'),

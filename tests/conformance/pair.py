@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.conformance.cases import Call, Case, Lasting, Session, Step, Take, Transport, get
-from tests.conformance.servers import Server, lone_member, running
-from tests.conformance.wire import ChunkedStream
+from tests.harness.servers import Server, lone_member, running
+from tests.harness.wire import ChunkedStream
 
 SUBJECT_VARIABLE = "CONFORMANCE_SUBJECT"
 """Set it to `etcd` to compare etcd with itself, which proves the normalisation."""

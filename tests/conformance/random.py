@@ -45,8 +45,8 @@ from tests.conformance.cases import (
     watch,
 )
 from tests.conformance.pair import Difference, Pair, observe, running_pair, subject_kind
-from tests.conformance.servers import Server
 from tests.conformance.wires import JSON, NEWEST, Wire
+from tests.harness.servers import Server
 
 SORTABLE = tuple(f"a{number:02d}" for number in range(30))  # Go sorts up to 12 elements in another way than more
 KEYS = (*SORTABLE, "b", "b0", "b00", "ba", "c", "\0", "é", "zz")

@@ -9,8 +9,8 @@ import pytest
 
 from tests.conformance.cases import Call, Case, Step, case, delete, get, op_delete, op_get, op_put, put, txn
 from tests.conformance.pair import running_pair
-from tests.conformance.servers import etcd_binary
 from tests.conformance.test_conformance_auth import SERVER_FLAGS, auth, by, grant, login, revoke
+from tests.harness.servers import etcd_binary
 
 pytestmark = [
     pytest.mark.conformance,

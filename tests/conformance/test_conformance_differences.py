@@ -9,7 +9,7 @@ import pytest
 from tests.conformance.cases import Call, Session
 from tests.conformance.differences import DELIBERATE, Deliberate
 from tests.conformance.pair import observe, subject_kind
-from tests.conformance.servers import Server, lone_member, running
+from tests.harness.servers import Server, lone_member, running
 
 pytestmark = [
     pytest.mark.conformance,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.conformance.cases import NO_BODY, Call, Case, Raw, b64, case, pipelined, put
-from tests.conformance.wire import encode_chunk, encode_request
+from tests.harness.wire import encode_chunk, encode_request
 
 pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 

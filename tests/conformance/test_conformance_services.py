@@ -10,7 +10,7 @@ import pytest
 
 from tests.conformance.cases import Call, Case, case, put
 from tests.conformance.conftest import PairKeeper
-from tests.conformance.wire import Connection
+from tests.harness.wire import Connection
 
 pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 

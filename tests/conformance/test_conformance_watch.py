@@ -31,7 +31,7 @@ from tests.conformance.cases import (
     txn,
     watch,
 )
-from tests.conformance.wire import BodyStream, WebSocketStream, encode_request
+from tests.harness.wire import BodyStream, WebSocketStream, encode_request
 
 pytestmark = pytest.mark.conformance
 

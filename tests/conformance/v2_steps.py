@@ -21,7 +21,7 @@ from typing import Any
 
 from tests.conformance.cases import EVENT_SECONDS_MAX, Session
 from tests.conformance.normalise import normalise_answer, sort_array
-from tests.conformance.wire import Answer, Connection, encode_request
+from tests.harness.wire import Answer, Connection, encode_request
 
 FORM = "application/x-www-form-urlencoded"
 IGNORED = ("x-raft-index", "x-raft-term", "x-etcd-cluster-id")

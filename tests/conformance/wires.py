@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from tests.conformance.cases import Transport
 from tests.conformance.differences import BESIDE_NEWEST, ON_PURPOSE, OVER_GRPC
 from tests.conformance.grpc_wire import GrpcStream, NewerGrpcStream
-from tests.conformance.wire import ChunkedStream
+from tests.harness.wire import ChunkedStream
 
 
 @dataclass(frozen=True, eq=False)

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from tests.clients.programs import go_command
+from tests.harness.tiers import require
 from trioetcd.cli.production.profiler import Profiler
 from trioetcd.frontend import Cors
 from trioetcd.frontend.pprof import encode_profile, pprof_rows
@@ -23,7 +23,7 @@ async def busy_with_one_thing() -> None:
         await trio.lowlevel.checkpoint()
 
 
-async def test_the_stacks_are_those_of_the_event_loop(tmp_path: Path) -> None:
+async def test_the_stacks_are_those_of_the_event_loop() -> None:
     before = signal.getsignal(signal.SIGPROF)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(busy_with_one_thing)
@@ -33,11 +33,18 @@ async def test_the_stacks_are_those_of_the_event_loop(tmp_path: Path) -> None:
     assert signal.getitimer(signal.ITIMER_PROF) == (0.0, 0.0)
     here = [count for stack, count in stacks.items() if any("busy_with_one_thing" in place.function for place in stack)]
     assert sum(here) > sum(stacks.values()) / 2
-    if (go := go_command()) is not None:
-        file = tmp_path / "profile"
-        file.write_bytes(encode_profile(stacks, seconds=1))
-        said = await trio.run_process([go, "tool", "pprof", "-top", "-cum", file], capture_stdout=True)
-        assert b"busy_with_one_thing" in said.stdout
+
+
+async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
+    go = require("go")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(busy_with_one_thing)
+        stacks = await Profiler().sample(0.3)
+        nursery.cancel_scope.cancel()
+    file = tmp_path / "profile"
+    file.write_bytes(encode_profile(stacks, seconds=1))
+    report = await trio.run_process([go, "tool", "pprof", "-top", "-cum", file], capture_stdout=True)
+    assert b"busy_with_one_thing" in report.stdout
 
 
 async def test_one_profile_at_a_time() -> None:

@@ -6,8 +6,8 @@ import base64
 import json
 from typing import Any, NamedTuple
 
-from tests.conformance.servers import Server
-from tests.conformance.wire import BodyStream, Connection
+from tests.harness.servers import Server
+from tests.harness.wire import BodyStream, Connection
 
 ANSWER_SECONDS_MAX = 30.0
 """No answer takes nearly that long, on a busy machine either."""

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.conformance.servers import REPOSITORY, free_ports, healthy
+from tests.harness.servers import REPOSITORY, free_ports, healthy
 
 SECONDS_MAX = 100.0
 _PORT = re.compile(r"(?<=:)[2-6]?23(?:79|80)\b")

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, lone_member, running, trioetcd_command
-from tests.conformance.wire import BodyStream
+from tests.harness.servers import Server, lone_member, running, trioetcd_command
+from tests.harness.wire import BodyStream
 from tests.process.client import call, everything, put
 
 pytestmark = pytest.mark.process

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from tests.clients.programs import go_command
 from tests.config.test_config_file import ETCDS_SAMPLE
-from tests.conformance.servers import REPOSITORY, command_of, free_ports
+from tests.harness.servers import REPOSITORY, command_of, free_ports
+from tests.harness.tiers import require
 from tests.process.client import b64
 
 pytestmark = pytest.mark.process
@@ -86,8 +86,7 @@ def run(kind: str, directory: Path) -> list[Any]:
 
 
 def test_both_do_the_same_with_one_file(tmp_path: Path) -> None:
-    if go_command() is None:
-        pytest.skip("no Go on the path, which builds the newest etcd")
+    require("go")
     ours, theirs = (run(kind, tmp_path / kind) for kind in ("trioetcd", "newest-etcd"))
     assert ours == theirs
     assert ours[0] == "READY=1"

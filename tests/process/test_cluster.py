@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, cluster_of, running
+from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import (
     WRITER_SECONDS_MAX,
     Event,

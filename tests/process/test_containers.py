@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.conformance.servers import REPOSITORY, Server, free_ports, running
+from tests.harness.servers import REPOSITORY, Server, free_ports, running
 from tests.process.client import everything, put
 
 pytestmark = pytest.mark.process

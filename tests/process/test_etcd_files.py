@@ -13,8 +13,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from tests.clients.etcdctl import released_etcdctl
-from tests.clients.programs import go_command, program
-from tests.conformance.servers import Server, lone_member, running, trioetcd_command
+from tests.harness.programs import program
+from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.test_backup import save
 
@@ -27,8 +27,6 @@ LEASES = (7, 8, 9)
 @pytest.fixture(scope="module", params=["etcd", "newest-etcd"])
 def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """A member of etcd with history, leases and users; `SNAPSHOT` is of it, and some requests came after that."""
-    if request.param == "newest-etcd" and go_command() is None:
-        pytest.skip("the newest etcd is built with Go, which is not here")
     server = lone_member(request.param, tmp_path_factory.mktemp(request.param), extra=["--snapshot-count=200"])
     with running(server):
         fill(server)

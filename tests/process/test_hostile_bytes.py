@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from tests.conformance.servers import Server, lone_member, running
+from tests.harness.servers import Server, lone_member, running
 from tests.process.client import call, everything, put
 from trioetcd.peer.framing import encode_frame
 from trioetcd.raft.types import Entry, Message, MessageType

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, free_ports, lone_member, running
+from tests.harness.servers import Server, free_ports, lone_member, running
 from tests.process.client import call
 
 pytestmark = pytest.mark.process

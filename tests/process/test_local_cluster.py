@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from tests.conformance.servers import REPOSITORY
+from tests.harness.servers import REPOSITORY
 from trioetcd.cli import main
 from trioetcd.cli.member.local_cluster import configure
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server
+from tests.harness.servers import Server
 from tests.process.client import WRITER_SECONDS_MAX, Refused, call, everything, put
 from tests.process.page import Page
 from tests.process.writer import Writer

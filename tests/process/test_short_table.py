@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, lone_member
+from tests.harness.servers import Server, lone_member
 from tests.process.client import b64, call, put
 
 pytestmark = pytest.mark.process

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, etcd_binary, healthy, lone_member, running
+from tests.harness.servers import Server, etcd_binary, healthy, lone_member, running
 from tests.process.client import Refused, b64, call, everything, open_watch, put
 
 pytestmark = pytest.mark.process

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.conformance.servers import Server, cluster_of, running, trioetcd_command
-from tests.conformance.wire import Connection
-from tests.earlier_version import NotInHistory, earlier_command, extract_earlier_version
+from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
+from tests.harness.servers import Server, cluster_of, running, trioetcd_command
+from tests.harness.wire import Connection
 from tests.process.client import call
 from tests.process.test_cluster import (
     BROKEN,
@@ -26,22 +25,15 @@ from tests.process.test_cluster import (
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture
-def earlier(tmp_path: Path) -> list[str]:
-    """Return the command that starts a member of the earlier version."""
-    try:
-        command = earlier_command(extract_earlier_version(tmp_path / "earlier"))
-    except NotInHistory as reason:
-        pytest.skip(str(reason))
-    tried = subprocess.run([*command, "--version"], capture_output=True, text=True, check=False)
-    if "ModuleNotFoundError" in tried.stderr:
-        pytest.skip(f"the earlier version needs what is not installed here: {tried.stderr.splitlines()[-1]}")
-    return command
+@pytest.fixture(params=RELEASES)
+def earlier(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
+    """Return the command that starts a member of an earlier release."""
+    return earlier_command(extract_earlier_version(tmp_path / "earlier", request.param))
 
 
 def start_as(server: Server, command: list[str]) -> None:
     """Start a member with the same flags and data as another version, or the same."""
-    server.command = [*command, *(argument for argument in server.command if argument.startswith("--"))]
+    server.use_program(command)
     server.spawn()
     server.wait_ready()
 
@@ -74,12 +66,13 @@ def applied_snapshots(server: Server) -> int:
     return server.log_path.read_text().count('"applied snapshot"')
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[str]) -> None:
     """Each version leads the other and sends it a snapshot; one member goes back to the earlier one for a while."""
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)
     for server in servers:
-        server.command = [*earlier, *server.command[len(trioetcd_command()) :]]
+        server.use_program(earlier)
     first, second, third = servers
     with running(*servers):
         with load(servers) as (writers, watchers):
@@ -106,10 +99,11 @@ def put_v2(server: Server) -> tuple[int, str]:
     return answer.status, answer.body.decode()
 
 
+@pytest.mark.parametrize("earlier", ["0.1.0"], indirect=True)
 def test_the_v2_api_waits_for_the_last_member(tmp_path: Path, earlier: list[str]) -> None:
     """The earlier version would end on the first entry of that API; so there is none before it is gone."""
     first, second = servers = cluster_of("trioetcd", tmp_path, count=2, extra=("--enable-v2",))
-    second.command = [*earlier, *second.command[len(trioetcd_command()) :]]
+    second.use_program(earlier)
     with running(*servers):
         status, refusal = put_v2(first)
         assert status == 500

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.conformance.servers import free_ports
+from tests.harness.servers import free_ports
 from trioetcd.log import null_logger
 from trioetcd.proxy.gateway import Endpoint, Gateway
 

@@ -21,8 +21,8 @@ import trio
 import trustme
 from trio.testing import MockClock
 
-from tests.conformance.servers import free_ports, lone_member, running
-from tests.conformance.wire import Connection
+from tests.harness.servers import free_ports, lone_member, running
+from tests.harness.wire import Connection
 from tests.node.auth.auth_calls import log_in, set_up
 from tests.tls.authority import Authority
 from trioetcd.api import messages as m

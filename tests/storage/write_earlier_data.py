@@ -32,11 +32,12 @@ def main(arguments: Sequence[str]) -> None:
     if arguments:
         write_directory(Path(arguments[0]))
         return
-    from tests.earlier_version import REPOSITORY, extract_earlier_version
+    from tests.harness.releases import extract_earlier_version
+    from tests.harness.servers import REPOSITORY
 
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        tree = extract_earlier_version(folder / "earlier")
+        tree = extract_earlier_version(folder / "earlier", "0.1.0")
         environment = {**os.environ, "PYTHONPATH": f"{tree}:{REPOSITORY}"}
         subprocess.run([sys.executable, "-P", __file__, name], env=environment, cwd=folder, check=True)
         with ZipFile(ARCHIVE, "w", ZIP_LZMA) as archive:

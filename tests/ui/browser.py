@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,6 +14,8 @@ from typing import Any
 
 import trio
 from trio_websocket import WebSocketConnection, open_websocket_url
+
+from tests.harness.tiers import require
 
 START_SECONDS_MAX = 60.0
 WAIT_SECONDS_MAX = 60.0
@@ -31,10 +32,9 @@ FLAGS = (
 )
 
 
-def chromium() -> str | None:
+def chromium() -> str:
     """The browser: $CHROMIUM, or the one on the path."""
-    names = ("chromium", "chromium-browser", "google-chrome")
-    return os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, names)), None)
+    return require(os.environ.get("CHROMIUM") or "chromium", "chromium-browser", "google-chrome")
 
 
 # An element that is not there yet is no failure, and one that is has no value to send.

@@ -14,20 +14,17 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.conformance.servers import Server, cluster_of, running
+from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
 from tests.ui.browser import Page, browsing, chromium
 
-BROWSER = chromium()
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.skipif(BROWSER is None, reason="no Chromium is on the path, and $CHROMIUM names none"),
-]
+pytestmark = pytest.mark.process
 HOSTILE = '<img src=x onerror="document.title=1">'
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory) -> Iterator[list[Server]]:
+    chromium()  # Skips the tests before any member starts.
     servers = cluster_of("trioetcd", tmp_path_factory.mktemp("ui"), count=3, extra=["--enable-ui", "--bcrypt-cost=4"])
     with running(*servers):
         yield servers
@@ -67,7 +64,7 @@ async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load,
     server = cluster[0]
     put(server, "config/region", "eu-west")
     put(server, f"config/{HOSTILE}", HOSTILE)
-    async with browsing(BROWSER, tmp_path) as page:
+    async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"http://127.0.0.1:{server.client_port}/ui")
         await page.wait("document.querySelector('#state').textContent === 'All 3 members are up'")
@@ -130,7 +127,7 @@ async def test_bytes_survive_the_page(cluster: list[Server], tmp_path) -> None:
     """Keys and values of any bytes are shown, typed and saved without loss."""
     server = cluster[0]
     call(server, "/v3/kv/put", {"key": "YgD/XA==", "value": "AAEN/w=="})  # b"b\0\xff\\", b"\0\1\r\xff"
-    async with browsing(BROWSER, tmp_path) as page:
+    async with browsing(chromium(), tmp_path) as page:
         await page.look(width=400, height=800, theme="dark")
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/keys")
         await page.click(
@@ -159,7 +156,7 @@ async def test_bytes_survive_the_page(cluster: list[Server], tmp_path) -> None:
 
 async def test_alarms_and_tasks_are_seen(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
-    async with browsing(BROWSER, tmp_path) as page:
+    async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/tasks")
         await page.click("document.querySelector('#task-filter')")
@@ -190,7 +187,7 @@ async def test_users_log_in_and_edit_what_is_theirs(cluster: list[Server], tmp_p
         ("enable", {}),
     ):
         call(server, f"/v3/auth/{path}", body)
-    async with browsing(BROWSER, tmp_path) as page:
+    async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/keys")
         await page.click("document.querySelector('#user')")

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.servers import lone_member, running
+from tests.harness.servers import lone_member, running
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError

@@ -1,6 +1,6 @@
 """Programs built from Go modules: the newest etcd, its command lines and benchmark, and the Go clients of this folder.
 
-`go.mod` and `go.sum` of each module pin what is built. `python -m tests.clients.programs` builds all of it, which takes
+`go.mod` and `go.sum` of each module pin what is built. `python -m tests.harness.programs` builds all of it, which takes
 minutes the first time; tests build what is missing. A program is kept outside the work tree, under a digest of its
 sources, so all clones share it.
 """
@@ -18,7 +18,9 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-HERE = Path(__file__).parent
+from tests.harness.tiers import require
+
+GO_MODULES = Path(__file__).parents[1] / "clients"
 CACHE_VARIABLE = "XDG_CACHE_HOME"
 BUILD_SECONDS_MAX = 1800
 
@@ -46,11 +48,6 @@ class BuildError(RuntimeError):
     """Go did not build a program; the message quotes it."""
 
 
-def go_command() -> str | None:
-    """The Go of the path, or None."""
-    return shutil.which("go")
-
-
 def cache_folder() -> Path:
     """Return the folder of programs and clients that are not in this environment."""
     return Path(os.environ.get(CACHE_VARIABLE) or Path.home() / ".cache") / "trioetcd-tests"
@@ -59,14 +56,12 @@ def cache_folder() -> Path:
 @cache
 def program(name: str) -> Path:
     """The path of a program, built if need be. FileNotFoundError where there is no Go, `BuildError` when it fails."""
+    go = require("go")
     wanted = PROGRAMS[name]
     folder = cache_folder()
     path = folder / f"{name}-{_digest(wanted)}"
     if path.exists():
         return path
-    go = go_command()
-    if go is None:
-        raise FileNotFoundError(f"no Go on the path, which builds {name}")
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another run may build the same
@@ -80,7 +75,7 @@ def _build(go: str, wanted: Program, path: Path) -> None:
     command = [go, *(("test", "-c") if wanted.test else ("build",)), "-buildvcs=false", "-ldflags=-s -w"]
     done = subprocess.run(
         [*command, "-o", str(unfinished), wanted.package],
-        cwd=HERE / wanted.module,
+        cwd=GO_MODULES / wanted.module,
         capture_output=True,
         text=True,
         timeout=BUILD_SECONDS_MAX,
@@ -93,7 +88,7 @@ def _build(go: str, wanted: Program, path: Path) -> None:
 
 def _digest(wanted: Program) -> str:
     """Of the versions that the module pins, and of the package's source where it is ours."""
-    module = HERE / wanted.module
+    module = GO_MODULES / wanted.module
     sources = [module / "go.mod", module / "go.sum"]
     if wanted.package.startswith("."):
         sources += sorted((module / wanted.package).glob("*.go"))
@@ -102,7 +97,7 @@ def _digest(wanted: Program) -> str:
 
 def main() -> int:
     """Build everything; say what is there."""
-    if go_command() is None:
+    if shutil.which("go") is None:
         print("SKIPPED: no Go on the path; tests that need its programs are skipped")
         return 0
     for name in PROGRAMS:

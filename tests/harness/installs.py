@@ -8,11 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.clients.programs import cache_folder
+from tests.harness.programs import cache_folder
+from tests.harness.tiers import require, require_full_run
 
 PYTHON_ETCD3 = ("etcd3==0.12.0", "tenacity==9.2.1")
 NODE_ETCD3 = ("etcd3@1.1.2", "@grpc/grpc-js@1.14.7")
-INSTALL_SECONDS_MAX = 110
+KUBERNETES = "kubernetes-server=1.34.3"
+INSTALL_SECONDS_MAX = 300
 
 
 def python_etcd3() -> Path:
@@ -23,13 +25,21 @@ def python_etcd3() -> Path:
 
 def node_etcd3() -> Path:
     """The folder for NODE_PATH. FileNotFoundError where there is no npm."""
-    npm = shutil.which("npm")
-    if npm is None or shutil.which("node") is None:
-        raise FileNotFoundError("no Node.js on the path")
+    require("node")
+    npm = require("npm")
     name = "node-" + "-".join(NODE_ETCD3).replace("/", "-")
     return (
         _installed(name, [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", *NODE_ETCD3]) / "node_modules"
     )
+
+
+def kube_apiserver() -> str:
+    """Return the path of kube-apiserver: the one on PATH, or else conda-forge's, installed with micromamba."""
+    require_full_run()
+    if path := shutil.which("kube-apiserver"):
+        return path
+    command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", KUBERNETES]
+    return str(_installed(KUBERNETES.replace("=", "-"), command) / "env/bin/kube-apiserver")
 
 
 def _installed(name: str, command: list[str]) -> Path:

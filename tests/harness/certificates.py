@@ -8,23 +8,25 @@ from pathlib import Path
 
 import trustme
 
-from tests.conformance.servers import Server
-from tests.tls.authority import Authority
+from tests.harness.servers import Server
 
 
 class Certificates:
     """One authority, a certificate for all members, and one for a client whose common name is `user`."""
 
-    def __init__(self, folder: Path, *, user: str = "") -> None:
-        authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), folder)
-        member = authority.issue("127.0.0.1", "localhost", name="member")
-        client = authority.issue("client.example.org", name=user or None)
-        self.ca, self.certificate, self.key = authority.file.path, client.certificate.path, client.key.path
+    def __init__(self, folder: Path, *, user: str = "", key_type: trustme.KeyType = trustme.KeyType.ECDSA) -> None:
+        ca = trustme.CA(key_type=key_type)
+        self.ca = folder / "ca.pem"
+        ca.cert_pem.write_to_path(self.ca)
+        member = ca.issue_cert("127.0.0.1", "localhost", common_name="member", key_type=key_type)
+        client = ca.issue_cert("client.example.org", common_name=user or None, key_type=key_type)
+        self.member_certificate, self.member_key = _write(member, folder / "member")
+        self.certificate, self.key = _write(client, folder / "client")
         self._flags = [
             *("--client-cert-auth", "--peer-client-cert-auth"),
             *(f"--{prefix}trusted-ca-file={self.ca}" for prefix in ("", "peer-")),
-            *(f"--{prefix}cert-file={member.certificate.path}" for prefix in ("", "peer-")),
-            *(f"--{prefix}key-file={member.key.path}" for prefix in ("", "peer-")),
+            *(f"--{prefix}cert-file={self.member_certificate}" for prefix in ("", "peer-")),
+            *(f"--{prefix}key-file={self.member_key}" for prefix in ("", "peer-")),
         ]
 
     @property
@@ -44,3 +46,10 @@ class Certificates:
         for server in servers:
             server.command = [*(part.replace("http://", "https://") for part in server.command), *self._flags]
             server.tls = self.context
+
+
+def _write(leaf: trustme.LeafCert, stem: Path) -> tuple[Path, Path]:
+    certificate, key = stem.with_suffix(".pem"), stem.with_suffix(".key")
+    certificate.write_bytes(b"".join(pem.bytes() for pem in leaf.cert_chain_pems))
+    leaf.private_key_pem.write_to_path(key)
+    return certificate, key

@@ -22,7 +22,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from tests.clients.programs import program
+from tests.harness.programs import program
+from tests.harness.tiers import require
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 START_SECONDS_MAX = 60.0
@@ -79,6 +80,8 @@ class Server:
     name: str
     log_path: Path
     secure_port: int | None = None
+    http_port: int | None = None
+    wrapper: Sequence[str] = ()
     tls: ssl.SSLContext | None = field(default=None, repr=False)
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
@@ -86,6 +89,15 @@ class Server:
     def address(self) -> tuple[str, int]:
         """Host and port of the client listener."""
         return ("127.0.0.1", self.client_port)
+
+    @property
+    def http_address(self) -> tuple[str, int]:
+        """The address that serves JSON, `/health` and `/metrics`."""
+        return ("127.0.0.1", self.http_port or self.client_port)
+
+    @property
+    def client_url(self) -> str:
+        return f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self.client_port}"
 
     @property
     def data_dir(self) -> Path:
@@ -98,16 +110,35 @@ class Server:
         assert self.process is not None, f"{self.name} does not run"
         return self.process.pid
 
+    def use_program(self, command: Sequence[str]) -> None:
+        """Run another program, such as an earlier release, with the same flags and data from the next start on."""
+        self.command = [*command, *itertools.dropwhile(lambda part: not part.startswith("--"), self.command)]
+
+    def separate_http_port(self) -> None:
+        """Move HTTP to its own port, as etcd recommends: its gRPC is much slower on a TLS port shared with HTTP."""
+        (self.http_port,) = free_ports(1)
+        scheme = "http" if self.tls is None else "https"
+        self.command = [*self.command, f"--listen-client-http-urls={scheme}://127.0.0.1:{self.http_port}"]
+
+    def delay_fsync(self, milliseconds: float) -> None:
+        """Add latency to every fsync from the next start on.
+
+        LD_PRELOAD would not affect etcd, because Go bypasses libc. With `-D` the server remains our direct child.
+        """
+        self.wrapper = [
+            *(require("strace"), "-D", "-f", "-qq", "-o", os.devnull, "--seccomp-bpf", "-e", "signal=none"),
+            *("-e", "trace=fsync,fdatasync", "-e", f"inject=fsync,fdatasync:delay_exit={round(milliseconds * 1000)}"),
+        ]
+
     def spawn(self) -> None:
         """Start the process; return at once."""
         assert self.process is None or self.process.poll() is not None, f"{self.name} runs already"
         self.directory.mkdir(parents=True, exist_ok=True)
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "TRIOETCD_"))}
-        environment.pop(
-            "PYTHONDONTWRITEBYTECODE", None
-        )  # installed packages have theirs: without it a start takes twice
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)  # Startup takes twice as long without cached bytecode.
+        command = [*self.wrapper, *self.command]
         with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, cwd=REPOSITORY, env=environment)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=REPOSITORY, env=environment)
 
     def wait_ready(self, seconds_max: float = START_SECONDS_MAX) -> None:
         """Return when `/health` answers 200; raise `ServerError` when the process ends or the time is over."""
@@ -115,7 +146,7 @@ class Server:
         while time.monotonic() < deadline:
             if self.process is None or self.process.poll() is not None:
                 raise ServerError(f"{self.name} ended while it started, exit {self.exit_code()}\n{self.log_tail()}")
-            if healthy(self.address, tls=self.tls):
+            if healthy(self.http_address, tls=self.tls):
                 return
             time.sleep(0.02)
         raise ServerError(f"{self.name} was not ready within {seconds_max} s\n{self.log_tail()}")
@@ -148,13 +179,16 @@ class Server:
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
 
 
+def http_connection(
+    address: tuple[str, int], *, tls: ssl.SSLContext | None, seconds_max: float
+) -> http.client.HTTPConnection:
+    if tls is None:
+        return http.client.HTTPConnection(*address, timeout=seconds_max)
+    return http.client.HTTPSConnection(*address, timeout=seconds_max, context=tls)
+
+
 def healthy(address: tuple[str, int], *, tls: ssl.SSLContext | None = None) -> bool:
-    """True if the server at `address` says that it is healthy."""
-    connection = (
-        http.client.HTTPConnection(*address, timeout=2)
-        if tls is None
-        else http.client.HTTPSConnection(*address, timeout=2, context=tls)
-    )
+    connection = http_connection(address, tls=tls, seconds_max=2)
     try:
         connection.request("GET", "/health")
         return connection.getresponse().status == 200
@@ -244,7 +278,7 @@ def running(*servers: Server) -> Iterator[None]:
     finally:
         for server in servers:
             if server.process is not None:
-                server.process.send_signal(signal.SIGTERM) if server.process.poll() is None else None
+                server.process.terminate()
         for server in servers:
             if server.process is not None:
                 server.stop()

@@ -1,0 +1,38 @@
+"""Earlier versions of trioetcd, extracted from the git history."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from io import BytesIO
+from pathlib import Path
+from zipfile import ZipFile
+
+from tests.harness.servers import REPOSITORY
+from tests.harness.tiers import Unavailable
+
+RELEASES = {
+    "0.1.0": "bfd669ab1e15a7cdba2d6dda00bcb44dd83291bc",
+    "0.2.0": "b92d9dc3b80a4eb488d361f6be80507045d0b457",
+}
+
+_MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
+
+
+def extract_earlier_version(folder: Path, version: str) -> Path:
+    """Extract the package at a release or any git revision into `folder`, and return `folder`.
+
+    Raises `Unavailable` if the commit is missing, as it is in a shallow clone.
+    """
+    command = ["git", "-C", str(REPOSITORY), "archive", "--format=zip", RELEASES.get(version, version), "trioetcd"]
+    try:
+        archive = subprocess.run(command, check=True, capture_output=True).stdout
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise Unavailable(f"{version} is not in the git history of this checkout") from error
+    ZipFile(BytesIO(archive)).extractall(folder)
+    return folder
+
+
+def earlier_command(tree: Path) -> list[str]:
+    """Return the command that runs `trioetcd serve` from an extracted package."""
+    return [sys.executable, "-c", _MAIN.format(tree=str(tree)), "serve"]

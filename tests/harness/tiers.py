@@ -1,0 +1,37 @@
+"""The boundary between `make test`, which needs only Python, and `make test-all`.
+
+A test does not declare its tier. It asks the harness for a program, and the harness skips the test if the program is
+not installed or if this is a `pytest --quick` run.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import unittest
+
+QUICK_VARIABLE = "TRIOETCDTEST_QUICK"
+"""Set by `pytest --quick`. An environment variable also reaches benchmarks that a test runs as subprocesses."""
+DEFERRED = "runs in `make test-all`"
+
+
+class Unavailable(unittest.SkipTest):
+    """A prerequisite is missing. pytest reports this exception as a skipped test."""
+
+
+def require_full_run() -> None:
+    """Raise `Unavailable` during `pytest --quick`."""
+    if os.environ.get(QUICK_VARIABLE):
+        raise Unavailable(DEFERRED)
+
+
+def require(name: str, *alternatives: str) -> str:
+    """Return the path of an external program, or raise `Unavailable`.
+
+    Call this from a test or a fixture, not at import time.
+    """
+    require_full_run()
+    for candidate in (name, *alternatives):
+        if path := shutil.which(candidate):
+            return path
+    raise Unavailable(f"{name} is not installed")
