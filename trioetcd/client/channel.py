@@ -17,7 +17,7 @@ This module alone decides which calls are repeated:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from random import Random
@@ -28,11 +28,11 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.endpoints import parse_endpoints
+from trioetcd.client.endpoints import Endpoint, parse_endpoints
 from trioetcd.client.errors import EtcdError, Unavailable
 from trioetcd.client.link import CannotConnect, Link, SaysNothing, reason_of
 from trioetcd.client.links import Links
-from trioetcd.client.methods import METHODS
+from trioetcd.client.methods import METHODS, Method
 from trioetcd.client.scheme import WrongScheme
 from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched
 from trioetcd.tls.reasons import TlsFailure
@@ -126,11 +126,20 @@ class _Login:
 class Channel:
     """Calls to the servers behind `links`, the one that answered last first."""
 
-    def __init__(self, *, links: Links, session: Session, retry_seconds: float, random: Random) -> None:
+    def __init__(
+        self,
+        *,
+        links: Links,
+        session: Session,
+        retry_seconds: float,
+        random: Random,
+        methods: Mapping[type[Any], Method] = METHODS,
+    ) -> None:
         self._links = links
         self._session = session
         self._retry_seconds = retry_seconds
         self._random = random
+        self._methods = methods
         self._login: _Login | None = None  # the one under way
 
     def at(self, url: str) -> Channel:
@@ -150,7 +159,7 @@ class Channel:
         token = self._session.token
         if token is None:
             token = await self._get_token()
-        method = METHODS[type(request)]
+        method = self._methods[type(request)]
         may_repeat = method.repeatable if repeatable is None else repeatable
         try:
             preferred = self._links.preferred
@@ -166,6 +175,23 @@ class Channel:
             if not self._session.may_renew(token, error):
                 raise
         return await self._call(request, response_type, await self._get_token(), repeatable=may_repeat)
+
+    def forwarding(self, token: str, method: Method, request_type: type[Any]) -> Channel:
+        """Return a channel on which the gRPC proxy forwards one RPC with its client's metadata."""
+        session = Session(None)
+        session.token = token
+        return Channel(
+            links=self._links,
+            session=session,
+            retry_seconds=0.0 if method.requires_leader else self._retry_seconds,  # such a client wants to fail fast
+            random=self._random,
+            methods={request_type: method},
+        )
+
+    @property
+    def endpoints(self) -> list[Endpoint]:
+        """The current endpoints, starting with the preferred one."""
+        return [link.endpoint for link in self._links.in_order()]
 
     async def _get_token(self) -> str:
         """The token to send; if there is none, one call asks for it and the others wait."""
@@ -214,7 +240,7 @@ class Channel:
 
     async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         """Ask each endpoint in turn. Raises `_NobodyServes` when the call may begin again."""
-        method = METHODS[type(request)]
+        method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
             try:
@@ -259,7 +285,7 @@ class Channel:
         try:
             async with AsyncExitStack() as stack:
                 messages = await self._open_stream(request, token, stack)
-                if METHODS[type(request)].has_one_request:
+                if self._methods[type(request)].has_one_request:
 
                     async def open_again() -> Messages:
                         return await self._open_stream(request, await self._get_token(), stack)
@@ -271,7 +297,7 @@ class Channel:
             raise
 
     async def _open_stream(self, request: object, token: str, stack: AsyncExitStack) -> Messages:
-        method = METHODS[type(request)]
+        method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
             try:

@@ -134,7 +134,7 @@ class GrpcConnection:
     @asynccontextmanager
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
         """A call whose answers stream; leaving the block gives it up. Watches share one stream."""
-        if isinstance(request, m.WatchRequest):
+        if isinstance(request, m.WatchRequest) and method.shares_stream:
             async with self._watches_of(method, token).watch(request) as watch:
                 yield watch
         else:
@@ -208,9 +208,10 @@ class GrpcConnection:
 
     def _open(self, method: Method, request: object, token: str | None, *, is_read_whole: bool) -> ClientStream:
         http = self._http
-        block = self._blocks.get((method.grpc_path, token, is_read_whole))
+        requires_leader = not is_read_whole if method.requires_leader is None else method.requires_leader
+        block = self._blocks.get((method.grpc_path, token, requires_leader))
         if block is None:
-            block = self._encode_block(method.grpc_path, token, is_read_whole=is_read_whole)
+            block = self._encode_block(method.grpc_path, token, requires_leader=requires_leader)
         ends = is_read_whole or method.has_one_request
         stream = http.open(block, _framed(request), ends=ends, is_read_whole=is_read_whole)
         if len(http.streams) == 1 or http.output_pieces >= (_READS_MAX if method.repeatable else _WRITES_MAX):
@@ -219,16 +220,16 @@ class GrpcConnection:
             self.flush()
         return stream
 
-    def _encode_block(self, path: str, token: str | None, *, is_read_whole: bool) -> Block:
+    def _encode_block(self, path: str, token: str | None, *, requires_leader: bool) -> Block:
         fields = [*self._fields, (b":path", path.encode())]
         fields.sort(key=lambda field: not field[0].startswith(b":"))  # those of HTTP/2 itself come first
         if token:
             fields.append((b"token", token.encode()))
-        if not is_read_whole:
+        if requires_leader:
             fields.append((b"hasleader", b"true"))  # else a stream is silent while its member has no leader
         if len(self._blocks) > 256:
             self._blocks.clear()  # tokens change
-        block = self._blocks[path, token, is_read_whole] = encode_block(fields)
+        block = self._blocks[path, token, requires_leader] = encode_block(fields)
         return block
 
     @staticmethod

@@ -20,6 +20,10 @@ class Method(NamedTuple):
     is_streamed: bool
     has_one_request: bool
     repeatable: bool
+    requires_leader: bool | None = None
+    """Whether gRPC calls send the `hasleader` metadata. By default, only streams do."""
+    shares_stream: bool = True
+    """False gives a Watch call its own gRPC stream, on which the caller can `send` further requests."""
 
 
 _READS: Final = (

@@ -31,14 +31,14 @@ class Namespace:
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
         """One call."""
-        response = await self._caller.call(self._enter(request), response_type, repeatable=repeatable)
+        response = await self._caller.call(self.enter(request), response_type, repeatable=repeatable)
         self.strip(response)
         return response
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
         """A call whose answers stream during the block."""
-        async with self._caller.stream(self._enter(request)) as messages:
+        async with self._caller.stream(self.enter(request)) as messages:
             yield _Without(messages, self)
 
     def retry_deadline(self) -> float:
@@ -61,7 +61,8 @@ class Namespace:
 
     # -- requests
 
-    def _enter(self, request: Any) -> Any:
+    def enter(self, request: Any) -> Any:
+        """Return a copy of a request with the prefix added to its keys."""
         if isinstance(request, m.RangeRequest | m.DeleteRangeRequest | m.WatchCreateRequest):
             return self._range(request)
         if isinstance(request, m.PutRequest | m.UnlockRequest):
@@ -94,10 +95,10 @@ class Namespace:
 
     def _op(self, op: m.RequestOp) -> m.RequestOp:
         return m.RequestOp(
-            request_range=self._enter(op.request_range),
-            request_put=self._enter(op.request_put),
-            request_delete_range=self._enter(op.request_delete_range),
-            request_txn=self._enter(op.request_txn),
+            request_range=self.enter(op.request_range),
+            request_put=self.enter(op.request_put),
+            request_delete_range=self.enter(op.request_delete_range),
+            request_txn=self.enter(op.request_txn),
         )
 
     # -- answers
