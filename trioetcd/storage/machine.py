@@ -25,6 +25,7 @@ from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
+from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
 from trioetcd.storage.growth import is_refused_when_full
 from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, TokenGranted
 from trioetcd.storage.leases import NO_LEASE, Leases
@@ -140,8 +141,8 @@ class StateMachine:
         """The state in an engine; index, leases, alarms, auth and members are rebuilt from it."""
         return cls(engine=engine, slice_size=slice_size)
 
-    def _load(self, engine: Engine, scanned: Scanned | None = None) -> None:
-        self._engine = engine
+    def _load(self, base: Engine, scanned: Scanned | None = None) -> None:
+        self._engine = engine = BufferedEngine(base)
         self._writes = PendingWrites(engine)
         self.applied = self.written = _load_position(engine)
         if engine.get(FORMER_POSITION) is not None:
@@ -272,7 +273,7 @@ class StateMachine:
         lookups.append(_Lookup(untracked([]), op.key, end_of(op.range_end), self.store.revision))
         return lookups[-1].revisions
 
-    def write_behind(self) -> Iterator[Callable[[], None] | None]:
+    def write_behind(self) -> WriteSteps:
         """Write what `apply_in_slices` has done, and whatever is applied meanwhile, which may be any entries.
 
         If a step yields a function, run it in a thread before the next one: it is a write of the engine. That has
@@ -287,10 +288,11 @@ class StateMachine:
         self._flush()
         self.watch_hub.written()
 
-    def _write_behind(self) -> Iterator[Callable[[], None] | None]:
+    def _write_behind(self) -> WriteSteps:
         store, writes, size = self.store, self._writes, self._slice_size.keys
         is_more = True
         while is_more:
+            yield from self._engine.flush(size)  # earlier entries, which the large batch must not overtake
             batch = self._engine.large_batch()
             while self._has_work_left():
                 yield from self._answer_late()
@@ -526,8 +528,9 @@ class StateMachine:
         What is replicated (`store`, `leases`, ...) are new objects afterwards. Watch streams live on: their watchers
         are told from the new store what they have not heard of.
         """
-        leases, parts = self.leases, self._parts
+        leases, parts, on_write = self.leases, self._parts, self._engine.on_write
         self._load(engine, scanned)
+        self._engine.on_write = on_write
         self.leases.listen_as(leases)
         for name, part in self._parts.items():
             part.take_over(parts[name])
@@ -538,8 +541,8 @@ class StateMachine:
         return self._engine.size_bytes()
 
     @property
-    def engine(self) -> Engine:
-        """The engine of now, for its upkeep, which changes nothing that can be read."""
+    def engine(self) -> BufferedEngine:
+        """The current engine, for maintenance. `reload` replaces it."""
         return self._engine
 
     def close(self) -> None:

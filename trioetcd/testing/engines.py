@@ -211,11 +211,17 @@ class StoredEngine:
         """See `Engine`."""
         return self._live().size_bytes()
 
+    def range_bytes(self, start: bytes, end: bytes, /) -> int:
+        return self._live().range_bytes(start, end)
+
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """See `Engine`: nothing to give back."""
 
     def check_files(self) -> None:
         """See `Engine`: there are none."""
+
+    def settle(self) -> None:
+        """There is no background work."""
 
     def release_removed(self) -> None:
         """See `Engine`: there are no files."""

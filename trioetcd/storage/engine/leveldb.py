@@ -206,6 +206,9 @@ class LevelEngine:
                 blocks += -(-file.stat().st_size // BLOCK_BYTES)
         return blocks * BLOCK_BYTES
 
+    def range_bytes(self, start: bytes, end: bytes, /) -> int:
+        return int(self._database.approximate_size(start, end))
+
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """See `Engine`. May run in a thread, beside reads and writes.
 
@@ -230,6 +233,12 @@ class LevelEngine:
             self._flush()
         except plyvel.Error as error:
             raise EngineDamage(self._path, _text_of(error)) from error
+
+    def settle(self) -> None:
+        """Each flush queues behind the running merge, so the tables stop changing only once no merge is left."""
+        tables = None
+        while tables != (tables := self._live_tables()):
+            self.flush()
 
     def _flush(self) -> None:
         self._database.compact_range(start=_LAST, stop=_LAST)  # no key is there, so nothing else is done

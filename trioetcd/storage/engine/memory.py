@@ -53,11 +53,17 @@ class MemoryEngine:
         """See `Engine`: the bytes of keys and values."""
         return sum(len(key) + len(value) for key, value in self._map.pairs.items())
 
+    def range_bytes(self, start: bytes, end: bytes, /) -> int:
+        return sum(len(key) + len(value) for key, value in self.range(start, end))
+
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """See `Engine`: nothing to give back."""
 
     def check_files(self) -> None:
         """See `Engine`: there are none."""
+
+    def settle(self) -> None:
+        """There is no background work."""
 
     def release_removed(self) -> None:
         """See `Engine`: there are no files."""

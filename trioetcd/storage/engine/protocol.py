@@ -56,10 +56,10 @@ class Engine(Reader, Protocol):
         ...
 
     def barrier(self) -> Callable[[], None]:
-        """Return a function that makes all that was written before this call durable.
+        """Return a function that makes all earlier writes durable. No write may be in progress during this call.
 
-        It may run in a thread, beside reads and writes that are not synced. The engine must not be closed meanwhile:
-        another one may take its place on the disk.
+        The function may run in a thread, concurrently with reads and unsynced writes. Do not close the engine while it
+        runs, because another engine may then take its place on disk.
         """
         ...
 
@@ -75,6 +75,10 @@ class Engine(Reader, Protocol):
         """The size on disk."""
         ...
 
+    def range_bytes(self, start: bytes, end: bytes, /) -> int:
+        """Estimate the disk space that [start, end) takes. Recent writes may not be counted."""
+        ...
+
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """Give back the room of deleted and overwritten keys of [start, end); blocks long if the range is large."""
         ...
@@ -84,7 +88,11 @@ class Engine(Reader, Protocol):
         ...
 
     def release_removed(self) -> Callable[[], None] | None:
-        """Release removed files: returns a function to run in a thread, None if there are none."""
+        """Return a function that frees deleted files, to run in a thread, or None. No write may be in progress."""
+        ...
+
+    def settle(self) -> None:
+        """Block until background work has finished, so that `close` will not wait for the disk. Stop writing first."""
         ...
 
     def close(self) -> None:

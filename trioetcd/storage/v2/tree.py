@@ -24,6 +24,7 @@ from trioetcd.storage.writes import PendingWrites
 NAMESPACES: Final = (b"0", b"1")
 """The directories that are always there, and cannot be changed themselves."""
 
+_NODE_OVERHEAD_BYTES: Final = 32
 _FIRST_NUMBER: Final = 1 + len(NAMESPACES)
 
 
@@ -73,6 +74,10 @@ def as_node(child: Directory | Stored) -> Node:
     return child if isinstance(child, Directory) else File(*child)
 
 
+def _size_of(name: bytes, child: Directory | Stored) -> int:
+    return _NODE_OVERHEAD_BYTES + len(name) + (0 if isinstance(child, Directory) else len(child[4]))
+
+
 class TreeView:
     """The children of directories as they were when the view was made. To be closed."""
 
@@ -107,6 +112,7 @@ class Tree:
     def __init__(self, *, engine: Reader, writes: PendingWrites, next_number: int | None) -> None:
         self._writes = writes
         self.next_number = next_number or _FIRST_NUMBER
+        self.size_bytes = 0  # of all stored nodes, for the quota
         self._views: set[TreeView] = set()
         self._expiries: SortedDict = SortedDict()  # (expires, number) -> (directory, name)
         self.root = Directory(0, None, b"", 0)
@@ -125,11 +131,13 @@ class Tree:
             parent = directories.get(parent_number)
             if parent is None:
                 self._garbage[0].children[key] = (number, 0, 0, 0, b"")
+                self.size_bytes += _size_of(key, self._garbage[0].children[key])
                 continue
             if value is None:
                 directories[number] = parent.children[name] = Directory(number, parent, name, created, expires)
             else:
                 parent.children[name] = (number, created, modified, expires, value)
+            self.size_bytes += _size_of(name, parent.children[name])
             if expires:
                 self._expiries[expires, number] = (parent, name)
 
@@ -172,11 +180,12 @@ class Tree:
         child = directory.children.pop(name)
         for view in self._views:
             view.keep(directory, name, child)
-        self._forget(child)
+        self._forget(name, child)
         if isinstance(child, Directory):
             child.parent = None
 
-    def _forget(self, child: Directory | Stored) -> None:
+    def _forget(self, name: bytes, child: Directory | Stored) -> None:
+        self.size_bytes -= _size_of(name, child)
         if isinstance(child, Directory):
             number, expires = child.number, child.expires
             self._garbage.append(child)
@@ -196,7 +205,7 @@ class Tree:
             name, child = directory.children.popitem()
             for view in self._views:
                 view.keep(directory, name, child)
-            self._forget(child)
+            self._forget(name, child)
             records_max -= 1
 
     @property
@@ -210,8 +219,10 @@ class Tree:
         return number
 
     def _put(self, directory: Directory, name: bytes, child: Directory | Stored) -> None:
+        before = directory.children.get(name)
+        self.size_bytes += _size_of(name, child) - (0 if before is None else _size_of(name, before))
         for view in self._views:
-            view.keep(directory, name, directory.children.get(name))
+            view.keep(directory, name, before)
         directory.children[name] = child
 
     def _write(

@@ -1,0 +1,164 @@
+"""A write buffer in front of an engine, so that the event loop never waits for the disk.
+
+    write --> active --> in flight --> base engine
+              (dict)     (dict)        (one atomic batch, written by a thread)
+
+Reads consult all three, newest first. A flush takes the whole active buffer, so the base engine always holds a prefix
+of the accepted batches, and a crash loses only a suffix, which the write-ahead log replays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from typing import Final, Self
+
+from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, View
+
+WriteSteps = Iterator[Callable[[], None] | None]
+"""Work in slices. A step that yields a function has blocking I/O to do: run it in a thread before the next step."""
+
+_KEY_WEIGHT: Final = 512
+"""Added to `weight` per key. It exceeds a key's memory overhead because views and ranges take time per buffered key."""
+
+
+class BufferedEngine:
+    """An `Engine` that buffers writes once `on_write` is set, and passes them straight to `base` until then.
+
+    Reads and writes belong to one thread. The buffer does not limit itself: its owner watches `weight`.
+    """
+
+    def __init__(self, base: Engine) -> None:
+        self.base = base  # may be replaced by an engine with the same contents while no flush is running
+        self.on_write: Callable[[], None] | None = None
+        self.accepted_batches = 0
+        self.flushed_batches = 0  # <= accepted_batches
+        self._active: dict[bytes, bytes | None] = {}
+        self._in_flight: dict[bytes, bytes | None] = {}
+        self._buffered_bytes = 0
+
+    @property
+    def weight(self) -> int:
+        """An upper bound on the buffer's memory use, in bytes."""
+        return self._buffered_bytes + _KEY_WEIGHT * (len(self._active) + len(self._in_flight))
+
+    def get(self, key: bytes, /) -> bytes | None:
+        if key in self._active:
+            return self._active[key]
+        if key in self._in_flight:
+            return self._in_flight[key]
+        return self.base.get(key)
+
+    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
+        yield from _merge(self.base, self._in_flight | self._active, start, end)
+
+    def view(self) -> View:
+        changes = self._in_flight | self._active
+        return _OverlayView(self.base.view(), changes) if changes else self.base.view()
+
+    def write(self, batch: Batch, /, *, sync: bool = False) -> None:
+        if self.on_write is None:
+            self.base.write(batch, sync=sync)
+            return
+        assert not sync, "a buffered write cannot be synced: flush it, then use barrier()"
+        active, size_bytes = self._active, 0
+        for key, value in batch:
+            active[key] = value
+            if value:
+                size_bytes += len(value)
+        self._buffered_bytes += size_bytes
+        self.accepted_batches += 1
+        self.on_write()
+
+    def flush(self, keys_max: int) -> WriteSteps:
+        """Write everything buffered so far to the base engine, preparing `keys_max` keys per step."""
+        assert not self._in_flight, "an earlier flush is still running, or has failed"
+        accepted, size_bytes = self.accepted_batches, self._buffered_bytes
+        if self._active:
+            self._in_flight, self._active = self._active, {}
+            batch, changes = self.base.large_batch(), iter(self._in_flight.items())
+            batch.add(list(islice(changes, keys_max)))
+            while piece := list(islice(changes, keys_max)):
+                yield None
+                batch.add(piece)
+            yield batch.write
+            self._in_flight = {}
+        self._buffered_bytes -= size_bytes
+        self.flushed_batches = accepted
+
+    def large_batch(self) -> LargeBatch:
+        """Return a batch that bypasses the buffer. Flush the writes that must precede it first."""
+        return self.base.large_batch()
+
+    def size_bytes(self) -> int:
+        return self.base.size_bytes() + self._buffered_bytes
+
+    def range_bytes(self, start: bytes, end: bytes, /) -> int:
+        return self.base.range_bytes(start, end)
+
+    def barrier(self) -> Callable[[], None]:
+        """Return a function that makes the flushed writes durable. It does not cover the buffer."""
+        return self.base.barrier()
+
+    def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
+        self.base.compact(start, end)
+
+    def check_files(self) -> None:
+        self.base.check_files()
+
+    def release_removed(self) -> Callable[[], None] | None:
+        return self.base.release_removed()
+
+    def settle(self) -> None:
+        self.base.settle()
+
+    def close(self) -> None:
+        """Close the base engine without flushing."""
+        self.base.close()
+
+
+class _OverlayView:
+    def __init__(self, base: View, changes: Mapping[bytes, bytes | None]) -> None:
+        self._base = base
+        self._changes = changes
+
+    def get(self, key: bytes, /) -> bytes | None:
+        return self._changes[key] if key in self._changes else self._base.get(key)
+
+    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
+        return _merge(self._base, self._changes, start, end)
+
+    def close(self) -> None:
+        self._base.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *args: object) -> None:
+        self.close()
+
+
+def _merge(
+    base: Reader, changes: Mapping[bytes, bytes | None], start: bytes, end: bytes | None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over a range of `base` with `changes` applied. `base` may already contain some of them."""
+    keys = sorted([key for key in changes if key >= start and (end is None or key < end)])
+    if not keys:
+        return base.range(start, end)
+    return _interleave(base.range(start, end), [(key, changes[key]) for key in keys])
+
+
+def _interleave(
+    stored: Iterator[tuple[bytes, bytes]], changes: list[tuple[bytes, bytes | None]]
+) -> Iterator[tuple[bytes, bytes]]:
+    pair = next(stored, None)
+    for key, value in changes:
+        while pair is not None and pair[0] <= key:
+            if pair[0] != key:
+                yield pair
+            pair = next(stored, None)
+        if value is not None:
+            yield key, value
+    if pair is not None:
+        yield pair
+        yield from stored
