@@ -1,4 +1,4 @@
-"""A defect in serving a client ends its connection; one that came through the state ends the member."""
+"""A bug in serving a client closes its connection. Storage damage stops the member."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ import pytest
 import trio
 
 from tests.frontend.fakes import FakeMember
+from tests.frontend.grpc.rig import serving
 from tests.tls.authority import DefectiveTls
+from trioetcd.api import messages as m
 from trioetcd.config import LogConfig
 from trioetcd.frontend import ClientListener, build_routes
 from trioetcd.http11 import ClientConnection, ServerGone
 from trioetcd.log import make_logger, open_sink
-from trioetcd.storage.requests import decode_proposal
+from trioetcd.node.calls import ANYONE
+from trioetcd.storage.engine import EngineDamage
+from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.network import MemoryNetwork
 from trioetcd.tls.listener import TlsListener
 
@@ -74,10 +78,64 @@ async def test_a_defect_in_a_handshake_ends_one_connection(member: FakeMember, t
     assert log.read_text().count("KeyError: 'of this handshake'") == 2
 
 
-async def test_what_came_through_the_state_ends_the_member(member: FakeMember, tmp_path: Path) -> None:
+async def test_storage_damage_stops_the_member(member: FakeMember, tmp_path: Path) -> None:
     async def fail() -> None:
-        decode_proposal(None)  # type: ignore[arg-type] # as damage would have it
+        raise EngineDamage(tmp_path, "checksum mismatch")
 
     member.services.kv.ranging = fail
-    with pytest.RaisesGroup(pytest.RaisesExc(TypeError), flatten_subgroups=True):
+    with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
         await ask(member, tmp_path / "log", contains_defects=True)
+
+
+async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> None:
+    """Send a Put whose second step raises, wait for the disconnect, and check that another client is served."""
+    member = FakeMember()
+
+    async def apply(waiter) -> None:
+        waiter.wake(None)
+
+    def begin(_, __, waiter) -> bool:
+        if waits:
+            trio.lowlevel.spawn_system_task(apply, waiter)  # an exception in this task crashes the test
+        return waits
+
+    def finish(*_: object) -> None:
+        raise error
+
+    member.services.kv.begin_put, member.services.kv.finish_put = begin, finish
+    async with serving(member, tcp=True, contains_defects=True) as server:
+        if protocol == "grpc":
+            client = await server.client()
+            await client.start("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True)
+            await client.ended.wait()
+        else:
+            async with aclosing(ClientConnection(await server.dial(), host="server")) as http:
+                await http.request("POST", "/v3/kv/put", body=b"{}")  # only cached headers are served inline
+                with pytest.raises((ServerGone, trio.BrokenResourceError)):
+                    await http.request("POST", "/v3/kv/put", body=b"{}")
+        if isinstance(error, EngineDamage):
+            await trio.sleep_forever()  # until the listener raises
+        assert (await (await server.client()).exchange("GET", "/version")).headers[":status"] == "200"
+
+
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize("protocol", ["grpc", "json"])
+async def test_errors_of_a_second_step_are_raised_in_the_connection(protocol: str, waits: bool) -> None:
+    await fail_second_step(protocol, KeyError("a bug"), waits=waits)
+    with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
+        await fail_second_step(protocol, EngineDamage(Path("db"), "checksum mismatch"), waits=waits)
+
+
+async def test_a_bug_in_sending_a_watch_event_does_not_reach_the_applier(autojump_clock: object) -> None:
+    def fail(_: object) -> bool:
+        raise KeyError("a bug")
+
+    async with MemoryCluster(1) as cluster, cluster.members[0].services.watch.open(ANYONE) as session:
+        session.handle(m.WatchRequest(create_request=m.WatchCreateRequest(key=b"k")))
+        await session.receive()
+        session.send_nowait = fail
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.client.put, "k", "1")
+            with pytest.raises(KeyError):
+                await session.receive()
+        assert (await cluster.client.put("k", "2")).header.revision == 3

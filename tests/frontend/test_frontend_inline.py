@@ -316,13 +316,17 @@ async def test_a_keep_alive_is_answered_inline_as_by_a_task(body: bytes, begun: 
         assert lease.begun == begun
 
 
-async def test_a_defect_of_a_begun_call_is_for_who_has_the_result() -> None:
-    async with running() as server:
-        client = await server.client()
-        await answered(server, client, put(), server.kv.wake)
-        await client.exchange(put())
-        with pytest.raises(ValueError, match="a defect"):
+async def test_a_defect_of_a_begun_call_is_raised_by_its_connection() -> None:
+    async def serve() -> None:
+        async with running() as server:
+            client = await server.client()
+            await answered(server, client, put(), server.kv.wake)
+            await client.exchange(put())
             server.kv.fail(ValueError("a defect"))
+            await trio.sleep_forever()
+
+    with pytest.RaisesGroup(pytest.RaisesExc(ValueError, match="a defect"), flatten_subgroups=True):
+        await serve()
 
 
 async def test_a_defect_at_the_beginning_takes_the_listener_down() -> None:

@@ -65,7 +65,7 @@ CONNECTION_FAULTS = {
         E.ENHANCE_YOUR_CALM,
     ),
     "a block that is too large": (
-        f.frame(f.HEADERS, 0, 1, b"\x20") + f.frame(f.CONTINUATION, 0, 1, bytes(16_000)) * 5,
+        f.frame(f.HEADERS, 0, 1, b"\x20") + f.frame(f.CONTINUATION, 0, 1, bytes(16_384)) * 16,
         E.ENHANCE_YOUR_CALM,
     ),
     "a block that unpacks to too much": (
@@ -176,21 +176,29 @@ def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
     assert [event.id for event in events if isinstance(event, Stream)] == [1]
 
 
-def test_many_resets_are_served_and_endless_ones_are_not() -> None:
+@pytest.mark.parametrize("ended_by", ["client", "server"])
+def test_overhead_in_proportion_to_requests_is_never_limited(ended_by: str) -> None:
+    server, _ = opened(headers(1))
+    fields = block()
+    streams = server.receive(b"".join(headers(n, end=False, data=fields) for n in range(3, 12_003, 2)))
+    if ended_by == "server":
+        for stream in streams:
+            server.reset(stream, E.NO_ERROR)
+    for stream in streams:
+        priority = f.frame(f.PRIORITY, 0, stream.id, bytes(5))
+        updates = f.window_update(stream.id, 5) + f.window_update(0, 5)
+        server.receive(priority + updates + data(stream.id) + data(stream.id, b"") + f.rst_stream(stream.id, E.CANCEL))
+    assert server.fault is None
+    assert list(server.streams) == [1]
+
+
+def test_repeated_resets_of_one_stream_are_limited() -> None:
     clock = Clock()
-    server, _ = opened(clock=clock)
-    stream_id = 1
-    heads = iter([headers(1), *[headers(3 + 2 * n, data=block()) for n in range(2000)]])
-    for _ in range(1000):
-        server.receive(next(heads) + f.rst_stream(stream_id, E.CANCEL))
-        stream_id += 2
-    assert server.fault is None
+    server, _ = opened(headers(1), f.rst_stream(1, E.CANCEL) * 1000, clock=clock)
     clock.now += 1
-    for _ in range(33):
-        server.receive(next(heads) + f.rst_stream(stream_id, E.CANCEL))
-        stream_id += 2
+    server.receive(f.rst_stream(1, E.CANCEL) * 100)
     assert server.fault is None
-    server.receive(next(heads) + f.rst_stream(stream_id, E.CANCEL))
+    server.receive(f.rst_stream(1, E.CANCEL) * 100)
     assert goaway_code(server) == E.ENHANCE_YOUR_CALM
 
 

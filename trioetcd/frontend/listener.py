@@ -23,7 +23,7 @@ from trioetcd.http11 import (
 )
 from trioetcd.log import Logger
 from trioetcd.node.calls import CallContext
-from trioetcd.node.defects import is_contained
+from trioetcd.node.errors import is_fatal
 from trioetcd.sockets import BurstListener, EpollReader, LeanSocketStream, accept, pace
 from trioetcd.tls.handshake import SecureStream
 from trioetcd.tls.listener import TlsListener, open_accepted
@@ -180,7 +180,7 @@ class ClientListener:
             finally:
                 self._sessions.discard(session)
         except Exception as error:
-            if not self._contains_defects or not is_contained(error):
+            if not self._contains_defects or is_fatal(error):
                 raise
             self._log.error("a defect ended the connection of a client", exc_info=error)
             await trio.aclose_forcefully(stream)

@@ -1,6 +1,6 @@
 """Streaming RPCs, whichever wire they run over: requests are read as they arrive while answers leave.
 
-Theory of operation. A `Call` (stream_calls) is what the stream does; a `Wire` is how it reaches its client, in which
+A `StreamingCall` (stream_calls) is what the stream does; a `Wire` is how it reaches its client, in which
 format. `Pump` joins the two with one task that reads and one that writes. A stream ends when the writer meets the end
 of the answers or an ApiError, when the deadline passes, or when the reader finds that the client is gone or a request
 is invalid. When a client does not read, the writer waits, and answers stay in the call's buffers.
@@ -17,7 +17,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.refusals import deadline_exceeded, unimplemented
-from trioetcd.frontend.stream_calls import Call, OpenCall, find_call
+from trioetcd.frontend.stream_calls import OpenCall, StreamingCall, find_call
 from trioetcd.http11 import HttpError
 from trioetcd.metrics import RpcCalls
 from trioetcd.node.calls import CallContext
@@ -108,7 +108,7 @@ class Pump:
     """
 
     def __init__(
-        self, *, rpc: Rpc, call: Call, wire: Wire, started: Callable[[], None], ended: Callable[[int], None]
+        self, *, rpc: Rpc, call: StreamingCall, wire: Wire, started: Callable[[], None], ended: Callable[[int], None]
     ) -> None:
         self._rpc = rpc
         self._tell_started = started

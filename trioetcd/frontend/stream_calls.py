@@ -25,7 +25,7 @@ _REQUESTS_AHEAD_MAX: Final = 16
 """Requests of a keep-alive stream that may wait for their answers; at this number, reading pauses."""
 
 
-class Call(Protocol):
+class StreamingCall(Protocol):
     """One stream, from its opening to its end."""
 
     def allow_inline(self, send_nowait: Callable[[Any], bool]) -> None:
@@ -47,7 +47,7 @@ class Call(Protocol):
         ...
 
 
-OpenCall = Callable[[CallContext], AbstractAsyncContextManager[Call]]
+OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
 AnswerMethod = Callable[[Any, CallContext], Awaitable[object]]
 _ManyAnswersMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
@@ -71,7 +71,7 @@ def _following_opener(open_call: OpenCall, following: _Following) -> OpenCall:
     """
 
     @asynccontextmanager
-    async def open_following(context: CallContext) -> AsyncIterator[Call]:
+    async def open_following(context: CallContext) -> AsyncIterator[StreamingCall]:
         async with open_call(context) as call:
             if not context.require_leader:
                 yield call
@@ -84,7 +84,7 @@ def _following_opener(open_call: OpenCall, following: _Following) -> OpenCall:
 
 
 class _FollowingCall:
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: StreamingCall) -> None:
         self.handle = call.handle
         self.allow_inline = call.allow_inline
         self.finish_requests = call.finish_requests
@@ -111,7 +111,7 @@ def is_answered_singly(rpc: Rpc) -> bool:
 
 def _watch_opener(open_session: Callable[[CallContext], AbstractAsyncContextManager[WatchSession]]) -> OpenCall:
     @asynccontextmanager
-    async def open_call(context: CallContext) -> AsyncIterator[Call]:
+    async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
         async with open_session(context) as session:
             yield _WatchCall(session)
 
@@ -148,7 +148,7 @@ class _WatchCall:
 
 def _answer_opener(method: AnswerMethod) -> OpenCall:
     @asynccontextmanager
-    async def open_call(context: CallContext) -> AsyncIterator[Call]:
+    async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
         yield _AnswerCall(method, context)
 
     return open_call
@@ -183,7 +183,7 @@ class _AnswerCall(_TaskCall):
 
 def _many_answers_opener(method: _ManyAnswersMethod) -> OpenCall:
     @asynccontextmanager
-    async def open_call(context: CallContext) -> AsyncIterator[Call]:
+    async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
         call = _ManyAnswersCall(method, context)
         try:
             yield call

@@ -114,7 +114,11 @@ class UnaryRpc:
 
 
 class InlineCall:
-    """A call without a task: the service wakes or fails it, its wire abandons it when the client is gone."""
+    """A call without a task of its own.
+
+    `wake`, `fail` and `note_slow` run in the task that has the result, usually the applier's. They never raise:
+    unexpected errors are passed to `abort`.
+    """
 
     __slots__ = ("_context", "_message", "_rpc", "is_waiting")
 
@@ -134,6 +138,10 @@ class InlineCall:
 
     def answer_later(self, later: Later) -> None:
         """Have a task `UnaryRpc.go_on`, and answer. Likewise."""
+        raise NotImplementedError
+
+    def abort(self, error: Exception) -> None:
+        """Close the connection, and raise an unexpected error in the connection's own task."""
         raise NotImplementedError
 
     def begin(self) -> bool:
@@ -161,30 +169,40 @@ class InlineCall:
         self.is_waiting = False
         rpc = self._rpc
         try:
-            response = rpc.finish(self._message, self._context, value)
-        except ApiError as error:
-            rpc.calls.handled(error.code)
-            self.refuse(error)
-        else:
+            try:
+                response = rpc.finish(self._message, self._context, value)
+            except ApiError as error:
+                rpc.calls.handled(error.code)
+                self.refuse(error)
+                return
             if type(response) is Later:
                 self.answer_later(rpc.timed(response, self._message, self._context))
-                return
-            rpc.calls.handled_counts[_OK] += 1
-            self.answer(response)
+            else:
+                rpc.calls.handled_counts[_OK] += 1
+                self.answer(response)
+        except Exception as error:  # noqa: BLE001 # raised again in the connection's task
+            self.abort(error)
 
     def fail(self, error: Exception) -> None:
-        """Answer with an `ApiError`; any other exception is a defect, which stops the member."""
+        """Respond with an `ApiError`. Any other error aborts the connection."""
         if not self.is_waiting:
             return
-        if not isinstance(error, ApiError):
-            raise error
         self.is_waiting = False
+        if not isinstance(error, ApiError):
+            self.abort(error)
+            return
         self._rpc.calls.handled(error.code)
-        self.refuse(error)
+        try:
+            self.refuse(error)
+        except Exception as unexpected:  # noqa: BLE001 # raised again in the connection's task
+            self.abort(unexpected)
 
     def note_slow(self, seconds: float) -> None:
-        """Tell of this call: it waited for so long."""
-        self._rpc.slow(self._message, self._context, seconds)
+        try:
+            self._rpc.slow(self._message, self._context, seconds)
+        except Exception as error:  # noqa: BLE001 # raised again in the connection's task
+            self.is_waiting = False
+            self.abort(error)
 
     def abandon(self) -> None:
         """Abandon the call because its client is gone. A write may still be applied."""

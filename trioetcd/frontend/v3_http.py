@@ -208,6 +208,9 @@ class _HttpInlineCall(InlineCall):
         """Wake the connection's task, which calls `handle`."""
         self._connection.return_inline(later)
 
+    def abort(self, error: Exception) -> None:
+        self._connection.abort_inline(error)
+
     def refuse(self, error: ApiError) -> None:
         """Send the error."""
         head = self._handler.errors.of(error).prepared(self._headers)

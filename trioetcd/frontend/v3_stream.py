@@ -320,6 +320,9 @@ class _OnlyAnswer(InlineCall):
         head, line = self._handler.encode_answer(response)
         self._connection.answer_inline_as_stream(head.prepared(self._headers), line)
 
+    def abort(self, error: Exception) -> None:
+        self._connection.abort_inline(error)
+
     def refuse(self, error: ApiError) -> None:
         """Send the error."""
         head, line = self._handler.encode_error(error)

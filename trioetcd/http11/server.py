@@ -90,6 +90,7 @@ class ServerConnection:
         self._begin: Begin = _begin_nothing
         self._call: PendingResponse | None = None  # has taken `_request`, and not answered yet
         self._answered: trio.Event | None = None  # while the task waits for that answer
+        self._error: Exception | None = None
         self._returned = False  # `_request` was started inline, and the task is to go on with it
 
     # -- requests
@@ -225,6 +226,14 @@ class ServerConnection:
         self._request.started_call = started_call
         self._returned = True
         self._end_inline(stream)
+
+    def abort_inline(self, error: Exception) -> None:
+        """Stop serving because an inline request failed unexpectedly. `aclose` raises `error`."""
+        stream = self._shared_stream
+        assert stream is not None, "inline calls need a reader"
+        self._error, self._last, self._request = error, True, None
+        self._end_inline(stream)
+        stream.stop_receiving()
 
     def _end_inline(self, stream: InlineStream) -> None:
         self._body = b""
@@ -375,7 +384,11 @@ class ServerConnection:
                 await self._linger()
         finally:
             self._begin = _begin_nothing  # its owner knows this connection: leave no cycle to the collector
-            await self._stream.aclose()
+            try:
+                await self._stream.aclose()
+            finally:
+                if self._error is not None:
+                    raise self._error
 
     async def _linger(self) -> None:
         if isinstance(self._stream, trio.abc.HalfCloseableStream):

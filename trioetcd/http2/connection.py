@@ -7,8 +7,8 @@ Windows of ours: a request's last piece is credited at once, what comes before i
 So a stream that is not served holds up to its window, and all of them together the connection's.
 
 Nothing raises for what the client does. `fault` tells that it broke the protocol: the output ends with GOAWAY then, and
-the connection is to be closed behind it. Limits: the header list and the frames that it may come in, streams at once,
-streams that are reset, frames that carry nothing. What is written and not read is for the owner of the socket to bound.
+the connection is to be closed behind it. This module limits the size of headers, the number of concurrent streams
+and overhead frames (`floods.py`). The caller must limit unread output and the work left behind by reset streams.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ class ServerConnection(Responses):
         self._floods = FloodGuard(clock)
         self._partial = b""
         self._batch = 0
+        self._received_frames = 0  # of request headers and data
         self._last_id = 0
         # `held + uncredited` is what the client has used of our window.
         self._held = 0
@@ -86,14 +87,17 @@ class ServerConnection(Responses):
 
     # -- input
 
-    def take(self, stream: Stream) -> None:
-        """Credit all that was received on a stream: it has been used, or is kept within a limit."""
+    def take(self, stream: Stream, *, pause: bool = False) -> None:
+        """Return the flow-control credit for the data received on a stream.
+
+        With `pause`, only the connection is credited, so the stream stalls until `take` is called without it.
+        """
         size, stream.held = stream.held, 0
         self._held -= size
         self._credit(size)
         if not stream.ended and not stream.is_closed:
             stream.uncredited += size
-            if stream.uncredited >= STREAM_WINDOW // 2:
+            if stream.uncredited >= STREAM_WINDOW // 2 and not pause:
                 self.output.append(f.window_update(stream.id, stream.uncredited))
                 stream.uncredited = 0
 
@@ -192,6 +196,7 @@ class ServerConnection(Responses):
         if head.content_length is not None:
             return False
         self._last_id = stream_id
+        self._received_frames += 1
         self._uncredited += len(body)
         if self._uncredited >= _CREDIT_FROM:
             self._credit(0)
@@ -218,6 +223,7 @@ class ServerConnection(Responses):
         if stream_id <= self._last_id or not stream_id & 1:
             self._read_trailers(stream_id, block, flags, events)
             return
+        self._received_frames += 1
         try:
             head, varying = self._heads.read(block)
         except StreamFault as fault:
@@ -259,6 +265,8 @@ class ServerConnection(Responses):
         if self._held + self._uncredited + size > CONNECTION_WINDOW:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than the connection's window")
         data = f.without_padding(flags & f.PADDED, payload) if flags & f.PADDED else payload
+        if data:
+            self._received_frames += 1
         stream = self.streams.get(stream_id)
         if stream is None or stream.ended:
             self._credit(size)
@@ -279,7 +287,7 @@ class ServerConnection(Responses):
             self._end_request(stream, data, events)
             return
         if not data:
-            self._floods.count_overhead()
+            self._count_overhead()
         stream.held += size
         self._held += size
         if stream.batch == self._batch:
@@ -312,7 +320,7 @@ class ServerConnection(Responses):
     def _read_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a WINDOW_UPDATE of other than 4 bytes")
-        self._floods.count_window_update(self._sent_frames)
+        self._count_overhead()
         increment = int.from_bytes(payload) & f.WINDOW_MAX
         if not stream_id:
             if not increment or self._window + increment > f.WINDOW_MAX:
@@ -337,7 +345,10 @@ class ServerConnection(Responses):
         if kind == f.RST_STREAM:
             self._read_reset(stream_id, payload, events)
             return
-        self._floods.count_overhead()
+        if kind == f.SETTINGS:  # a new window size costs time for every open stream
+            self._floods.count_rate_limited()
+        else:
+            self._count_overhead()
         if kind in (f.SETTINGS, f.PING, f.GOAWAY) and stream_id:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a frame of the connection on a stream")
         if kind == f.SETTINGS:
@@ -362,9 +373,8 @@ class ServerConnection(Responses):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a RST_STREAM for a stream that is idle")
         stream = self.streams.get(stream_id)
         if stream is None:
-            self._floods.count_overhead()
+            self._count_overhead()
             return
-        self._floods.count_reset()
         self._forget(stream)
         events.append(StreamReset(stream, int.from_bytes(payload)))
 
@@ -399,9 +409,11 @@ class ServerConnection(Responses):
         self._reset_for(stream.id, fault)
 
     def _reset_for(self, stream_id: int, fault: StreamFault) -> None:
-        """Reset a stream for an error of the client. It counts as one of its resets: both can be a flood."""
         self._reset(stream_id, fault.code)
-        self._floods.count_reset()
+        self._count_overhead()
+
+    def _count_overhead(self) -> None:
+        self._floods.count_overhead(self._sent_frames + self._received_frames)
 
     def _forget(self, stream: Stream) -> None:
         super()._forget(stream)

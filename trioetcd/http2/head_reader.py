@@ -10,7 +10,7 @@ from hpack import Decoder, HPACKError
 from trioetcd.http2 import frames as f
 from trioetcd.http2.blocks import TABLE_SIZE_0
 from trioetcd.http2.frames import ConnectionFault, ErrorCode, StreamFault
-from trioetcd.http2.heads import HEADER_LIST_BYTES_MAX, HeadCache, RequestHead, decode_head
+from trioetcd.http2.heads import DECODED_BYTES_MAX, HeadCache, RequestHead, decode_head
 
 _CONTINUATIONS_MAX: Final = 16
 
@@ -50,17 +50,18 @@ class HeadReader:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block is interrupted by another frame")
         self._data += payload
         self._frames += 1
-        if len(self._data) > HEADER_LIST_BYTES_MAX or self._frames > _CONTINUATIONS_MAX:
+        if len(self._data) > DECODED_BYTES_MAX or self._frames > _CONTINUATIONS_MAX:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                f"a header block of over {HEADER_LIST_BYTES_MAX} bytes or {_CONTINUATIONS_MAX} CONTINUATION frames",
+                f"a header block of over {DECODED_BYTES_MAX} bytes or {_CONTINUATIONS_MAX} CONTINUATION frames",
             )
         if not flags & f.END_HEADERS:
             return None
         self.is_gathering = False
         if self._is_stateless:
             self.known = self._heads.known
-        return WholeBlock(self._data, self._flags)
+        data, self._data = self._data, b""
+        return WholeBlock(data, self._flags)
 
     def read(self, block: bytes) -> tuple[RequestHead, bytes | None]:
         """The head of a request, and its varying field's encoded value, if that was cut out.
@@ -100,5 +101,5 @@ class HeadReader:
 
     def _own_decoder(self) -> Decoder:
         if self._decoder is None:
-            self._decoder = Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
+            self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
         return self._decoder

@@ -24,6 +24,10 @@ from trioetcd.http2.frames import ConnectionFault, ErrorCode, StreamFault
 
 HEADER_LIST_BYTES_MAX: Final = 65_536
 """A request's fields, by the measure of RFC 9113, section 6.5.2: a token of 60 kB fits."""
+DECODED_BYTES_MAX: Final = 4 * HEADER_LIST_BYTES_MAX
+"""Oversized headers are still decoded up to this size, which keeps the HPACK table in sync so that only their stream
+fails. Larger headers close the connection."""
+_FIELD_OVERHEAD_BYTES: Final = 32
 
 _CACHED_HEADS_MAX: Final = 4096
 _CACHED_BLOCK_BYTES_MAX: Final = 4096
@@ -68,7 +72,7 @@ class HeadCache:
         self.known: Final[dict[bytes, RequestHead]] = {}
         self._cuts: dict[bytes, _Cut] = {}
         self._marks = () if varying is None else _encodings_of_name(varying)
-        self._decoder = Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
+        self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
         self._decoder.header_table_size = 0
         self._decoder.max_allowed_table_size = 0
 
@@ -153,10 +157,12 @@ def decode_head(decoder: Decoder, block: bytes) -> RequestHead:
         fields = tuple((bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True))
     except OversizedHeaderListError as error:
         raise ConnectionFault(
-            ErrorCode.ENHANCE_YOUR_CALM, f"the header fields are larger than {HEADER_LIST_BYTES_MAX} bytes"
+            ErrorCode.ENHANCE_YOUR_CALM, f"the header fields are larger than {DECODED_BYTES_MAX} bytes"
         ) from error
     except (HPACKError, IndexError) as error:
         raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
+    if sum(len(name) + len(value) + _FIELD_OVERHEAD_BYTES for name, value in fields) > HEADER_LIST_BYTES_MAX:
+        raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "the header list is too large")  # the code that grpc-go uses
     head = RequestHead(fields)
     _check(head)
     return head

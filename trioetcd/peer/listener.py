@@ -37,7 +37,7 @@ from trioetcd.http11 import (
     ServerConnection,
 )
 from trioetcd.log import Logger
-from trioetcd.node.defects import is_contained
+from trioetcd.node.errors import is_fatal
 from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refusal, Rule, refusal_of
 from trioetcd.peer.clock import format_time
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
@@ -194,7 +194,7 @@ class PeerListener:
         except OSError as error:
             self._log.debug("a connection from a peer broke before it was served", reason=str(error))
         except Exception as error:
-            if not self._contains_defects or not is_contained(error):
+            if not self._contains_defects or is_fatal(error):
                 raise
             self._log.error("a defect ended the connection of a peer", exc_info=error)
             await trio.aclose_forcefully(raw)

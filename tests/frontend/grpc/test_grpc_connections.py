@@ -15,6 +15,7 @@ from tests.frontend.grpc.rig import GrpcClient, framed, serving
 from trioetcd.api import messages as m
 from trioetcd.frontend.grpc import GrpcServer, Keepalive
 from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.sockets import LeanSocketStream
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 
 PUT = "/etcdserverpb.KV/Put"
@@ -359,3 +360,48 @@ async def test_large_answers_to_one_client_leave_others_their_turn(
         assert {client.answers[call].status for call in calls} == {(0, "")}
         assert max(served) < 10, "two or three fit into one turn"
         assert sum(served) == 40
+
+
+async def test_reading_pauses_until_canceled_calls_have_ended(autojump_clock: object) -> None:
+    member, cleaned_up = FakeMember(), trio.Event()
+
+    async def clean_up_slowly() -> None:
+        with trio.move_on_after(100, shield=True):
+            await cleaned_up.wait()
+
+    member.services.kv.ranging = clean_up_slowly
+    async with serving(member) as server:
+        client = await server.client()
+        for _ in range(5):
+            calls = [client.prepare(RANGE, m.RangeRequest(key=b"k"), end=True) for _ in range(100)]
+            await client.flush()
+            await trio.sleep(1)
+            for call in calls:
+                client.h2.reset_stream(call)
+            await client.flush()
+            await trio.sleep(1)
+        assert len(member.services.kv.calls) == 300
+        cleaned_up.set()
+        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
+
+
+async def test_responses_and_events_of_one_turn_share_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    member, waiters, writes = FakeMember(), [], []
+    member.services.kv.begin_put = lambda _, __, waiter: waiters.append(waiter) or True
+    member.services.kv.finish_put = lambda *_: m.PutResponse()
+    send = LeanSocketStream.send_nowait
+    monkeypatch.setattr(LeanSocketStream, "send_nowait", lambda self, data: writes.append(data) or send(self, data))
+    async with serving(member, tcp=True) as server:
+        client = await server.client()
+        watch = client.answers[await client.start(WATCHES, m.WatchRequest(create_request=m.WatchCreateRequest()))]
+        await client.until(lambda: watch.data)
+        for _ in range(2):
+            await client.start(PUT, m.PutRequest(key=b"k"), end=True)
+        while len(waiters) < 2:
+            await trio.lowlevel.checkpoint()
+        writes.clear()
+        for waiter in waiters:
+            waiter.wake(None)
+            assert member.services.watch.sessions[0].send_nowait(m.WatchResponse(watch_id=1))
+        await client.until(lambda: len(watch.messages(m.WatchResponse)) == 3)
+        assert len(writes) == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import weakref
 
+import pytest
 import trio
 
 from tests.frontend.fakes import HEADER, FakeMember, put_event
@@ -146,3 +147,29 @@ def test_an_error_is_not_kept_with_its_response() -> None:
     assert trailers_only(error)
     del error
     assert gone() is None
+
+
+@pytest.mark.parametrize("path", [SNAPSHOT, WATCHES, KEEP_ALIVE])
+async def test_a_truncated_request_message_fails_the_stream(autojump_clock: object, path: str) -> None:
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        stream_id = client.prepare(path)
+        client.h2.send_data(stream_id, bytes(3), end_stream=True)
+        await client.flush()
+        await trio.sleep(1)
+        assert client.answers[stream_id].status == (13, "unexpected EOF")
+
+
+async def test_a_server_stream_needs_a_request_message(autojump_clock: object) -> None:
+    async with serving(FakeMember()) as server:
+        with trio.fail_after(5):
+            code, text = (await (await server.client()).call(SNAPSHOT)).status
+        assert code == 13
+        assert "no request message" in text
+
+
+async def test_health_list() -> None:
+    async with serving(FakeMember()) as server:
+        answer = await (await server.client()).call("/grpc.health.v1.Health/List", b"")
+        assert answer.status == (0, "")
+        assert answer.data[5:] == bytes.fromhex("0a04 1202 0801")  # {"": SERVING}

@@ -120,6 +120,12 @@ async def test_a_compressed_request_is_unpacked_and_bounded() -> None:
             13,
             "grpc: failed to decompress the received message: unexpected EOF",
         )
+        second = gzip.compress(proto_codec.encode(m.PutRequest(value=b"second member")))
+        assert await send(packed + second, "gzip") == (0, "")
+        assert member.services.kv.calls[-1][0] == m.PutRequest(key=b"k", value=b"second member")
+        assert (await send(packed + b"garbage", "gzip"))[0] == 13
+        assert (await send(gzip.compress(bytes(1_500_000)) * 2, "gzip"))[0] == 8
+        assert (await send(gzip.compress(b"") * 257, "gzip"))[0] == 8
         assert (await send(b"abc", "gzip"))[0] == 13
         assert (await send(gzip.compress(bytes(10_000_000)), "gzip"))[0] == 8
         assert await send(packed, "") == (13, "grpc: compressed flag set with identity or empty encoding")
@@ -155,7 +161,7 @@ async def test_requests_that_are_not_whole_are_bounded_together(monkeypatch: pyt
         assert (await begin(1 << 30, bytes(9_000))).status[0] == 8  # it is gone, and no room is won by it
         assert not (await begin(9_000, bytes(8_999))).has_ended
         assert not (await begin(900, bytes(900))).has_ended  # whole, but not ended
-        assert (await begin(900, bytes(899))).status == (8, "requests of over 10000 bytes are not whole")
+        assert (await begin(900, bytes(899))).status == (8, "incomplete requests exceed 10000 bytes")
 
 
 async def test_a_deadline_that_is_none_is_refused_before_the_call() -> None:
@@ -252,3 +258,45 @@ async def test_a_put_of_a_large_value_takes_no_task_to_be_decoded() -> None:
     with pytest.raises(StopIteration) as end:
         next(proto_codec.decode_in_steps(m.PutRequest, data))
     assert end.value.value == m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7)
+
+
+async def test_an_expired_deadline_prevents_the_write() -> None:
+    member = FakeMember()
+    started = []
+    member.services.kv.begin_put = lambda request, *_: started.append(request)
+    member.services.kv.finish_put = lambda *_: m.PutResponse()
+    async with serving(member) as server:
+        client = await server.client()
+        for timeout in ("0n", "0n", "0S", "1n"):  # the first request precedes the header cache
+            answer = await client.call(PUT, m.PutRequest(key=b"k"), grpc_timeout=timeout)
+            assert answer.status == (4, "context deadline exceeded")
+    assert not started
+
+
+async def test_oversized_headers_fail_only_their_stream() -> None:
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        padding = {f"x-{number}": "x" * 1000 for number in range(80)}
+        for _ in range(2):  # with and without a dynamic HPACK table
+            assert (await client.call(PUT, m.PutRequest(key=b"k"), **padding)).reset == 6
+            assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
+
+
+async def test_interleaved_large_requests_are_throttled_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trioetcd.frontend.grpc.message_method._PARTIAL_BYTES_MAX", 32 << 20)
+    body = memoryview(framed(m.PutRequest(key=b"k", value=bytes(1 << 20))))
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        window = client.h2.local_flow_control_window
+        unsent = {client.prepare(PUT): body for _ in range(48)}
+        while unsent:
+            await client.until(lambda: any(map(window, unsent)))
+            for stream_id, rest in list(unsent.items()):
+                if size := min(len(rest), window(stream_id), 16_384):
+                    client.h2.send_data(stream_id, bytes(rest[:size]), end_stream=size == len(rest))
+                    del unsent[stream_id]
+                    if size < len(rest):
+                        unsent[stream_id] = rest[size:]
+            await client.flush()
+        await client.until(lambda: all(answer.has_ended for answer in client.answers.values()))
+        assert {answer.status for answer in client.answers.values()} == {(0, "")}

@@ -12,6 +12,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.grpc.status import internal
 
 PREFIX_BYTES: Final = 5
+_GZIP_MEMBERS_MAX: Final = 256
 _GZIP: Final = 16 + zlib.MAX_WBITS
 
 
@@ -81,15 +82,24 @@ class MessageReader:
         if self._encoding != b"gzip":
             name = (self._encoding or b"").decode("latin-1")
             raise ApiError(Code.UNIMPLEMENTED, f'grpc: Decompressor is not installed for grpc-encoding "{name}"')
-        limit = self._message_bytes_max
-        unpacker = zlib.decompressobj(_GZIP)
+        return _gunzip(message, self._message_bytes_max)
+
+
+def _gunzip(data: bytes, limit: int) -> bytes:
+    """Decompress and concatenate all members of a gzip stream (RFC 1952, section 2.2)."""
+    message = bytearray()
+    for _ in range(_GZIP_MEMBERS_MAX):
+        decompressor = zlib.decompressobj(_GZIP)
         try:
-            unpacked = unpacker.decompress(message, limit + 1)
+            message += decompressor.decompress(data, limit + 1 - len(message))
         except zlib.error as error:
             raise internal(f"grpc: failed to decompress the received message: {error}") from error
-        if len(unpacked) > limit:
-            message_size = f"grpc: received message after decompression larger than max {limit}"
-            raise ApiError(Code.RESOURCE_EXHAUSTED, message_size)
-        if not unpacker.eof:
+        if len(message) > limit:
+            text = f"grpc: received message after decompression larger than max {limit}"
+            raise ApiError(Code.RESOURCE_EXHAUSTED, text)
+        if not decompressor.eof:
             raise internal("grpc: failed to decompress the received message: unexpected EOF")
-        return unpacked
+        data = decompressor.unused_data
+        if not data:
+            return bytes(message)
+    raise ApiError(Code.RESOURCE_EXHAUSTED, f"grpc: received message has more than {_GZIP_MEMBERS_MAX} gzip members")

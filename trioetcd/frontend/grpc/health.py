@@ -7,16 +7,16 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import ProtoError, decode, encode
-from trioetcd.api.schema import enum, enumeration, message, string
-from trioetcd.frontend.grpc.call import Call
+from trioetcd.api.schema import enum, enumeration, message, nested, string
 from trioetcd.frontend.grpc.framing import frame_message
 from trioetcd.frontend.grpc.message_method import MessageMethod
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.http2 import Stream
 from trioetcd.node.calls import CallContext
 
 CHECK: Final = "/grpc.health.v1.Health/Check"
+LIST: Final = "/grpc.health.v1.Health/List"
 WATCH: Final = "/grpc.health.v1.Health/Watch"
 _REQUEST_BYTES_MAX: Final = 4096
 
@@ -45,6 +45,29 @@ class HealthCheckResponse:
     status: int = enumeration(1, ServingStatus)
 
 
+@message("grpc.health.v1.HealthListResponse.StatusesEntry")
+class StatusesEntry:
+    key: str = string(1)
+    value: HealthCheckResponse | None = nested(2, lambda: HealthCheckResponse)
+
+
+@message("grpc.health.v1.HealthListResponse")
+class HealthListResponse:
+    statuses: list[StatusesEntry] = nested(1, lambda: StatusesEntry, repeated=True)
+
+
+class HealthListMethod(MessageMethod):
+    """Lists the only service that has a status: the server as a whole, whose name is empty."""
+
+    def __init__(self) -> None:
+        super().__init__(_REQUEST_BYTES_MAX)
+
+    def serve(self, session: GrpcSession, stream: Stream, _: CallContext, __: bytes) -> None:
+        response = HealthListResponse([StatusesEntry("", HealthCheckResponse(ServingStatus.SERVING))])
+        session.connection.respond(stream, HEAD, frame_message(encode(response)), OK)
+        session.flush()
+
+
 class HealthMethod(MessageMethod):
     """Answers once, or with `watches` keeps the call to tell of a change: there is one, when the member stops."""
 
@@ -71,7 +94,7 @@ class HealthMethod(MessageMethod):
         session.flush()
 
 
-class _HealthWatch(Call):
+class _HealthWatch(StreamOwner):
     __slots__ = ("_session", "_stream")
 
     def __init__(self, session: GrpcSession, stream: Stream) -> None:

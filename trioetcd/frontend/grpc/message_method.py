@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from itertools import islice
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.frontend.grpc.call import Call
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import internal
 from trioetcd.http2 import Stream
+from trioetcd.http2.connection import STREAM_WINDOW
 from trioetcd.node.calls import CallContext
 
-_PARTIAL_BYTES_MAX: Final = 64 << 20
-"""Limit for the requests of one connection that have not ended."""
+_PARTIAL_BYTES_MAX: Final = 256 << 20
+"""Limit on the incomplete requests of one connection: a full stream window each for about 1,000 concurrent requests."""
+_UPLOADS_MAX: Final = 16
+"""The number of large requests per connection that receive flow-control credit at a time. Clients interleave their
+streams, so without this limit all requests would be buffered almost entirely before the first one completed."""
 
 
 class MessageMethod(ABC):
@@ -38,7 +42,7 @@ class MessageMethod(ABC):
             stream.owner.data_received(body, ended=stream.ended)
 
 
-class _PartialRequest(Call):
+class _PartialRequest(StreamOwner):
     """A request that has not ended."""
 
     __slots__ = ("_context", "_held_bytes", "_messages", "_method", "_reader", "_session", "_stream")
@@ -64,22 +68,31 @@ class _PartialRequest(Call):
                 raise internal(f"a unary call has one message, not {2 if count else 0}")
             self._hold(reader.held_bytes + sum(len(message.data) for message in self._messages))
             if session.partial_bytes > _PARTIAL_BYTES_MAX:
-                raise ApiError(Code.RESOURCE_EXHAUSTED, f"requests of over {_PARTIAL_BYTES_MAX} bytes are not whole")
+                raise ApiError(Code.RESOURCE_EXHAUSTED, f"incomplete requests exceed {_PARTIAL_BYTES_MAX} bytes")
             message = reader.unpack(self._messages[0]) if ended else None
         except ApiError as error:
             self.abandon()
             session.refuse(stream, error)
             return
         if message is None:
-            session.connection.take(stream)
+            if self._held_bytes >= STREAM_WINDOW // 2:
+                session.uploads[stream] = None
+            is_queued = stream in session.uploads and stream not in islice(session.uploads, _UPLOADS_MAX)
+            session.connection.take(stream, pause=is_queued)
             return
         self.abandon()
+        session.connection.take(stream)
         self._method.serve(session, stream, self._context, message)
 
     def abandon(self) -> None:
         """Drop what was received."""
         self._stream.owner = None
         self._hold(0)
+        uploads = self._session.uploads
+        if self._stream in uploads:
+            del uploads[self._stream]
+            for stream in islice(uploads, _UPLOADS_MAX):
+                self._session.connection.take(stream)
 
     def _hold(self, size: int) -> None:
         self._session.partial_bytes += size - self._held_bytes

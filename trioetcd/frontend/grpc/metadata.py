@@ -48,6 +48,11 @@ def timeout_seconds(stream: Stream) -> float | None:
     return _seconds_of(encoded)
 
 
+def is_expired(seconds: float | None) -> bool:
+    """Return True for a timeout so short that it elapsed while the request was being parsed."""
+    return seconds is not None and seconds <= _UNIT_SECONDS[b"u"]
+
+
 @lru_cache(maxsize=4096)  # a client that always gives its calls as long sends some hundred values
 def _seconds_of(encoded: bytes) -> float | None:
     return parse_timeout(decode_string(encoded))

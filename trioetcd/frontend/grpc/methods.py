@@ -8,14 +8,15 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS, Rpc
-from trioetcd.frontend.grpc.health import CHECK, WATCH, HealthMethod
-from trioetcd.frontend.grpc.metadata import TIMEOUT, client_version_of, context_of, parse_timeout
+from trioetcd.frontend.grpc.health import CHECK, LIST, WATCH, HealthListMethod, HealthMethod
+from trioetcd.frontend.grpc.metadata import TIMEOUT, client_version_of, context_of, is_expired, parse_timeout
 from trioetcd.frontend.grpc.plain_requests import PlainRequests
 from trioetcd.frontend.grpc.session import GrpcSession, Method, Route
 from trioetcd.frontend.grpc.status import internal
 from trioetcd.frontend.grpc.streaming import StreamMethod
 from trioetcd.frontend.grpc.unary import UnaryMethod
 from trioetcd.frontend.member import FrontendMember
+from trioetcd.frontend.refusals import deadline_exceeded
 from trioetcd.http2 import RequestHead, Stream
 from trioetcd.node.calls import CallContext
 
@@ -57,7 +58,8 @@ class Methods:
             return Route(Refusal(internal(text), http_status=405))
         make_method = self._rows.get(head.path)
         try:
-            parse_timeout(head.first(TIMEOUT))  # where it was not cut out
+            if is_expired(parse_timeout(head.first(TIMEOUT))):  # present unless the header cache cut it out
+                raise deadline_exceeded()
             if make_method is None:
                 return Route(self._unknown(head.path))
             method = make_method(client_version_of(head))
@@ -85,7 +87,7 @@ def build_methods(*, member: FrontendMember, max_request_bytes: int) -> Methods:
         calls = member.rpc_calls(rpc, client_version)
         return kind(rpc=rpc, services=member.services, calls=calls, max_request_bytes=max_request_bytes)
 
-    health = {CHECK: HealthMethod(watches=False), WATCH: HealthMethod(watches=True)}
+    health = {CHECK: HealthMethod(watches=False), WATCH: HealthMethod(watches=True), LIST: HealthListMethod()}
     return Methods(
         {path: partial(_same, method) for path, method in health.items()}
         | {rpc.grpc_path: partial(make, rpc) for rpc in RPCS}

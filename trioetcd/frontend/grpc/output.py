@@ -14,6 +14,7 @@ from trioetcd.http2 import ServerConnection
 from trioetcd.node.parking import Signal
 from trioetcd.sockets import InlineStream
 
+_FLUSH_BYTES_MAX: Final = 1 << 20
 _GONE: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -65,19 +66,21 @@ class InlineOutput:
     def flush(self) -> bool:
         """Send what there is; False when the socket did not take all."""
         data = self._rest or self._connection.take_output()
+        budget = _FLUSH_BYTES_MAX
         while data:
             try:
                 sent = self._stream.send_nowait(data)
             except _GONE:
                 sent = len(data)
-            if sent < len(data):
-                self._rest = memoryview(data)[sent:]
-                self.is_blocked = True
+            budget -= sent
+            if sent == len(data):
+                data = self._connection.take_output() if self._connection.output else b""
+                continue
+            data = memoryview(data)[sent:]
+            if not sent or budget <= 0:  # a short write alone does not mean a full socket: TLS encrypts in pieces
+                self._rest, self.is_blocked = data, True
                 return False
-            self._rest = b""
-            if not self._connection.output:
-                break
-            data = self._connection.take_output()
+        self._rest = b""
         self._is_requested = self.is_blocked = False
         if self._sent is not None:
             self._sent.set()

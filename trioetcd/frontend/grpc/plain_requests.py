@@ -1,27 +1,24 @@
-"""Requests over HTTP/2 that are not gRPC's: JSON, health, metrics, as `curl https://...` sends them.
+"""Plain HTTP requests on an HTTP/2 connection, such as those of curl and browsers over TLS.
 
-Each is served by a session of HTTP/1.1, over a pipe within the process: so every route answers as it does there. That
-costs a fraction of a millisecond; who is in a hurry speaks gRPC, or HTTP/1.1.
+Each request is passed through an in-process pipe to an HTTP/1.1 session, so both protocols share all routes, handlers
+and checks. WebSockets over HTTP/2 (RFC 8441) are not advertised, so clients open an HTTP/1.1 connection for them.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final
 
 import trio
 
-from trioetcd.frontend.grpc.call import Call
+from trioetcd.frontend.connection import Session
+from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, StreamOwner
 from trioetcd.http2 import NO_TRAILERS, ErrorCode, RequestHead, Stream, encode_block
 from trioetcd.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.sockets.pipe import open_pipe
-
-if TYPE_CHECKING:
-    from trioetcd.frontend.grpc.session import GrpcSession
 
 _METHOD: Final = re.compile(rb"[A-Za-z]{1,20}")
 _TARGET: Final = re.compile(rb"[!-~]+")
@@ -29,21 +26,6 @@ _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"[\t -~\x80-\xff]*")
 _OF_A_CONNECTION: Final = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 _NOT_PASSED_ON: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
-
-
-class Http1Session(Protocol):
-    """Serves one connection of HTTP/1.1."""
-
-    async def run(self) -> None:
-        """Serve until the client is gone."""
-        ...
-
-    def finish(self) -> None:
-        """End once the request under way is answered; a stream ends now."""
-        ...
-
-
-MakeSession = Callable[[trio.abc.Stream], Http1Session]
 
 
 class PlainRequests:
@@ -74,14 +56,14 @@ def _host_of(head: RequestHead) -> bytes:
     return head.first(b":authority") or (head.first(b"host") or b"").strip(b" \t")
 
 
-class _PlainCall(Call):
+class _PlainCall(StreamOwner):
     """One request and its response."""
 
     def __init__(self, session: GrpcSession, stream: Stream, make_http1: MakeSession) -> None:
         self._session = session
         self._stream = stream
         self._make_http1 = make_http1
-        self._http1: Http1Session | None = None
+        self._http1: Session | None = None
         self._scope = trio.CancelScope()
         self._pieces = [stream.body] if stream.body else []  # of the request's body
         self._has_ended = stream.ended
@@ -156,6 +138,7 @@ class _PlainCall(Call):
         status, headers = await exchange.receive_head()
         told = [(name, value) for name, value in headers.items() if name not in _OF_A_CONNECTION]
         session.connection.start(stream, encode_block(told, status=status))
+        session.flush()  # a long poll sends its headers long before its body
         while data := await exchange.receive_some():
             session.connection.send(stream, data)
             session.flush()

@@ -9,9 +9,7 @@ import trio
 from trioetcd.frontend.grpc.keepalive import Keepalive
 from trioetcd.frontend.grpc.metadata import TIMEOUT
 from trioetcd.frontend.grpc.methods import Methods
-from trioetcd.frontend.grpc.plain_requests import MakeSession
-from trioetcd.frontend.grpc.session import GrpcSession
-from trioetcd.frontend.grpc.sessions import Sessions
+from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Sessions
 from trioetcd.http2 import HeadCache
 from trioetcd.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext

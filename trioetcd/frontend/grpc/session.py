@@ -13,19 +13,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import takewhile
 from typing import Final, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.frontend.grpc.call import Call
+from trioetcd.frontend.connection import Session
 from trioetcd.frontend.grpc.keepalive import Keepalive, PingGuard, SilenceWatch
-from trioetcd.frontend.grpc.metadata import timeout_seconds
+from trioetcd.frontend.grpc.metadata import is_expired, timeout_seconds
 from trioetcd.frontend.grpc.output import make_output
-from trioetcd.frontend.grpc.plain_requests import MakeSession
-from trioetcd.frontend.grpc.sessions import Sessions
 from trioetcd.frontend.grpc.status import trailers_only
+from trioetcd.frontend.refusals import deadline_exceeded
 from trioetcd.http2 import (
     DataReceived,
     Drained,
@@ -40,6 +40,7 @@ from trioetcd.http2 import (
     StreamReset,
 )
 from trioetcd.node.calls import ANYONE, CallContext
+from trioetcd.node.errors import is_fatal
 from trioetcd.sockets import InlineCalls, InlineStream, pace, wait_paced
 
 _RECEIVE_BYTES: Final = 65_536
@@ -57,13 +58,58 @@ some."""
 _POSTPONED_BYTES_MAX: Final = 64 << 20
 """Limit for requests that wait like that; further ones are refused."""
 _POSTPONED_BYTES: Final = 1_000
-"""The size of one without its body."""
+"""The approximate memory use of a postponed request, excluding its body."""
 _OUTGOING_BYTES_MAX: Final = 1 << 20
 """With so much on its way to the socket the connection's next requests wait until it has left, and others have their
 turn: 500 ranges of 900 kB that came at once held up everybody for two seconds."""
+_CANCELED_TASKS_MAX: Final = 256
+"""Reading pauses while a connection has this many more tasks than open streams. This bounds the work that a client can
+leave behind by resetting streams, without limiting how often it cancels calls."""
+
+MakeSession = Callable[[trio.abc.Stream], Session]
 
 
-class _Postponed(Call):
+class StreamOwner:
+    """Base class of calls in progress. `Stream.owner` receives the events of its stream."""
+
+    __slots__ = ()
+
+    has_deadline = False
+    """True if `tick` must be called."""
+
+    def data_received(self, data: bytes, *, ended: bool) -> None:
+        """Handle more of the request body."""
+
+    def drained(self) -> None:
+        """Resume sending: no data is waiting for flow-control credit any more."""
+
+    def tick(self, now: float) -> None:
+        """Check the deadline. Called a few times per second."""
+
+    def abandon(self) -> None:
+        """Cancel the call because the client reset the stream or disconnected."""
+
+    def stop(self) -> None:
+        """End a long-lived call because the member is stopping."""
+
+
+class Sessions:
+    """The connections of a listener, grouped by when their timers must be checked."""
+
+    def __init__(self) -> None:
+        self.busy: Final[set[GrpcSession]] = set()  # checked on every tick
+        self.idle: Final[dict[GrpcSession, float]] = {}  # time of the next keepalive ping, roughly ascending
+        self.is_memory_short = False
+        """True while all clients together have too much unread output. Only clients with none are served then."""
+
+    def __contains__(self, session: GrpcSession) -> bool:
+        return session in self.busy or session in self.idle
+
+    def due(self, now: float) -> list[GrpcSession]:
+        return [*self.busy, *takewhile(lambda session: self.idle[session] <= now, self.idle)]
+
+
+class _Postponed(StreamOwner):
     """A request that waits until the client has read more of its answers, or they have left."""
 
     __slots__ = ("_bytes", "_session", "_stream")
@@ -132,6 +178,7 @@ class GrpcSession:
         """While it runs it is among the `sessions`, whose owner calls `tick`."""
         self.connection = ServerConnection(heads=heads, clock=trio.current_time, streams_max=streams_max)
         self.partial_bytes = 0  # of requests that have not ended
+        self.uploads: dict[Stream, None] = {}  # incomplete requests that need flow-control credit, oldest first
         self.postponed_bytes = 0
         self.make_http1 = make_http1
         self._stream = stream
@@ -154,6 +201,9 @@ class GrpcSession:
         self._is_serving = False  # what is answered meanwhile leaves together
         self._receiving = trio.CancelScope()
         self._calls: trio.Nursery | None = None
+        self._tasks = 0  # running, or scheduled to start
+        self._task_ended: trio.Event | None = None  # present while reading is paused
+        self._error: Exception | None = None
         self._ends_at: float | None = None  # when the client must have heard of the end
         self._is_last = False  # no more calls are taken
         self._is_over = False  # no more tasks are started
@@ -209,6 +259,8 @@ class GrpcSession:
             self.connection.drop()
             with trio.move_on_after(_CLOSE_SECONDS, shield=True):
                 await self._close()
+            if self._error is not None:
+                raise self._error
 
     async def _serve(self) -> None:
         self.start_task(self._output.run)
@@ -237,6 +289,11 @@ class GrpcSession:
     def close(self) -> None:
         """End the connection now, behind what is to be sent."""
         self._receiving.cancel()
+
+    def abort(self, error: Exception) -> None:
+        """Close the connection and raise `error` from `run`. For calls that fail while running in another task."""
+        self._error = error if self._error is None or is_fatal(error) else self._error
+        self.close()
 
     def tick(self, now: float) -> None:
         """Check deadlines, and ping a client that is silent; called a few times a second."""
@@ -271,25 +328,40 @@ class GrpcSession:
 
     # -- for methods
 
-    def start_task(self, function: Callable[[], Awaitable[None]]) -> None:
-        """Run what a call has to wait for; it is cancelled when the connection ends, and not begun after that."""
+    def start_task(self, function: Callable[[], Awaitable[None]], *, paced: bool = False) -> None:
+        """Start a task that is canceled when the connection closes. Only a few `paced` tasks start per turn."""
+        self._tasks += 1
+        if paced:
+            pace(partial(self._spawn, function))
+        else:
+            self._spawn(function)
+
+    def _spawn(self, function: Callable[[], Awaitable[None]]) -> None:
         assert self._calls is not None
         if not self._is_over:
-            self._calls.start_soon(function)
+            self._calls.start_soon(self._run_task, function, name=function)
+
+    async def _run_task(self, function: Callable[[], Awaitable[None]]) -> None:
+        await function()
+        self._tasks -= 1
+        if self._task_ended is not None:
+            self._task_ended.set()
+            self._task_ended = None
+
+    @property
+    def _has_backlog(self) -> bool:
+        return self._tasks - len(self.connection.streams) > _CANCELED_TASKS_MAX
 
     def flush(self) -> None:
-        """Send what was answered."""
-        if not self._is_serving:
-            self._output.flush_soon()
-            if self._is_last and not self.connection.streams:
-                self.close()
-
-    def flush_gathered(self) -> None:
-        """As `flush`; while other calls are under way, what they answer in the same turn leaves together."""
-        if len(self.connection.streams) > 1:
+        """Schedule the pending output. Everything that the open streams produce in this turn shares one write."""
+        if self._is_serving:
+            return
+        if self.connection.streams:
             self._output.flush_next_turn()
         else:
-            self.flush()
+            self._output.flush_soon()
+            if self._is_last:
+                self.close()
 
     @property
     def is_blocked(self) -> bool:
@@ -338,6 +410,9 @@ class GrpcSession:
             except trio.BrokenResourceError:
                 return
             await self.wait_sent()
+            while self._has_backlog:
+                self._task_ended = trio.Event()
+                await self._task_ended.wait()
 
     def data_received(self, data: bytes) -> bool:
         """Serve what came; empty at the end. True when that is enough for now."""
@@ -351,6 +426,8 @@ class GrpcSession:
         self._is_serving = True
         for event in connection.receive(data):
             if type(event) is Stream:
+                if event.is_closed:  # reset by a later frame of the same read
+                    continue
                 if (connection.unsent_bytes or connection.outgoing_bytes) and not self._has_room:
                     self._postpone(event)
                 else:
@@ -364,7 +441,7 @@ class GrpcSession:
         self._is_serving = False
         if connection.output:
             self.flush()
-        return self._output.is_blocked or connection.fault is not None
+        return self._output.is_blocked or connection.fault is not None or self._has_backlog
 
     def _postpone(self, stream: Stream) -> None:
         if self.postponed_bytes > _POSTPONED_BYTES_MAX:
@@ -405,7 +482,8 @@ class GrpcSession:
         context = self._caller if route.context is ANYONE else self._caller.with_metadata(route.context)
         if stream.encoded_varying is not None:
             try:
-                timeout_seconds(stream)
+                if is_expired(timeout_seconds(stream)):
+                    raise deadline_exceeded()
             except ApiError as error:
                 self.refuse(stream, error)
                 return

@@ -13,10 +13,9 @@ from trioetcd.api.errors import ApiError
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.answers import is_large, prepare_protobuf, protobuf
-from trioetcd.frontend.grpc.call import Call
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message
 from trioetcd.frontend.grpc.metadata import timeout_seconds
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers, trailers_only
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
@@ -74,7 +73,7 @@ class StreamMethod:
         )
         stream.owner = wire
         wire.data_received(stream.body, ended=stream.ended)
-        pace(partial(session.start_task, partial(self._call, wire, stream, context)))
+        session.start_task(partial(self._call, wire, stream, context), paced=True)
 
     async def _call(self, wire: GrpcWire, stream: Stream, context: CallContext) -> None:
         with wire.scope:
@@ -88,7 +87,7 @@ class StreamMethod:
             await wire.fail(STOPPED)
 
 
-class GrpcWire(Call):
+class GrpcWire(StreamOwner):
     """One stream of an HTTP/2 connection, as a `Wire`.
 
     The client may send as much as its window, and that opens when requests are taken; an answer waits until the one
@@ -116,6 +115,7 @@ class GrpcWire(Call):
         self._messages: deque[Packed] = deque()
         self._error: ApiError | None = None  # of the requests
         self._has_ended = False
+        self._needs_request = not rpc.client_streaming
         self._is_started = False
         self._received = Signal()
         self._drained = Signal()
@@ -154,10 +154,15 @@ class GrpcWire(Call):
             if self._error is not None:
                 raise self._error
             if self._has_ended:
+                if self._reader.held_bytes:
+                    raise internal("unexpected EOF")
+                if self._needs_request:
+                    raise internal("cardinality violation: received no request message from non-client-streaming RPC")
                 return None
             self._session.connection.take(self._stream)
             self._session.flush()
             await self._received.wait()
+        self._needs_request = False
         data = self._reader.unpack(self._messages.popleft())
         self._calls.received_bytes += len(data)
         self._calls.stream_messages_received += 1
@@ -202,7 +207,7 @@ class GrpcWire(Call):
         connection.send(stream, data)
         if stream.unsent_bytes:
             self._session.note_busy()
-        self._session.flush_gathered()
+        self._session.flush()
 
     async def refuse(self, error: ApiError) -> None:
         """As `fail`."""

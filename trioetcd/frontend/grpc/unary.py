@@ -18,11 +18,10 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, proto_slices
-from trioetcd.frontend.grpc.call import Call
 from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
@@ -159,7 +158,7 @@ async def _encode_large(response: object) -> deque[bytes]:
     return made
 
 
-class _InlineCall(InlineCall, Call):
+class _InlineCall(InlineCall, StreamOwner):
     """A call without a task."""
 
     __slots__ = ("_expires", "_session", "_stream")
@@ -203,6 +202,10 @@ class _InlineCall(InlineCall, Call):
             except ApiError as error:
                 self._session.refuse(self._stream, error)
 
+    def abort(self, error: Exception) -> None:
+        self._release()
+        self._session.abort(error)
+
     def refuse(self, error: ApiError) -> None:
         """Send the error."""
         self._release()
@@ -226,7 +229,7 @@ class _InlineCall(InlineCall, Call):
         super().abandon()
 
     def _release(self) -> None:
-        if self._stream.owner is not None:  # else the result came before the first step had returned
+        if self._stream.owner is self:  # else the result came before the first step had returned
             self._stream.owner = None
             self._session.inline_calls.count -= 1
 
@@ -239,7 +242,7 @@ class _ObservedInlineCall(ObservedCall, _InlineCall):
         return self._stream.head.first(TRACEPARENT)
 
 
-class _TaskCall(Call):
+class _TaskCall(StreamOwner):
     """A call that has a task."""
 
     __slots__ = ("_drained", "scope")

@@ -61,6 +61,7 @@ class WatchSession:
         self._is_leaderless = False
         self._stream = WatchStream(machine.watch_hub, self._note_queued)
         self._is_awaited = False  # a task waits in `receive`, and has not been woken
+        self._error: Exception | None = None  # from sending inline; raised by `receive`
         self._held: WatchMessage | None = None  # taken from the stream, and not sent
         self.send_nowait: Callable[[WatchMessage], bool] | None = None
         """Sends a message in the place of the task that waits in `receive`; False leaves it to the task."""
@@ -90,6 +91,8 @@ class WatchSession:
     async def receive(self) -> WatchMessage:
         """Wait for the next response. Cancelling loses none. Raises `ApiError` once the stream is ended from here."""
         while True:
+            if self._error is not None:
+                raise self._error
             if self._is_leaderless:
                 raise ApiError.of(ErrorKind.NO_LEADER)
             message = self._next_message()
@@ -102,14 +105,17 @@ class WatchSession:
                 self._is_awaited = False
 
     def _note_queued(self) -> None:
-        """Send what the stream has, where that needs no task; else wake it."""
+        """Send the queued messages inline, or wake the stream's task. Runs in the applier, so it must not raise."""
         if self._is_awaited and self.send_nowait is not None and not self._is_leaderless:
-            while (message := self._next_message()) is not None:
-                if not self.send_nowait(message):
-                    self._held = message
-                    break
-            else:
-                return
+            try:
+                while (message := self._next_message()) is not None:
+                    if not self.send_nowait(message):
+                        self._held = message
+                        break
+                else:
+                    return
+            except Exception as error:  # noqa: BLE001 # raised again by `receive`
+                self._error = error
         self._is_awaited = False  # what comes next is behind this
         self._queued.set()
 
@@ -135,7 +141,7 @@ class WatchSession:
         if piece is not None:
             return piece
         delivery = self._stream.take()
-        if delivery is None or not delivery.may_split:
+        if delivery is None or len(delivery.events) < 2:
             return delivery
         self._pieces = split_delivery(delivery, self._fragment_bytes_max, self._wire_bytes)
         return next(self._pieces)

@@ -12,6 +12,10 @@ from typing import Final, NamedTuple
 from trioetcd.api import messages as m
 
 _OVERHEAD_BYTES: Final = 64
+MESSAGE_BYTES_MAX: Final = 4 << 20
+"""The largest message that gRPC clients accept by default."""
+_ENCODING_BYTES_MAX: Final = 128
+"""An upper bound on the tags, lengths and numbers that protobuf adds to one event, or to a response."""
 _PUT: Final = int(m.EventType.PUT)
 _DELETE: Final = int(m.EventType.DELETE)
 
@@ -99,15 +103,16 @@ class WatchDelivery(NamedTuple):
 def split_delivery(
     delivery: WatchDelivery, bytes_max: int, size_of: Callable[[WatchDelivery], int]
 ) -> Iterator[WatchDelivery]:
-    """Iterate over a delivery's pieces: itself, or if its watcher asked for fragments, pieces below `bytes_max`.
+    """Split a delivery into messages that the client can receive.
 
-    A piece has at least one event, however large. All but the last have `fragment` set. `size_of` tells what a delivery
-    is on the wire (etcd: in protobuf), and `bytes_max` is etcd's `--max-request-bytes` and 512 KiB.
+    A watcher that asked for fragments gets pieces below `bytes_max`, as measured by `size_of`, with at least one event
+    each; all but the last have `fragment` set. Other watchers get whole revisions, so a message exceeds
+    `MESSAGE_BYTES_MAX` only if a single revision does.
     """
-    events = delivery.events
-    if not delivery.may_split or len(events) < 2:
-        yield delivery
+    if not delivery.may_split:
+        yield from _split_between_revisions(delivery)
         return
+    events, bytes_max = delivery.events, min(bytes_max, MESSAGE_BYTES_MAX)
     empty_bytes = size_of(delivery._replace(events=()))
     start, size = 0, empty_bytes
     for place, event in enumerate(events):
@@ -116,4 +121,21 @@ def split_delivery(
             yield delivery._replace(events=events[start:place], fragment=True)
             start, size = place, empty_bytes
         size += event_bytes
+    yield delivery._replace(events=events[start:]) if start else delivery
+
+
+def _split_between_revisions(delivery: WatchDelivery) -> Iterator[WatchDelivery]:
+    events = delivery.events
+    start = revision_start = revision = revision_bytes = 0
+    message_bytes = _ENCODING_BYTES_MAX
+    if events and events[0].mod_revision != events[-1].mod_revision:
+        for index, event in enumerate(events):
+            if event.kv.mod_revision != revision:
+                message_bytes += revision_bytes
+                revision, revision_start, revision_bytes = event.kv.mod_revision, index, 0
+            revision_bytes += event.size_bytes + _ENCODING_BYTES_MAX
+            if message_bytes + revision_bytes > MESSAGE_BYTES_MAX and revision_start > start:
+                # Some clients resume from the header's revision, so it must not cover events that are still to come.
+                yield delivery._replace(events=events[start:revision_start], revision=revision - 1)
+                start, message_bytes = revision_start, _ENCODING_BYTES_MAX
     yield delivery._replace(events=events[start:]) if start else delivery

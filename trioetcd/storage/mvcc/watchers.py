@@ -16,7 +16,6 @@ __all__ = ["INVALID_ID", "SharedEvent", "WatchDelivery", "WatchHub", "WatchStatu
 
 EVENTS_MAX: Final = 4096
 BYTES_MAX: Final = 10 << 20
-"""A watcher that catches up is told of so much in one response: etcd's own tests expect 10 MiB in one."""
 AUTO_ID: Final = 0
 
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
