@@ -11,13 +11,15 @@ FROM python:3.12-slim
 COPY --from=build /opt/trioetcd /opt/trioetcd
 RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --mode 0700 /var/lib/trioetcd
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
-ENV TRIOETCD_DATA_DIR=/var/lib/trioetcd
-ENV TRIOETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
-ENV TRIOETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
+# Defaults use the ETCD_ prefix, which has the lowest precedence, so that any setting of yours overrides them.
+ENV ETCD_DATA_DIR=/var/lib/trioetcd
+ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
+ENV ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
 USER 65532
 VOLUME /var/lib/trioetcd
 EXPOSE 2379 2380
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --start-period=30s CMD ["trioetcd", "endpoint", "health", "--endpoints", "http://127.0.0.1:2379"]
+# With TLS or another port, set ETCDCTL_ENDPOINTS and ETCDCTL_CACERT for the health check.
+HEALTHCHECK --interval=10s --start-period=30s CMD ["trioetcd", "endpoint", "health"]
 ENTRYPOINT ["trioetcd"]
 CMD ["serve"]

@@ -124,7 +124,7 @@ def test_a_stopped_member_is_exported_with_all_its_log_has(members: list[Path], 
     result = run("utl", "import", tmp_path / "etcd.snap", "--data-dir", tmp_path / "again")
     assert result.exit_code == 0, result.output
     assert "revision 4, applied" in run("check", tmp_path / "again").output
-    assert "is there already" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
+    assert "already exists" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
 
 
 def test_a_reader_of_the_dump_may_stop_early(members: list[Path]) -> None:

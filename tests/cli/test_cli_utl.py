@@ -52,10 +52,11 @@ def test_status(file: Path) -> None:
     is_former = file.read_bytes().startswith(b"teng")
     size_bytes = file.stat().st_size - (0 if is_former else 32)
     total = 2 if is_former else 1
-    assert (revision, keys, size, version) == ("2", str(total), human_bytes(size_bytes), "")
+    assert (revision, keys, size, version) == ("2", str(total), human_bytes(size_bytes), "" if is_former else "3.6.0")
     as_json = run("status", file, "-w", "json").output
     assert as_json == (
-        f'{{"hash":{int(hash_text, 16)},"revision":2,"totalKey":{total},"totalSize":{size_bytes},"version":""}}\n'
+        f'{{"hash":{int(hash_text, 16)},"revision":2,"totalKey":{total},"totalSize":{size_bytes},'
+        f'"version":"{version}"}}\n'
     )
     fields = run("status", file, "-w", "fields").output.splitlines()
     assert fields == [
@@ -63,11 +64,11 @@ def test_status(file: Path) -> None:
         '"Revision" : 2',
         f'"Keys" : {total}',
         f'"Size" : {size_bytes}',
-        '"Version" : ',
+        f'"Version" : {version}',
     ]
     table = run("status", file, "--write-out=table").output.splitlines()
     assert table[1].replace("│", " ").split() == ["HASH", "REVISION", "TOTAL", "KEYS", "TOTAL", "SIZE", "VERSION"]
-    assert table[3].replace("│", " ").split() == [hash_text, "2", keys, *size.split()]
+    assert table[3].replace("│", " ").split() == [hash_text, "2", keys, *size.split(), *version.split()]
     assert len({len(line) for line in table}) == 1
 
 
@@ -215,7 +216,7 @@ def test_either_format_is_exported_as_the_same_snapshot(file: Path, tmp_path: Pa
     exported = tmp_path / "exported"
     assert CliRunner().invoke(main, ["utl", "export", str(file), str(exported)]).exit_code == 0
     assert run("status", exported, "-w", "json").output == (
-        '{"hash":1343634996,"revision":2,"totalKey":1,"totalSize":20480,"version":""}\n'
+        '{"hash":627165641,"revision":2,"totalKey":1,"totalSize":20480,"version":"3.6.0"}\n'
     )
 
 
@@ -274,3 +275,21 @@ def test_a_member_that_its_cluster_does_not_name(file: Path, tmp_path: Path) -> 
     result = run("restore", file, "--data-dir", tmp_path / "new", "--name", "x", "--initial-cluster", "y=http://a:1")
     assert result.exit_code == 1
     assert "couldn't find local name 'x'" in result.output
+
+
+@pytest.mark.parametrize("bucket", [b"authRoles", b"authUsers"])
+def test_a_name_that_is_not_utf8_is_reported(tmp_path: Path, bucket: bytes) -> None:
+    write_database(tmp_path / "db", {bucket: [(b"r\xff", encode(m.Role(name=b"r\xff")))], b"key": []})
+    result = utl("import", tmp_path / "db", "--skip-hash-check", "--data-dir", tmp_path / "new")
+    assert r"b'r\xff' is not valid UTF-8" in result.output
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_a_snapshot_reports_a_revision_that_no_key_has(tmp_path: Path, has_keys: bool) -> None:
+    """Version 0.2.0 recorded a bumped revision only as the compact revision."""
+    put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1))
+    meta = [(b"scheduledCompactRev", RECORD_KEY.pack(109, b"_", 0))]
+    write_database(tmp_path / "db", {b"key": [(RECORD_KEY.pack(2, b"_", 0), put)] * has_keys, b"meta": meta})
+    assert utl("export", tmp_path / "db", tmp_path / "out", "--skip-hash-check").exit_code == 0
+    assert run("status", tmp_path / "out").output.split(", ")[1:3] == ["109", str(int(has_keys))]
+    assert utl("hashkv", tmp_path / "out").output == utl("hashkv", tmp_path / "db").output

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import subprocess
 import sys
 import time
@@ -19,6 +20,7 @@ import yaml
 
 from tests.harness.servers import REPOSITORY, Server, free_ports, running
 from tests.process.client import everything, put
+from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
@@ -62,7 +64,7 @@ def test_the_image_runs_a_member_that_its_health_check_finds_healthy(tmp_path: P
     image = dockerfile()
     client_port, peer_port = free_ports(2)
     places = {"/var/lib/trioetcd": str(tmp_path / "data"), ":2379": f":{client_port}", "0.0.0.0": "127.0.0.1"}
-    variables = dict(placed(line, places).split("=", 1) for line in image["ENV"] if line.startswith("TRIOETCD_"))
+    variables = dict(placed(line, places).split("=", 1) for line in image["ENV"] if line.startswith("ETCD_"))
     assert len(variables) == 3
     server = Server(
         kind="trioetcd",
@@ -79,8 +81,25 @@ def test_the_image_runs_a_member_that_its_health_check_finds_healthy(tmp_path: P
     )
     check = process_of(json.loads(placed(image["HEALTHCHECK"][0].partition("CMD ")[2], places)))
     with running(server):
-        subprocess.run(check, cwd=REPOSITORY, capture_output=True, check=True)
+        subprocess.run(
+            ["env", f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", *check],
+            cwd=REPOSITORY,
+            capture_output=True,
+            check=True,
+        )
         assert (tmp_path / "data" / "member").is_dir()
+
+
+@pytest.mark.parametrize("prefix", ["ETCD_", "TRIOETCD_"])
+@pytest.mark.parametrize("file", ["docker/Dockerfile", "systemd/trioetcd.service"])
+def test_the_users_variables_override_the_packaged_defaults(file: str, prefix: str) -> None:
+    text = (REPOSITORY / "contrib" / file).read_text()
+    defaults = dict(re.findall(r"^(?:ENV |Environment=)(\w*ETCD_\w+)=(.*)", text, re.MULTILINE))
+    assert defaults
+    for variable in defaults:
+        name = variable.partition("_")[2]
+        value = "https://127.0.0.1:1" if name.endswith("URLS") else "/data"
+        assert gather({}, {**defaults, prefix + name: value}).text(name.lower().replace("_", "-")) == value
 
 
 def manifests() -> dict[str, Any]:

@@ -81,4 +81,4 @@ def test_the_summary_counts_keys_that_live(engine: MemoryEngine, tmp_path: Path)
     write(engine, tmp_path / "db")
     summary = summarise_database(tmp_path / "db")
     store = StateMachine.open(engine=engine).store
-    assert summary[1:] == (store.revision, store.index.live_count, (tmp_path / "db").stat().st_size, "")
+    assert summary[1:] == (store.revision, store.index.live_count, (tmp_path / "db").stat().st_size, "3.6.0")

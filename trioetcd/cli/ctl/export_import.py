@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, Final
 
@@ -17,6 +18,7 @@ from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.output_file import output_file
 from trioetcd.client import Client, EtcdError, put_op
 
 _OPS_MAX: Final = 100
@@ -42,26 +44,37 @@ class _Count:
 
 
 @command("export")
-@click.argument("file", type=click.File("w", encoding="utf-8", atomic=True), default="-")
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", help="Leave out keys that do not begin with this.")
 @unbounded
-async def export(call: Call, file: IO[str], prefix: str) -> None:
+async def export(call: Call, file: Path, prefix: str) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
 
-    They are those of one revision, whatever is written meanwhile.
+    All keys are read at one revision. An existing FILE is replaced only when the export is complete.
     """
     count = _Count("exported")
-    leases = {0}
-    async for pair in call.client.scan(os.fsencode(prefix), prefix=True):
-        if pair.lease not in leases:
-            lease = await call.client.lease_time_to_live(pair.lease)
-            if lease.TTL < 0:
-                continue  # it has expired, and its keys are being deleted
-            leases.add(pair.lease)
-            file.write(lease_line(pair.lease, lease.grantedTTL) + "\n")
-        file.write(key_line(pair) + "\n")
-        count.add(1)
+    try:
+        with nullcontext(sys.stdout.buffer) if str(file) == "-" else output_file(file, keep_mode=True) as output:
+            await _export(call.client, os.fsencode(prefix), output.write, count)
+            output.flush()
+    except BrokenPipeError:  # `| head` is not an error
+        raise
+    except OSError as error:
+        raise Refusal(f"{file}: {error.strerror or error}") from error
     count.end()
+
+
+async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object], count: _Count) -> None:
+    leases = {0}
+    async for pair in client.scan(prefix, prefix=True):
+        if pair.lease not in leases:
+            lease = await client.lease_time_to_live(pair.lease)
+            if lease.TTL < 0:
+                continue  # the lease has expired, and its keys are being deleted
+            leases.add(pair.lease)
+            write(f"{lease_line(pair.lease, lease.grantedTTL)}\n".encode())
+        write(f"{key_line(pair)}\n".encode())
+        count.add(1)
 
 
 @command("import")

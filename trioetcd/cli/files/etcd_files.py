@@ -1,138 +1,151 @@
-"""The work of `trioetcd utl import` and `export`: a member from etcd's files, and a snapshot for etcd."""
+"""Implements `trioetcd utl import` and `trioetcd utl export`."""
 
 from __future__ import annotations
 
 import hashlib
-import shutil
 import sys
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from io import BufferedIOBase
 from pathlib import Path
 
 import click
 
-from trioetcd.cli.files.new_member import new_member
+from trioetcd.cli.files.new_member import create_member, new_member
 from trioetcd.cli.files.refusals import explained
 from trioetcd.cli.files.stopped import stopped_member
+from trioetcd.cli.output_file import output_file
 from trioetcd.config import LogConfig, MemberConfig
-from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.restore import require_empty, restore
+from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.node.startup.ownership import OWN_NAME, owner_of
+from trioetcd.node.startup.restore import Identity, require_empty
 from trioetcd.storage.backup import BackupSummary, is_former, read_pairs, summarise
-from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
+from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
 from trioetcd.storage.etcd_files.replay import replay
 from trioetcd.storage.etcd_files.source import Source, open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.etcd_files.v2_store import has_keys
-from trioetcd.storage.filesystem import FILE_MODE, OsFileSystem
+from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
 
 
 @explained()
 def import_files(
-    source: Path,
+    paths: Sequence[Path],
     *,
     wal_directory: Path | None = None,
     skip_hash_check: bool,
     skipped_revisions: int = 0,
     flags: Mapping[str, str],
 ) -> None:
-    """Make the data directory of a member from a snapshot, or from what etcd left at `source`.
-
-    Its revisions go on behind those that are skipped. If it fails, nothing was made.
-    """
+    """Create a data directory from a snapshot, or from the most up-to-date of an etcd cluster's data directories."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     config = new_member(flags, log)
-    filesystem = OsFileSystem()
-    require_empty(config, filesystem)
-    with (
-        open_source(source, wal_directory=wal_directory, check_hash=not skip_hash_check) as found,
-        _removed_if_it_fails(config),
-    ):
-        if found.log.broken_end:
-            log.warning("etcd's log ends with what a crash left of a write", place=found.log.broken_end)
-        if found.log.entries and found.log.entries[-1].Index > found.log.committed:
-            log.info(
-                "the last entries of etcd's log are not marked as committed there; they are taken over as well, since "
-                "acknowledged writes may be among them",
-                committed=found.log.committed,
-                last_index=found.log.entries[-1].Index,
-            )
+    require_empty(config, OsFileSystem())
+    _check_sources(paths, wal_directory)
+    with ExitStack() as stack:
+        sources = {}
+        for path in paths:
+            if path.is_dir() and owner_of(OsFileSystem(), path) == OWN_NAME:
+                raise click.ClickException(f"{path} belongs to trioetcd, not etcd: use `trioetcd utl export`")
+            opened = open_source(path, wal_directory=wal_directory, check_hash=not skip_hash_check)
+            sources[path] = stack.enter_context(opened)
+        _require_one_cluster({path: source.log.cluster_id for path, source in sources.items()})
+        path, source = max(sources.items(), key=lambda item: item[1].last_entry)
+        if path.is_dir():
+            log.info("importing the most up-to-date data directory", path=str(path), last_index=source.last_entry[1])
+            given, members = len({one.log.member_id for one in sources.values()}), len(members_of(source))
+            if 2 * given <= members and not never_had_leader(source):
+                log.warning(
+                    "acknowledged writes may be missing: pass the data directories of a majority of the members",
+                    directories=given,
+                    members=members,
+                )
+        import_source(source, config, log, skipped_revisions=skipped_revisions)
 
-        def complete(machine: StateMachine) -> None:
-            replay(machine, found.log.entries, found.v2)
-            if skipped_revisions:
-                machine.store.skip_revisions(skipped_revisions)
-            if has_keys(machine.v2):
-                log.info("there are keys of the v2 API: serve them with --enable-v2")
 
-        restore(
-            _with_progress(found),
-            config=config,
-            filesystem=filesystem,
-            engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
-            log=log,
-            replay=complete,
+def _check_sources(paths: Sequence[Path], wal_directory: Path | None) -> None:
+    if len(paths) > 1 and (wal_directory is not None or any(path.is_file() for path in paths)):
+        raise click.ClickException("multiple sources must all be data directories, each with its WAL in member/wal")
+
+
+def _require_one_cluster(cluster_ids: Mapping[Path, int]) -> None:
+    if len(set(cluster_ids.values())) > 1:
+        listed = ", ".join(f"{path} ({cluster_id:x})" for path, cluster_id in cluster_ids.items())
+        raise click.ClickException(f"the data directories belong to different clusters: {listed}")
+
+
+def import_source(
+    source: Source, config: MemberConfig, log: Logger, *, skipped_revisions: int = 0, identity: Identity | None = None
+) -> None:
+    """Create the data directory of `config` from etcd's database and WAL."""
+    if source.log.broken_end:
+        log.warning("ignoring a torn write at the end of etcd's WAL", place=source.log.broken_end)
+    if source.log.entries and source.log.entries[-1].Index > source.log.committed:
+        log.info(
+            "also applying WAL entries that are not marked as committed, since they may have been acknowledged",
+            committed=source.log.committed,
+            last_index=source.log.entries[-1].Index,
         )
 
+    def complete(machine: StateMachine) -> None:
+        replay(machine, source.log.entries, source.v2)
+        if skipped_revisions:
+            machine.store.skip_revisions(skipped_revisions)
+        if has_keys(machine.v2):
+            log.info("the data contains v2 keys; use --enable-v2 to serve them")
 
-def _with_progress(found: Source) -> Iterable[bytes]:
-    """The stream of the new engine; a bar on standard error tells how far it is, where a person looks."""
-    size_bytes = found.database.size_bytes
+    create_member(_with_progress(source), config, log, replay=complete, identity=identity)
+
+
+def _with_progress(source: Source) -> Iterable[bytes]:
+    """Yield the new engine's stream, with a progress bar if stderr is a terminal."""
+    size_bytes = source.database.size_bytes
     with click.progressbar(
         length=size_bytes, label="Importing", file=sys.stderr, hidden=not sys.stderr.isatty()
     ) as bar:
-        for piece in write_pairs(engine_pairs(found.database)):
+        for piece in write_pairs(engine_pairs(source.database)):
             yield piece
             bar.update(len(piece))
-
-
-@contextmanager
-def _removed_if_it_fails(config: MemberConfig) -> Iterator[None]:
-    """Leave no half made member behind. Its directories were empty before."""
-    try:
-        yield
-    except BaseException:
-        for directory in (config.data_dir, config.wal_directory):
-            if directory.exists():
-                for path in directory.iterdir():
-                    shutil.rmtree(path) if path.is_dir() else path.unlink()
-        raise
+        bar.update(size_bytes)  # the stream is shorter than the database, which includes free pages
 
 
 @explained()
-def export_files(source: Path, target: Path, *, wal_directory: Path | None, skip_hash_check: bool) -> None:
-    """Write the state of a stopped member, or that of a snapshot, as a snapshot of etcd. If it fails, none is left."""
+def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | None, skip_hash_check: bool) -> None:
+    """Write an etcd snapshot from a snapshot, or from the most up-to-date of a stopped cluster's data directories."""
     if target.exists():
-        raise FileExistsError(f"{target} is there already")
-    part = target.with_name(f"{target.name}.part")
-    part.touch(FILE_MODE)
-    try:
-        with _pairs(source, wal_directory=wal_directory, check_hash=not skip_hash_check) as pairs:
-            _write_snapshot(pairs, part)
-        filesystem = OsFileSystem()
-        written = filesystem.open(part)
-        written.sync()
-        written.close()
-        filesystem.rename(part, target)
-        filesystem.sync_directory(target.parent)
-    finally:
-        part.unlink(missing_ok=True)
+        raise FileExistsError(f"{target} already exists")
+    _check_sources(paths, wal_directory)
+    source = paths[0] if len(paths) == 1 else _most_up_to_date(paths)
+    with (
+        _pairs(source, wal_directory=wal_directory, check_hash=not skip_hash_check) as pairs,
+        output_file(target) as file,
+    ):
+        _write_snapshot(pairs, file)
 
 
-def _write_snapshot(pairs: Iterable[tuple[bytes, bytes]], path: Path) -> None:
-    with path.open("r+b") as file:
-        writer = BoltWriter()
-        file.seek(META_BYTES)
-        for page in database_pages(pairs, writer):
-            file.write(page)
-        file.seek(0)
-        file.write(writer.meta_pages())
-        file.seek(0)
-        digest = hashlib.file_digest(file, "sha256").digest()
-        file.write(digest)
+def _most_up_to_date(directories: Sequence[Path]) -> Path:
+    cluster_ids, last_entries = {}, {}
+    for directory in directories:
+        member = stopped_member(directory)
+        with member.held():
+            wal = member.read_log()
+        cluster_ids[directory], last_entries[directory] = wal.cluster_id, (wal.last_term, wal.last_index)
+    _require_one_cluster(cluster_ids)
+    return max(directories, key=last_entries.__getitem__)
+
+
+def _write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -> None:
+    writer = BoltWriter()
+    file.seek(META_BYTES)
+    file.writelines(database_pages(pairs, writer))
+    file.seek(0)
+    file.write(writer.meta_pages())
+    file.seek(0)
+    file.write(hashlib.file_digest(file, "sha256").digest())
 
 
 @contextmanager

@@ -55,4 +55,4 @@ def _opened(source: Path) -> Iterator[StateMachine]:
         yield StateMachine.open(engine=ReadOnlyEngine(partial(read_pairs, source, stream_bytes)))
     else:
         with open_source(source, check_hash=False) as found:
-            yield StateMachine.open(engine=ReadOnlyEngine(partial(engine_pairs, found.database, has_marks=True)))
+            yield StateMachine.open(engine=ReadOnlyEngine(partial(engine_pairs, found.database)))

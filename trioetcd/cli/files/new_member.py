@@ -1,8 +1,10 @@
-"""The member that `trioetcd utl` makes from files: its configuration."""
+"""Configures and creates the data directory of a restored or imported member."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import shutil
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +16,11 @@ from trioetcd.config.member import parse_initial_cluster
 from trioetcd.config.url import parse_urls
 from trioetcd.log import Logger
 from trioetcd.node.startup.initial_cluster import check_initial_cluster
+from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING
+from trioetcd.node.startup.restore import Identity, restore
+from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.filesystem import LOCK_FILE, OsFileSystem
+from trioetcd.storage.machine import StateMachine
 
 
 def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
@@ -28,3 +35,40 @@ def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
     )
     trio.run(partial(check_initial_cluster, config, resolve=resolve, log=log))
     return config
+
+
+def create_member(
+    stream: Iterable[bytes],
+    config: MemberConfig,
+    log: Logger,
+    *,
+    replay: Callable[[StateMachine], None],
+    identity: Identity | None = None,
+) -> None:
+    """Run `restore` on the real file system. On failure, remove the files that it created."""
+    filesystem = OsFileSystem()
+    restore(
+        stream,
+        config=config,
+        filesystem=filesystem,
+        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
+        log=log,
+        replay=replay,
+        identity=identity,
+        cleanup=partial(_remove_on_failure, config),
+    )
+
+
+@contextmanager
+def _remove_on_failure(config: MemberConfig) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        wal_files = [path for path in config.wal_directory.glob("*") if path.is_file()]
+        own = [config.data_dir / name for name in ("member", ETCD_GUARD, OWNER_FILE, RESTORING, LOCK_FILE)]
+        for path in (*wal_files, *own):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink(missing_ok=True)
+        raise

@@ -8,18 +8,15 @@ from pathlib import Path
 
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.files import etcd_files
-from trioetcd.cli.files.new_member import new_member
+from trioetcd.cli.files.new_member import create_member, new_member
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.refusals import explained
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.node.startup.restore import restore
 from trioetcd.storage.backup import BackupSummary, is_former, read_stream, summarise
-from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.etcd_files.source import unused
 from trioetcd.storage.etcd_files.summary import DatabaseSummary, summarise_database
-from trioetcd.storage.filesystem import OsFileSystem
 
 
 @explained()
@@ -44,23 +41,19 @@ def describe(file: Path, *, write_out: str, wait_seconds: float) -> None:
 
 @explained()
 def restore_file(file: Path, *, skip_hash_check: bool, skipped_revisions: int, flags: Mapping[str, str]) -> None:
-    """Make the data directory of a member. `flags` are the texts of those of `serve` that have a say in it.
-
-    Its revisions go on behind those that are skipped, and its history begins there. If it fails, nothing was made.
-    """
+    """Create a data directory from a snapshot. `flags` holds the values of the `serve` flags that affect it."""
     if not is_former(file):
-        etcd_files.import_files(file, skip_hash_check=skip_hash_check, skipped_revisions=skipped_revisions, flags=flags)
+        etcd_files.import_files(
+            [file], skip_hash_check=skip_hash_check, skipped_revisions=skipped_revisions, flags=flags
+        )
         return
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     config = new_member(flags, log)
     summary = summarise(file, check_hash=not skip_hash_check)
     log.info("restoring snapshot", path=str(file), data_dir=str(config.data_dir), revision=summary.revision)
-    filesystem = OsFileSystem()
-    restore(
+    create_member(
         read_stream(file, summary.stream_bytes),
-        config=config,
-        filesystem=filesystem,
-        engine_folder=LevelEngineFolder(filesystem=filesystem, directory=config.data_dir / "member", log=log),
-        log=log,
+        config,
+        log,
         replay=lambda machine: machine.store.skip_revisions(skipped_revisions) if skipped_revisions else None,
     )

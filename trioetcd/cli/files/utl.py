@@ -201,36 +201,36 @@ def dump(directory: Path, wal_dir: Path | None, start_index: int) -> None:
 
 
 @utl.command("import")
-@click.argument("source", type=click.Path(path_type=Path))
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @_member_options
 @click.option("--source-wal-dir", type=click.Path(path_type=Path), help="etcd's log, when not in its data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Take a file without SHA-256, such as a copy of member/snap/db.")
-def import_(source: Path, *, source_wal_dir: Path | None, skip_hash_check: bool, **settings: str) -> None:
+def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash_check: bool, **settings: str) -> None:
     """Make a new member's data directory from etcd's files.
 
-    SOURCE is a snapshot saved by etcdctl, or the data directory of a stopped etcd. Keys with their history, leases,
-    alarms, users and roles are taken over. Every member of the new cluster is made so, from the same SOURCE.
+    SOURCE is a snapshot, or the data directories of a stopped etcd cluster, of which the most up-to-date is used. Keys
+    and their history, leases, alarms, users and roles are imported. Create every new member from the same SOURCE.
     """
     from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # see above
     from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415 # see above
 
     os.umask(UMASK)
-    import_files(source, wal_directory=source_wal_dir, skip_hash_check=skip_hash_check, flags=_flags(settings))
+    import_files(sources, wal_directory=source_wal_dir, skip_hash_check=skip_hash_check, flags=_flags(settings))
 
 
 @utl.command("export")
-@click.argument("source", type=click.Path(path_type=Path))
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="The member's log, when not in its data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Take a snapshot whose SHA-256 is missing or wrong.")
-def export(source: Path, file: Path, *, wal_dir: Path | None, skip_hash_check: bool) -> None:
+def export(sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_hash_check: bool) -> None:
     """Write FILE, a snapshot for `etcdutl snapshot restore`.
 
-    SOURCE is a snapshot saved from a member of trioetcd, or the data directory of a stopped one.
+    SOURCE is a snapshot, or the data directories of a stopped trioetcd cluster, of which the most up-to-date is used.
     """
     from trioetcd.cli.files.etcd_files import export_files  # noqa: PLC0415 # see above
 
-    export_files(source, file, wal_directory=wal_dir, skip_hash_check=skip_hash_check)
+    export_files(sources, file, wal_directory=wal_dir, skip_hash_check=skip_hash_check)
 
 
 def _flags(settings: dict[str, Any]) -> dict[str, str]:

@@ -75,7 +75,26 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
             return _refuse_command_line(error)
         return _refuse(*error.args)
     _log_start(log, config, settings)
+    try:
+        _convert_etcd_directory(config, log)
+    except StartRefused as error:
+        return _refuse(str(error))
     return _run_until_stopped(config, log, sink.files, run)
+
+
+def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
+    """Runs before the event loop, so that a signal ends a long conversion immediately."""
+    from trioetcd.node.startup.ownership import needs_conversion  # noqa: PLC0415 # invalid flags fail without it
+    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # as above
+
+    try:
+        is_needed = needs_conversion(OsFileSystem(), config.data_dir)
+    except OSError as error:
+        raise StartRefused(f"cannot read --data-dir {config.data_dir}: {error.strerror}") from error
+    if is_needed:
+        from trioetcd.cli.files.conversion import convert_in_place  # noqa: PLC0415 # rarely needed
+
+        convert_in_place(config, OsFileSystem(), log)
 
 
 def has_log(directory: Path) -> bool:

@@ -3,6 +3,7 @@
     data-dir/
       trioetcd-format       whose directory this is, and in which format; written before anything else
       lock                  held while a member runs
+      proxy                 an empty directory that keeps etcd from starting here
       member/db             the engine (and its neighbours, see storage/engine/folder.py)
       member/snap           snapshot files
       member/wal            the write-ahead log, unless --wal-dir says otherwise
@@ -26,7 +27,7 @@ from trioetcd.node.environment import Environment
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.node.startup.force_new_cluster import must_remove_others, remove_others, write_note
 from trioetcd.node.startup.joining import Joining
-from trioetcd.node.startup.ownership import check_owner, write_owner
+from trioetcd.node.startup.ownership import check_not_truncated_by_etcd, check_owner, lock_out_etcd, write_owner
 from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
@@ -107,7 +108,8 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     filesystem.make_directory(config.data_dir)
     stack.enter_context(filesystem.lock(config.data_dir))
     write_owner(filesystem, config.data_dir)
-    filesystem.make_directory(config.data_dir / "member")
+    lock_out_etcd(filesystem, config.data_dir)
+    check_not_truncated_by_etcd(filesystem, config.wal_directory)
     snapshot_files = SnapshotFiles(fs=filesystem, directory=config.snapshot_directory)
     found = WriteAheadLog.exists(filesystem, config.wal_directory)
     if found:

@@ -11,7 +11,7 @@ import msgpack
 
 from trioetcd.config import StartRefused
 from trioetcd.log import Logger
-from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_owner, owner_of
+from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_not_truncated_by_etcd, check_owner, owner_of
 from trioetcd.raft.types import EntryType
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.closed_copy import open_copy
@@ -78,6 +78,7 @@ class StoppedMember:
 
     def read_log(self) -> StoppedLog:
         """Read the log, and verify every record of it. Raises `WalDamage`."""
+        check_not_truncated_by_etcd(self._filesystem, self._wal_dir)
         markers = read_markers(self._filesystem, self._wal_dir)
         snapshots = SnapshotFiles(fs=self._filesystem, directory=self.data_dir / "member" / "snap")
         newest = snapshots.load_newest(markers)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +15,13 @@ CERTIFICATES: Final = "fixtures"
 """The directory of certificates that a member makes for itself, as etcd calls it; it may be there before the rest."""
 OWN_NAME: Final = "trioetcd"
 FORMAT: Final = b"trioetcd data directory, format 1\n"
+
+ETCD_GUARD: Final = "proxy"
+"""etcd exits without touching a data directory that contains both `member` and `proxy`."""
+RESTORING: Final = "restore-in-progress"
+"""This file exists until a restore has finished."""
+CONVERTED: Final = "trioetcd-converted"
+"""This directory exists while etcd's files are being exchanged for their converted copy."""
 
 _PART_OF_A_VOLUME: Final = frozenset({"lost+found"})
 """Files of a new file system's root, which count as no data."""
@@ -32,12 +40,16 @@ _NAMED_IN_LOG_MAX: Final = 10
 
 def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
     """Raise `StartRefused` for a directory that holds another program's data; warn of single files. Changes nothing."""
+    if filesystem.exists(data_dir / RESTORING):
+        raise StartRefused(
+            f"a restore into {data_dir} is running or did not finish: wait for it, or empty the directory and repeat it"
+        )
     owner = owner_of(filesystem, data_dir)
     if owner == OWN_NAME:
         _check_format(filesystem, data_dir / OWNER_FILE)
         return
     if owner is not None:
-        hint = "; 'trioetcd utl import' makes a member from it" if owner == "etcd" else ""
+        hint = "; 'trioetcd utl import' can import it" if owner == "etcd" else ""
         raise StartRefused(f"{data_dir} is the data directory of {owner}: give this member another --data-dir{hint}")
     names = set(filesystem.list_directory(data_dir)) - _PART_OF_A_VOLUME
     if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, "member"}):
@@ -51,6 +63,8 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
 def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     """The program whose data a directory has; None if it has none that is known."""
     names = set(filesystem.list_directory(data_dir))
+    if needs_conversion(filesystem, data_dir):
+        return "etcd"
     if OWNER_FILE in names:
         return OWN_NAME
     if "proxy" in names or any(filesystem.exists(data_dir / "member" / name) for name in ("snap", "wal")):
@@ -58,9 +72,38 @@ def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     return next((owner for name, owner in _DATA_OF_OTHERS.items() if name in names), None)
 
 
+def needs_conversion(filesystem: FileSystem, data_dir: Path) -> bool:
+    """True if the directory holds etcd's data, or its conversion was interrupted.
+
+    The format file does not decide this, because restore scripts often replace only `member`.
+    """
+    member = data_dir / "member"
+    return filesystem.exists(data_dir / CONVERTED) or (
+        filesystem.exists(member / "snap" / "db")
+        and not any(name.startswith("db") for name in filesystem.list_directory(member))
+    )
+
+
+def lock_out_etcd(filesystem: FileSystem, data_dir: Path) -> None:
+    """Keep etcd from starting on this directory. It would mistake our WAL for a damaged one and truncate it."""
+    filesystem.make_directory(data_dir / "member")
+    filesystem.make_directory(data_dir / ETCD_GUARD)
+
+
+def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
+    """Raise `StartRefused` if etcd has emptied a WAL segment, and name the copy that it made first."""
+    for name in filesystem.list_directory(wal_dir):
+        copy, segment = wal_dir / name, wal_dir / name.removesuffix(".broken")
+        if name.endswith(".wal.broken") and filesystem.exists(segment) and not read_file(filesystem, segment, 1):
+            raise StartRefused(
+                f"etcd was started on this data directory and truncated {segment.name}. The data is in {name}: "
+                f"stop etcd, then run `{shlex.join(['mv', str(copy), str(segment)])}`"
+            )
+
+
 def is_empty(filesystem: FileSystem, directory: Path) -> bool:
     """True if nobody has written to a directory; one that does not exist is empty, too."""
-    return not set(filesystem.list_directory(directory)) - _PART_OF_A_VOLUME
+    return not set(filesystem.list_directory(directory)) - _PART_OF_A_VOLUME - {LOCK_FILE}
 
 
 def write_owner(filesystem: FileSystem, data_dir: Path) -> None:

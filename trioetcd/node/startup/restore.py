@@ -1,17 +1,14 @@
-"""Makes a data directory from a snapshot, for a member of a new cluster that starts with an old one's state.
+"""Creates the data directory of a new cluster's member from an existing state.
 
-    data directory, marked as ours --> engine received aside and put in place --> given to the new members
-        --> snapshot file --> write-ahead log with the member's and the cluster's IDs, and that snapshot's marker
-
-That is what a start finds after a member has installed a snapshot, so a start has nothing to learn about restoring.
-The log is written last: a directory in which this was interrupted is refused at a start, as one whose log is gone.
+The result looks like the directory of a member that has just installed a snapshot, so startup needs no special case.
+A marker file is created first and removed last, so that an interrupted restore cannot start as an empty member.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import Final, NamedTuple
 
 import msgpack
@@ -19,7 +16,7 @@ import msgpack
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
 from trioetcd.node.startup.bootstrap import encode_identity, initial_members, own_member
-from trioetcd.node.startup.ownership import is_empty, write_owner
+from trioetcd.node.startup.ownership import RESTORING, is_empty, lock_out_etcd, write_owner
 from trioetcd.raft.types import HardState, SnapshotMetadata
 from trioetcd.storage.engine.folder import EngineFolder
 from trioetcd.storage.filesystem import FileSystem
@@ -44,6 +41,17 @@ class Restored(NamedTuple):
     revision: int
 
 
+class Identity(NamedTuple):
+    member_id: int
+    cluster_id: int
+    members: list[Member]
+
+
+def _identity_from_flags(config: MemberConfig) -> Identity:
+    members = initial_members(config)
+    return Identity(own_member(config, members).id, compute_cluster_id([one.id for one in members]), members)
+
+
 def _replay_nothing(_: StateMachine) -> None:
     """The stream has all there is."""
 
@@ -57,22 +65,25 @@ def restore(
     log: Logger,
     wal_segment_bytes: int = SEGMENT_BYTES,
     replay: Callable[[StateMachine], None] = _replay_nothing,
+    identity: Identity | None = None,
+    cleanup: Callable[[], AbstractContextManager[object]] = nullcontext,
 ) -> Restored:
-    """Make the data directory of the member of `config` from an engine's stream; all of it is durable on return.
+    """Create a member's data directory from an engine stream. Everything is durable on return.
 
-    All members of the new cluster are made so, each with a configuration of its own, from the same stream. `replay`
-    applies what the stream does not have yet. Raises `StartRefused` when there is something in the way, and what the
-    disk and the stream raise.
+    `replay` applies changes that the stream lacks. `identity` defaults to the one that the `--initial-*` flags define.
+    The `cleanup` context is entered only once the directory is locked and known to be empty, so it may delete files on
+    failure. Raises `StartRefused` if the directory is not empty, and any error of the disk or the stream.
     """
     require_empty(config, filesystem)
+    own_id, cluster_id, members = identity or _identity_from_flags(config)
     filesystem.make_directory(config.data_dir)
-    with filesystem.lock(config.data_dir):
+    with _claim(config, filesystem), cleanup():
+        filesystem.create(config.data_dir / RESTORING).close()
+        filesystem.sync_directory(config.data_dir)
         write_owner(filesystem, config.data_dir)
-        filesystem.make_directory(config.data_dir / "member")
+        lock_out_etcd(filesystem, config.data_dir)
         _receive(stream, engine_folder)
-        members = initial_members(config)
-        position, revision = _regroup(engine_folder, members, config.data_dir, replay)
-        own_id, cluster_id = own_member(config, members).id, compute_cluster_id([one.id for one in members])
+        position, revision = _regroup(engine_folder, members, replay)
         snapshots = SnapshotFiles(fs=filesystem, directory=config.snapshot_directory)
         snapshots.save(SnapshotMetadata(position.conf_state, position.index, position.term))
         wal = WriteAheadLog.create(
@@ -82,8 +93,10 @@ def restore(
             segment_bytes=wal_segment_bytes,
         )
         marker = WalSnapshot(position.index, position.term, position.conf_state)
-        wal.save_snapshot(marker, hard_state=HardState(term=position.term, commit=position.index))
-        wal.close()
+        with closing(wal):
+            wal.save_snapshot(marker, hard_state=HardState(term=position.term, commit=position.index))
+        filesystem.unlink(config.data_dir / RESTORING)
+        filesystem.sync_directory(config.data_dir)
     log.info(
         "restored snapshot",
         data_dir=str(config.data_dir),
@@ -92,6 +105,13 @@ def restore(
         revision=revision,
     )
     return Restored(own_id, cluster_id, revision)
+
+
+@contextmanager
+def _claim(config: MemberConfig, filesystem: FileSystem) -> Iterator[None]:
+    with filesystem.lock(config.data_dir):
+        require_empty(config, filesystem)  # another process may have used the directory before we got the lock
+        yield
 
 
 def require_empty(config: MemberConfig, filesystem: FileSystem) -> None:
@@ -113,7 +133,7 @@ def _receive(stream: Iterable[bytes], engine_folder: EngineFolder) -> None:
 
 
 def _regroup(
-    engine_folder: EngineFolder, members: list[Member], data_dir: Path, replay: Callable[[StateMachine], None]
+    engine_folder: EngineFolder, members: list[Member], replay: Callable[[StateMachine], None]
 ) -> tuple[AppliedPosition, int]:
     engine = engine_folder.open(create=False)
     try:
@@ -122,8 +142,7 @@ def _regroup(
         return machine.regroup(members), machine.store.revision
     except _UNREADABLE as error:  # the checksums hold, so it was written like this
         raise StartRefused(
-            f"what the snapshot holds is not the state of a member ({type(error).__name__}: {error}): save one anew, "
-            f"and remove {data_dir}, which is half made"
+            f"the snapshot's content is not the state of a member ({type(error).__name__}: {error}): save a new one"
         ) from error
     finally:
         engine.close()

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from trioetcd.api.proto_codec import ProtoError, decode
-from trioetcd.storage.etcd_files.raft_messages import RaftEntry, RaftHardState, WalRecord
+from trioetcd.storage.etcd_files.raft_messages import RaftEntry, RaftHardState, WalMetadata, WalRecord
 from trioetcd.storage.wal.tail import has_empty_sector
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
@@ -28,7 +28,7 @@ _LENGTH: Final = Struct("<Q")
 _SIZE_BITS: Final = 56
 _PADDED: Final = 1 << 63
 _PADDING_MASK: Final = 7
-_ENTRY, _STATE, _CRC = 2, 3, 4
+_METADATA, _ENTRY, _STATE, _CRC = 1, 2, 3, 4
 
 
 class RaftLogDamage(Exception):
@@ -36,15 +36,20 @@ class RaftLogDamage(Exception):
 
 
 class RaftLog(NamedTuple):
-    """The contents of a log behind an index: its entries, each index once, and the last one noted as committed.
+    """The entries after a given index, and the Raft state stored with them.
 
-    That note lags behind: etcd answers a write before it is on the disk. A restart finds the entry, and so does this.
-    `broken_end` says where a crash has left a record that was not written whole; empty if the log has none.
+    `committed` can lag behind acknowledged writes, because etcd does not sync the commit index.
+    `broken_end` is the location of a record torn by a crash, or empty.
     """
 
     entries: list[RaftEntry]
     committed: int
     broken_end: str
+    term: int = 0
+    last: tuple[int, int] = (0, 0)
+    """The term and index of the last entry, even if it is not in `entries`."""
+    member_id: int = 0
+    cluster_id: int = 0
 
 
 def begins_with_first_entry(directory: Path) -> bool:
@@ -53,21 +58,32 @@ def begins_with_first_entry(directory: Path) -> bool:
 
 
 def read_log(directory: Path, after: int) -> RaftLog:
-    """Read the entries behind index `after`. Raises `RaftLogDamage` and `OSError`."""
+    """Read the entries after index `after`. Raises `RaftLogDamage` and `OSError`."""
     entries = _Entries(after, directory)
-    committed = 0
+    state, metadata, last = RaftHardState(), WalMetadata(), RaftEntry()
     broken_end = ""
     for place, record in _records(_files(directory, after)):
         try:
             if record is None:
                 broken_end = place
             elif record.type == _STATE:
-                committed = decode(RaftHardState, record.data).commit
+                state = decode(RaftHardState, record.data)
+            elif record.type == _METADATA:
+                metadata = decode(WalMetadata, record.data)
             elif record.type == _ENTRY:
-                entries.put(decode(RaftEntry, record.data), place)
+                last = decode(RaftEntry, record.data)
+                entries.put(last, place)
         except ProtoError as error:
             raise RaftLogDamage(f"{place} cannot be read: {error}") from error
-    return RaftLog(entries.kept[: entries.count], committed, broken_end)
+    return RaftLog(
+        entries.kept[: entries.count],
+        state.commit,
+        broken_end,
+        state.term,
+        (last.Term, last.Index),
+        metadata.NodeID,
+        metadata.ClusterID,
+    )
 
 
 class _Entries:

@@ -15,6 +15,20 @@ class WalRecord:
     data: bytes = bytes_(3)
 
 
+@message("etcdserverpb.Metadata")
+class WalMetadata:
+    NodeID: int = uint64(1)
+    ClusterID: int = uint64(2)
+
+
+@message("raftpb.ConfChange")
+class RaftConfChange:
+    """A membership change. `context` is the member as JSON."""
+
+    type: int = uint64(2)
+    context: bytes = bytes_(4)
+
+
 @message("raftpb.Entry")
 class RaftEntry:
     """An entry of the log. `Type` is 0 for a request, else a change of the members."""

@@ -11,6 +11,9 @@ import bcrypt
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.api.schema import fields_of
+from trioetcd.storage.auth.access import AuthInfo
+from trioetcd.storage.auth.records import ROOT_USER
+from trioetcd.storage.etcd_files.apply_rules import UnknownOutcome, was_permitted
 from trioetcd.storage.etcd_files.raft_messages import InternalRaftRequest, RaftEntry, RequestHeader
 from trioetcd.storage.etcd_files.v2_store import V2Snapshot, restore_v2, v2_request
 from trioetcd.storage.internal_ops import LeasesRemaining
@@ -20,11 +23,9 @@ from trioetcd.storage.requests import Proposal, RaftRequest
 _NO_OPERATION: Final = frozenset(("header", "ID"))
 _OPERATIONS: Final = tuple(one.name for one in fields_of(InternalRaftRequest) if one.name not in _NO_OPERATION)
 
-_APPLIED_AT_ONCE: Final = 1000
-
 
 class EntryDamage(Exception):
-    """An entry of the log cannot be read; the message says which."""
+    """A WAL entry cannot be replayed."""
 
 
 def replay(machine: StateMachine, entries: Iterable[RaftEntry], v2: V2Snapshot) -> None:
@@ -34,30 +35,34 @@ def replay(machine: StateMachine, entries: Iterable[RaftEntry], v2: V2Snapshot) 
     """
     restore_v2(machine.v2, v2)
     applied = machine.applied.index
-    batch = []
     for entry in entries:
         request = v2_request(entry.Data)
         if request is not None and entry.Index > v2.index:
             machine.v2.apply(request)
         if entry.Index > applied:
             has_proposal = request is None and entry.Type == 0 and entry.Data
-            batch.append(Committed(entry.Index, entry.Term, _proposal(entry) if has_proposal else None))
-        if len(batch) == _APPLIED_AT_ONCE:
-            machine.apply(batch)
-            batch = []
-    machine.apply(batch)
+            machine.apply([Committed(entry.Index, entry.Term, _proposal(machine, entry) if has_proposal else None)])
 
 
-def _proposal(entry: RaftEntry) -> Proposal | None:
+def _proposal(machine: StateMachine, entry: RaftEntry) -> Proposal | None:
     try:
         request = decode(InternalRaftRequest, entry.Data)
     except ProtoError as error:
         raise EntryDamage(f"entry {entry.Index} of etcd's log cannot be read: {error}") from error
     op = next((one for name in _OPERATIONS if (one := getattr(request, name)) is not None), None)
-    if op is None:  # a read, a token, or what a member says of itself
+    if op is None:  # a read, a token, or a member's attributes
         return None
     header = request.header or RequestHeader()
-    return Proposal(entry.Index, (RaftRequest(_own(op, entry.Term), header.username, header.auth_revision),))
+    try:
+        if not was_permitted(machine, AuthInfo(header.username, header.auth_revision), op):
+            return None
+    except UnknownOutcome as error:
+        raise EntryDamage(
+            f"entry {entry.Index} of etcd's WAL is {error}, which only some etcd releases accept. Start etcd on this "
+            "directory so that it applies the entry, wait until it is healthy, stop it with SIGTERM, and try again"
+        ) from error
+    # Applied as root, because the state machine's own permission checks are stricter than etcd's.
+    return Proposal(entry.Index, (RaftRequest(_own(op, entry.Term), ROOT_USER, machine.auth.revision),))
 
 
 def _own(op: object, term: int) -> object:

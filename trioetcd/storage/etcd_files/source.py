@@ -37,6 +37,14 @@ class Source(NamedTuple):
     database: BoltReader
     log: RaftLog
     v2: V2Snapshot
+    wal_directory: Path | None = None
+    """None if the source is a single file."""
+
+    @property
+    def last_entry(self) -> tuple[int, int]:
+        """The term and index by which Raft decides which of two logs is more up to date."""
+        applied = position(self.database)
+        return max(self.log.last, (applied.term, applied.index))
 
 
 @contextmanager
@@ -52,8 +60,13 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
         with unused(file), BoltReader(file) as database:
             wal_directory = wal_directory or file.parent.parent / "wal"
             v2, applied = newest_snapshot(file.parent), position(database).index
+            if v2.index > applied and (received := file.with_name(f"{v2.index:016x}.snap.db")).exists():
+                raise SourceRefused(f"etcd stopped while installing {received}: start it once, or use another member")
             has_later = v2.index > 0 or begins_with_first_entry(wal_directory)  # a copy may lack the snapshot file
-            yield Source(database, read_log(wal_directory, min(v2.index, applied) if has_later else applied), v2)
+            log = read_log(wal_directory, min(v2.index, applied) if has_later else applied)
+            if not log.member_id:
+                raise SourceRefused(f"the WAL in {wal_directory} is empty or was not written by etcd")
+            yield Source(database, log, v2, wal_directory)
         return
     with unused(path), BoltReader(path) as database:
         if check_hash:
@@ -68,7 +81,7 @@ def unused(file: Path) -> Iterator[None]:
         try:
             fcntl.flock(locked, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise SourceInUse(f"{file} is in use: stop that etcd, or save a snapshot and take that") from error
+            raise SourceInUse(f"{file} is in use: stop etcd first") from error
         except OSError as error:  # a file system without locks, where no etcd runs
             if error.errno not in _NO_LOCKS:
                 raise

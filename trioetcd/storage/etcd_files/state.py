@@ -65,20 +65,20 @@ def position(database: BoltReader) -> Position:
     return Position(_number(meta, b"consistent_index"), _number(meta, b"term"))
 
 
-def engine_pairs(database: BoltReader, *, has_marks: bool = False) -> Iterator[tuple[bytes, bytes]]:
+def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the engine's pairs in order. Raises `StateDamage` and `BoltDamage`.
 
-    `etcdutl snapshot restore --bump-revision` marks the new revision by a version without a key. It is left out,
-    unless `has_marks`: etcd hashes it.
+    `etcdutl snapshot restore --bump-revision` records the new revision under the empty key, which clients cannot
+    read. That record is kept, because it is part of etcd's hash.
     """
     others = sorted([*_alarms(database), *_leases(database), *_meta(database), *_auth(database)])
     yield from (pair for pair in others if pair[0] < REVISION_PREFIX)
-    yield from _versions(database, has_marks=has_marks)
+    yield from _versions(database)
     yield from (pair for pair in others if pair[0] > REVISION_PREFIX)
     yield from database.items(OWN_BUCKET)  # all behind the others
 
 
-def _versions(database: BoltReader, *, has_marks: bool) -> Iterator[tuple[bytes, bytes]]:
+def _versions(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     unpack = RECORD_KEY.unpack_from
     for key, raw in database.items(b"key"):
         try:
@@ -86,8 +86,6 @@ def _versions(database: BoltReader, *, has_marks: bool) -> Iterator[tuple[bytes,
             kv = decode(m.KeyValue, raw)
         except (ValueError, ProtoError, LookupError) as error:
             raise StateDamage(f"the version of a key at revision {key.hex()} cannot be read: {error}") from error
-        if not kv.key and not has_marks:
-            continue
         if len(key) > REVISION_BYTES:
             yield record_key(revision(main, sub, tombstone=True)), encode_tombstone(main, kv.key)
         else:
@@ -121,17 +119,25 @@ def _alarms(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
 
 def _auth(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     for key, raw in database.items(b"authUsers"):
-        user = _decode(m.User, raw, f"user {key.decode(errors='replace')}")
+        user = _decode(m.User, raw, f"user {key!r}")
         no_password = user.options is not None and user.options.no_password
-        stored = User(user.name.decode(), user.password, no_password, tuple(sorted(user.roles)))
+        stored = User(_name("user", user.name), user.password, no_password, tuple(sorted(user.roles)))
         yield user_key(stored.name), encode_auth_record(stored)
     for key, raw in database.items(b"authRoles"):
-        role = _decode(m.Role, raw, f"role {key.decode(errors='replace')}")
+        role = _decode(m.Role, raw, f"role {key!r}")
         grants = tuple(Grant(one.permType, one.key, one.range_end) for one in role.keyPermission)
-        yield role_key(role.name.decode()), encode_auth_record(Role(role.name.decode(), grants))
+        name = _name("role", role.name)
+        yield role_key(name), encode_auth_record(Role(name, grants))
     auth = dict(database.items(b"auth"))
     if auth:
         yield AUTH_CONFIG, msgpack.packb((auth.get(b"authEnabled") == b"\1", _number(auth, b"authRevision")))
+
+
+def _name(kind: str, raw: bytes) -> str:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError as error:
+        raise StateDamage(f"the {kind} name {raw!r} is not valid UTF-8: delete that {kind} in etcd first") from error
 
 
 def _number(bucket: dict[bytes, bytes], name: bytes) -> int:

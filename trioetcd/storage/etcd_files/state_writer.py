@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import groupby
+from itertools import chain, groupby
 from operator import itemgetter
 from struct import Struct
 from typing import Final
@@ -17,6 +17,8 @@ from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
 from trioetcd.storage.etcd_files.state import OWN_BUCKET, RECORD_KEY
 from trioetcd.storage.mvcc.etcd_records import etcd_records
+from trioetcd.storage.mvcc.records import encode_tombstone
+from trioetcd.storage.mvcc.revision import record_key, revision
 from trioetcd.storage.schema import (
     ALARM_PREFIX,
     AUTH_CONFIG,
@@ -28,9 +30,13 @@ from trioetcd.storage.schema import (
     POSITION,
     REVISION_PREFIX,
     V2_PREFIX,
+    prefix_end,
 )
 
 Pairs = Iterable[tuple[bytes, bytes]]
+
+_STORAGE_VERSION: Final = b"3.6.0"
+"""etcd 3.7 did not change the schema, and etcd 3.6 refuses a database with a newer version."""
 
 _NUMBER: Final = Struct(">Q")
 _LEASE_ID: Final = Struct(">q")
@@ -44,7 +50,8 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     """
     written = set()
     small: dict[bytes, dict[bytes, bytes]] = {name: {} for name in _SMALL_BUCKETS}
-    for prefix, group in _groups(pairs):
+    small[b"meta"][b"storageVersion"] = _STORAGE_VERSION
+    for prefix, group in _groups(_with_current_revision(pairs)):
         if prefix in _LARGE_BUCKETS:
             name, translate = _LARGE_BUCKETS[prefix]
             yield from writer.bucket(name, translate(group))
@@ -57,6 +64,26 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
     for name in _ALWAYS_THERE - written:
         yield from writer.bucket(name, ())
     yield writer.finish()
+
+
+def _with_current_revision(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
+    """Add a tombstone of the empty key if the compact revision is newer than every record.
+
+    etcdutl takes a snapshot's revision from its last record. A tombstone at the compact revision is not hashed.
+    """
+    remaining, end = iter(pairs), prefix_end(REVISION_PREFIX)
+    compacted, last = 0, b""
+    for pair in remaining:
+        if pair[0] >= end:
+            remaining = chain((pair,), remaining)
+            break
+        last = pair[0]
+        if last == META_COMPACT_SCHEDULED:
+            compacted = int.from_bytes(pair[1], "big", signed=True)
+        yield pair
+    if compacted > 1 and last < record_key(revision(compacted, 0)):
+        yield record_key(revision(compacted, 0, tombstone=True)), encode_tombstone(compacted, b"")
+    yield from remaining
 
 
 def _groups(pairs: Pairs) -> Iterator[tuple[bytes, Pairs]]:

@@ -406,8 +406,14 @@ class Versions:
         self.compaction.schedule(main, self.index if self._in_deletion is None else self._in_deletion.base)
 
     def skip_revisions(self, count: int) -> None:
-        """Go on so many revisions later, and give up the history up to there."""
+        """Advance the revision by `count` and compact the history up to it.
+
+        Like etcdutl, record the new revision under the empty key, so that snapshots and hashes match etcd's.
+        """
         self.revision += count
+        rev = self.revision << MAIN_SHIFT
+        self.index.add(b"", rev)
+        self._writes.put(record_key(rev), encode_record(0, 0, 0, 0, b"", b""))
         self.compact(self.revision)
 
 

@@ -1,0 +1,310 @@
+"""Switching between a real etcd and trioetcd loses no acknowledged write."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from contextlib import suppress
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from tests.clients.etcdctl import released_etcdctl
+from tests.harness.programs import program
+from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, lone_member, running
+from tests.process.client import b64, call, everything, put
+from tests.process.test_backup import save
+from trioetcd.api import messages as m
+from trioetcd.cli import main
+from trioetcd.cli.files.conversion import convert_in_place
+from trioetcd.cli.files.stopped import stopped_member
+from trioetcd.client import blocking
+from trioetcd.config import MemberConfig
+from trioetcd.log import null_logger
+from trioetcd.storage.filesystem import OsFileSystem
+
+pytestmark = pytest.mark.process
+
+each_etcd = pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
+
+WAL_ONLY = ["--backend-batch-interval=1h"]
+"""Keeps recent writes out of etcd's database, so that only its WAL has them after a kill."""
+
+
+def run(*args: object) -> Result:
+    return CliRunner().invoke(main, [*map(str, args)], catch_exceptions=False)
+
+
+def switched(server: Server, kind: str) -> Server:
+    """The same flags and data directory with another program."""
+    flags = server.command[len(command_of(server.kind)) :]
+    return replace(server, kind=kind, command=[*command_of(kind), *flags], process=None)
+
+
+def restore_flags(server: Server) -> list[str]:
+    return [flag for flag in server.command if flag.startswith(("--name=", "--data-dir=", "--wal-dir=", "--initial-"))]
+
+
+def etcdutl(kind: str, *args: object) -> bytes:
+    path = program("etcdutl") if kind == "newest-etcd" else released_etcdctl().with_name("etcdutl")
+    return subprocess.run([path, *map(str, args)], check=True, capture_output=True).stdout
+
+
+def failed_start(server: Server) -> str:
+    done = subprocess.run(server.command, capture_output=True, text=True, timeout=60, cwd=REPOSITORY, check=False)
+    assert done.returncode
+    return done.stderr
+
+
+def files(directory: Path) -> dict[Path, tuple[int, int]]:
+    found = {path.relative_to(directory): path.stat() for path in directory.rglob("*") if path.is_file()}
+    return {path: (status.st_size, status.st_mtime_ns) for path, status in found.items()}
+
+
+@each_etcd
+def test_etcd_does_not_touch_our_data_directory(kind: str, tmp_path: Path) -> None:
+    member = lone_member("trioetcd", tmp_path)
+    with running(member):
+        put(member, "a", "1")
+    before = files(member.data_dir)
+    failed_start(switched(member, kind))
+    assert files(member.data_dir) == before
+
+
+def test_a_wal_that_etcd_truncated_is_recovered_as_the_error_says(tmp_path: Path) -> None:
+    member = lone_member("trioetcd", tmp_path / "with space")
+    with running(member):
+        put(member, "a", "1")
+    (member.data_dir / "proxy").rmdir()  # as version 0.2.0 left the directory
+    failed_start(switched(member, "newest-etcd"))
+    (command,) = re.findall(r"`(mv .*\.wal\.broken.*)`", failed_start(member))
+    assert command in run("check", member.data_dir).output
+    assert "belongs to trioetcd" in run("utl", "import", member.data_dir, "--data-dir", tmp_path / "new").output
+    subprocess.run(command, shell=True, check=True)
+    with running(member):
+        assert everything(member) == (2, {"a": ("1", 2)})
+    assert (member.data_dir / "proxy").is_dir()
+
+
+def enable_auth(etcd: Server) -> None:
+    call(etcd, "/v3/auth/user/add", {"name": "root", "password": "root"})
+    call(etcd, "/v3/auth/user/grant", {"user": "root", "role": "root"})
+    call(etcd, "/v3/auth/enable", {})
+
+
+def keys_as_root(server: Server) -> list[m.KeyValue]:
+    with blocking.connect([f"127.0.0.1:{server.client_port}"], credentials=("root", "root")) as client:
+        return client.get("", prefix=True).kvs
+
+
+def test_import_keeps_a_key_whose_lease_was_granted_without_a_token(tmp_path: Path) -> None:
+    etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
+    with running(etcd):
+        enable_auth(etcd)
+        call(etcd, "/v3/lease/grant", {"ID": "7", "TTL": "1000"})
+        with blocking.connect([f"127.0.0.1:{etcd.client_port}"], credentials=("root", "root")) as client:
+            client.put("leased", "1", lease=7)
+        with pytest.raises(RuntimeError, match="user name is empty"):
+            put(etcd, "rejected", "1")
+        etcd.kill()
+    assert run("utl", "import", etcd.data_dir, *restore_flags(member)).exit_code == 0
+    with running(member):
+        assert [(kv.key, kv.lease) for kv in keys_as_root(member)] == [(b"leased", 7)]
+
+
+def test_import_refuses_to_guess_what_depends_on_the_patch_release(tmp_path: Path) -> None:
+    etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
+    with running(etcd):
+        enable_auth(etcd)
+        nested = {"request_txn": {"success": [{"request_put": {"key": b64("nested")}}]}}
+        call(etcd, "/v3/kv/txn", {"success": [nested]})
+        etcd.kill()
+    result = run("utl", "import", etcd.data_dir, *restore_flags(member))
+    assert (result.exit_code, "stop it with SIGTERM" in result.output) == (1, True)
+    with running(etcd):
+        expected = keys_as_root(etcd)
+    assert run("utl", "import", etcd.data_dir, *restore_flags(member)).exit_code == 0
+    with running(member):
+        assert keys_as_root(member) == expected != []
+
+
+def test_import_and_export_use_the_most_recent_of_several_directories(tmp_path: Path) -> None:
+    old, new = cluster_of("etcd", tmp_path / "old", count=3), lone_member("trioetcd", tmp_path)
+    with running(*old):
+        old[0].stop()
+        put(old[1], "missed by the first member", "1")
+    assert run("utl", "import", old[0].data_dir, old[1].data_dir, *restore_flags(new)).exit_code == 0
+    stale = shutil.copytree(new.data_dir, tmp_path / "stale")
+    with running(new):
+        assert put(new, "missed by the copy", "1") == 3
+    assert run("utl", "export", stale, new.data_dir, tmp_path / "back").exit_code == 0
+    assert json.loads(run("utl", "snapshot", "status", tmp_path / "back", "-w=json").output)["totalKey"] == 2
+
+
+def test_a_bumped_revision_has_etcds_hash_and_survives_a_snapshot(tmp_path: Path) -> None:
+    source = lone_member("newest-etcd", tmp_path / "source")
+    with running(source):
+        put(source, "a", "1")
+        save(source, tmp_path / "snap")
+    restore = ("snapshot", "restore", tmp_path / "snap", "--bump-revision=1000000", "--mark-compacted")
+    etcd = lone_member("newest-etcd", tmp_path / "etcd")
+    restored, imported = (lone_member("trioetcd", tmp_path / name) for name in ("restored", "imported"))
+    etcdutl(etcd.kind, *restore, *restore_flags(etcd))
+    assert run("utl", *restore, *restore_flags(restored)).exit_code == 0
+    assert run("utl", "import", etcd.data_dir, *restore_flags(imported)).exit_code == 0
+
+    def observe(server: Server) -> list[object]:
+        save(server, server.directory / "saved")
+        status = json.loads(etcdutl(etcd.kind, "snapshot", "status", server.directory / "saved", "-w=json"))
+        assert status["revision"] == 1_000_002
+        assert server is etcd or status["version"] == "3.6.0"
+        revision = put(server, "b", "1")
+        with (
+            blocking.connect([f"127.0.0.1:{server.client_port}"]) as client,
+            client.watch("", prefix=True, start_revision=1_000_002) as watch,
+        ):
+            first = next(iter(watch)).kv
+        before = call(server, "/v3/maintenance/hashkv", {})["hash"]
+        put(server, "c", "1")
+        call(server, "/v3/kv/compaction", {"revision": revision, "physical": True})
+        return [first, before, call(server, "/v3/maintenance/hashkv", {})["hash"], everything(server)]
+
+    with running(etcd, restored, imported):
+        assert observe(etcd) == observe(restored) == observe(imported)
+
+
+# -- conversion in place
+
+
+def identity(server: Server) -> tuple[object, ...]:
+    listed = call(server, "/v3/cluster/member/list", {})
+    return listed["header"]["cluster_id"], listed["header"]["member_id"], listed["members"]
+
+
+@each_etcd
+def test_a_single_member_is_converted_and_etcd_still_runs_on_the_original(kind: str, tmp_path: Path) -> None:
+    etcd = lone_member(kind, tmp_path, extra=WAL_ONLY)
+    member = switched(etcd, "trioetcd")
+    member.command = [*member.command, "--initial-cluster-token=ignored", "--initial-cluster-state=existing"]
+    with running(etcd):
+        assert "is in use" in failed_start(member)
+        put(etcd, "a", "1")
+        before = everything(etcd), identity(etcd)
+        etcd.kill()
+    with running(member):
+        assert (everything(member), identity(member)) == before
+        put(member, "b", "2")
+    failed_start(etcd)
+    etcd.command = [*etcd.command, f"--data-dir={etcd.data_dir / 'etcd-original'}"]
+    with running(etcd):
+        assert (everything(etcd), identity(etcd)) == before
+
+
+@each_etcd
+def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -> None:
+    source = lone_member(kind, tmp_path / "source")
+    with running(source):
+        put(source, "a", "1")
+        save(source, tmp_path / "snap")
+    members = cluster_of("trioetcd", tmp_path, count=3)
+    for member in members:
+        etcdutl(kind, "snapshot", "restore", tmp_path / "snap", *restore_flags(member))
+        member.command = [flag for flag in member.command if not flag.startswith("--initial-cluster=")]
+    with running(*members):
+        assert [put(member, member.name, "1") for member in members] == [3, 4, 5]
+        assert set(everything(members[2])[1]) == {"a", "m1", "m2", "m3"}
+
+
+@each_etcd
+def test_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: Path) -> None:
+    cluster = cluster_of(kind, tmp_path, count=2, extra=WAL_ONLY)
+    with running(*cluster):
+        put(cluster[0], "a", "1")
+        for server in cluster:
+            server.kill()
+    member = switched(cluster[0], "trioetcd")
+    before = files(member.data_dir / "member")
+    assert re.search("cluster of 2 members.*trioetcd utl import", failed_start(member))
+    assert files(member.data_dir / "member") == before
+    assert not (member.data_dir / "proxy").exists()
+    member.command = [*member.command, "--force-new-cluster"]
+    with running(member):
+        assert put(member, "b", "1") == 3
+
+
+class Crash(BaseException):
+    pass
+
+
+class CrashingFileSystem(OsFileSystem):
+    """Crashes at a directory sync, which follows every step of a conversion."""
+
+    def __init__(self, syncs: int) -> None:
+        self.syncs = syncs
+
+    def sync_directory(self, path: Path, /) -> None:
+        self.syncs -= 1
+        if self.syncs < 0:
+            raise Crash
+
+
+@pytest.fixture(scope="module")
+def killed_etcd(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    etcd = lone_member("etcd", tmp_path_factory.mktemp("killed"), extra=WAL_ONLY)
+    with running(etcd):
+        put(etcd, "a", "1")
+        etcd.kill()
+    for path in (etcd.data_dir / "member" / "wal").iterdir():
+        os.truncate(path, 65536)  # the rest is preallocated space
+    return etcd.data_dir
+
+
+def assert_converted(config: MemberConfig) -> None:
+    member = stopped_member(config.data_dir, config.wal_dir)
+    with member.held(), member.open_newest_state() as machine:
+        assert machine.store.get(b"a").value == b"1"
+
+
+@pytest.mark.parametrize("separate_wal", [False, True])
+def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path: Path, separate_wal: bool) -> None:
+    root = tmp_path / "root"
+    config = MemberConfig(data_dir=root / "data", wal_dir=root / "wal" if separate_wal else None)
+    for step in count():
+        shutil.copytree(killed_etcd, config.data_dir)
+        (config.data_dir / "member" / "wal").rename(config.wal_directory)
+        before = files(config.data_dir / "member"), files(config.wal_directory)
+        crashing = CrashingFileSystem(step)
+        with suppress(Crash):
+            convert_in_place(config, crashing, null_logger())
+        assert (config.data_dir / "proxy").exists(), "etcd must not start on a half-converted directory"
+        convert_in_place(config, OsFileSystem(), null_logger())
+        assert_converted(config)
+        original = config.data_dir / "etcd-original" / "member"
+        assert (files(original), files(root / "wal" / "etcd-original" if separate_wal else original / "wal")) == before
+        assert not list(root.rglob("trioetcd-convert*"))
+        shutil.rmtree(root)
+        if crashing.syncs >= 0:
+            break
+    assert step > 10
+
+
+def test_a_restore_script_may_replace_only_the_member_directory(killed_etcd: Path, tmp_path: Path) -> None:
+    config = MemberConfig(data_dir=tmp_path)
+    for _ in range(2):
+        shutil.copytree(killed_etcd / "member", tmp_path / "member")
+        convert_in_place(config, OsFileSystem(), null_logger())
+        assert_converted(config)
+        shutil.rmtree(tmp_path / "member")
+    assert files(tmp_path / "etcd-original") == files(tmp_path / "etcd-original.1") == files(killed_etcd)
+
+
+def test_an_emptied_etcd_wal_is_not_imported_as_if_it_had_no_writes(killed_etcd: Path, tmp_path: Path) -> None:
+    (segment,) = shutil.copytree(killed_etcd, tmp_path / "etcd").glob("member/wal/*.wal")
+    segment.write_bytes(b"")
+    assert "is empty" in run("utl", "import", tmp_path / "etcd", "--data-dir", tmp_path / "new").output

@@ -1,0 +1,40 @@
+"""Atomic replacement of a command's output file."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from io import BufferedIOBase
+from pathlib import Path
+
+from trioetcd.storage.filesystem import OsFile, OsFileSystem
+
+
+@contextmanager
+def output_file(path: Path, *, keep_mode: bool = False) -> Iterator[BufferedIOBase]:
+    """Yield a file that durably replaces `path` if the block succeeds. Otherwise `path` is left as it was.
+
+    Only its owner can read the new file, unless `keep_mode` copies the permissions of the file it replaces. Symlinks
+    are followed. A pipe or device is written to directly.
+    """
+    if path.exists() and not path.is_file():
+        with path.open("wb") as stream:
+            yield stream
+        return
+    path = path.resolve()
+    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
+    temporary = Path(name)
+    try:
+        with os.fdopen(descriptor, "w+b") as file:
+            yield file
+            file.flush()
+            OsFile(descriptor).sync()
+        if keep_mode and path.exists():
+            shutil.copymode(path, temporary)
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)
+    OsFileSystem().sync_directory(path.parent)
