@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, asynccontextmanager
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, runtime_checkable
 
 import trio
 
@@ -47,6 +47,13 @@ class StreamingCall(Protocol):
         ...
 
 
+@runtime_checkable
+class OpensCalls(Protocol):
+    """A service method that provides its own calls, as the proxy does to pipeline keep-alives."""
+
+    def open_call(self, context: CallContext) -> AbstractAsyncContextManager[StreamingCall]: ...
+
+
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
 AnswerMethod = Callable[[Any, CallContext], Awaitable[object]]
@@ -58,6 +65,8 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
     method = services.method(rpc)
     if method is None:
         return None
+    if isinstance(method, OpensCalls):
+        return method.open_call
     if rpc.name == "Watch":
         return _watch_opener(method)
     opener = _answer_opener(method) if rpc.client_streaming else _many_answers_opener(method)
