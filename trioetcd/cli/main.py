@@ -11,12 +11,15 @@ import gc
 import sys
 
 import click
-from click.shell_completion import get_completion_class
+from click.shell_completion import add_completion_class, get_completion_class
 
 from trioetcd import __version__
 from trioetcd.cli.commands import Commands
+from trioetcd.cli.ctl.shells import Bash, Fish
 
 atexit.register(gc.freeze)  # the last collection looks for garbage in all modules, which takes 20 ms of each command
+add_completion_class(Bash)
+add_completion_class(Fish)
 
 
 def version_lines() -> str:

@@ -23,6 +23,7 @@ import trio
 
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.client import AuthFailed, Client, EtcdError
 from trioetcd.client.blocks import sole_error
@@ -166,5 +167,5 @@ def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 def _end(message: str, code: int) -> None:
-    click.echo(click.style("Error:", fg="red", bold=True) + f" {message}", err=True)
+    click.echo(click.style("Error:", fg="red", bold=True) + f" {escape_text(message)}", err=True)
     sys.exit(code)

@@ -10,6 +10,7 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.output.terminal import escape_line
 
 _SEPARATOR: Final = b"/"
 
@@ -36,5 +37,5 @@ async def usage(call: Call, prefix: str) -> None:
         sizes[group] += len(pair.key) + len(pair.value)
         counts[group] += 1
     for group, size in sizes.most_common():
-        click.echo(f"{size:>14,} {counts[group]:>10,}  {os.fsdecode(group)}")
+        click.echo(f"{size:>14,} {counts[group]:>10,}  {escape_line(os.fsdecode(group))}")
     click.echo(f"{sizes.total():>14,} {counts.total():>10,}  all")

@@ -14,6 +14,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Call, connected, unbounded
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.output.display import AtEndpoint, Health
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, CtlGroup
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.client import Client, EtcdError, PermissionDenied
@@ -93,7 +94,7 @@ async def _each(
                 found.append(AtEndpoint(one, await ask(client)))
         except EtcdError as error:
             is_complete = False
-            click.echo(f"Failed to get the {what} of endpoint {one} ({error.message})", err=True)
+            click.echo(escape_text(f"Failed to get the {what} of endpoint {one} ({error.message})"), err=True)
     return found, is_complete
 
 
@@ -158,9 +159,12 @@ async def defrag(call: Call, *, cluster: bool) -> None:
         except EtcdError as error:
             is_complete = False
             seconds = trio.current_time() - started
-            click.echo(f"Failed to defragment etcd member[{one}]. took {seconds:.6f}s. ({error.message})", err=True)
+            click.echo(
+                escape_text(f"Failed to defragment etcd member[{one}]. took {seconds:.6f}s. ({error.message})"),
+                err=True,
+            )
         else:
-            click.echo(f"Finished defragmenting etcd member[{one}]. took {trio.current_time() - started:.6f}s")
+            call.display.line(f"Finished defragmenting etcd member[{one}]. took {trio.current_time() - started:.6f}s")
     if not is_complete:
         sys.exit(1)
 

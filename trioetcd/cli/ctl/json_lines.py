@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_text import lease_text
+from trioetcd.cli.ctl.output.terminal import escape_line
 
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))
 _LEASE_FIELDS: Final = frozenset(("lease", "ttl"))
@@ -48,7 +49,7 @@ def key_line(pair: m.KeyValue) -> str:
     fields = _bytes_field("key", pair.key) | _bytes_field("value", pair.value)
     if pair.lease:
         fields["lease"] = lease_text(pair.lease)
-    return json.dumps(fields, ensure_ascii=False)
+    return escape_line(json.dumps(fields, ensure_ascii=False))
 
 
 def _bytes_field(name: str, data: bytes) -> dict[str, str]:

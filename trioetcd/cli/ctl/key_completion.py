@@ -1,8 +1,9 @@
-"""The keys of a cluster, offered by the shell's completion."""
+"""Shell completion of keys and values."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 
 import click
 import trio
@@ -17,24 +18,33 @@ _KEYS_MAX = 1000
 
 
 def complete_key(context: click.Context, _: click.Parameter, begun: str) -> list[CompletionItem]:
-    """The keys that begin so, up to the next slash."""
+    """Return the keys with the prefix `begun`, each cut after its next slash."""
     start = os.fsencode(begun)
     request = m.RangeRequest(
         key=start or FROM_KEY, range_end=prefix_end(start), limit=_KEYS_MAX, keys_only=True, serializable=True
     )
-    keys = [up_to_slash(pair.key, len(start)) for pair in _answer(context, request)]
-    return [CompletionItem(os.fsdecode(key)) for key in dict.fromkeys(keys)]
+    keys = [up_to_slash(pair.key, len(start)) for pair in _fetch(context, request)]
+    return _candidates(map(os.fsdecode, dict.fromkeys(keys)))
 
 
 def complete_value(context: click.Context, _: click.Parameter, begun: str) -> list[CompletionItem]:
-    """The present value of the key before it, to be edited."""
+    """Return the current value of the key argument, so that the user can edit it."""
     request = m.RangeRequest(key=os.fsencode(context.params.get("key") or ""), serializable=True)
-    values = [os.fsdecode(pair.value) for pair in _answer(context, request)]
-    return [CompletionItem(value) for value in values if value.startswith(begun)]
+    values = [os.fsdecode(pair.value) for pair in _fetch(context, request)]
+    return _candidates(value for value in values if value.startswith(begun))
 
 
-def _answer(context: click.Context, request: m.RangeRequest) -> list[m.KeyValue]:
-    """Return the answer, or nothing when there is none at once: a shell has no place for an error."""
+def _candidates(words: Iterable[str]) -> list[CompletionItem]:
+    """Omit the words that quoting cannot make safe.
+
+    Control characters would break the line-based completion protocol or reach the terminal. A leading `-` would turn
+    the word into an option, and fish does not quote a leading `~`.
+    """
+    return [CompletionItem(word) for word in words if word and word.isprintable() and word[0] not in "-~"]
+
+
+def _fetch(context: click.Context, request: m.RangeRequest) -> list[m.KeyValue]:
+    """Return the matching keys, or none after an error or timeout, because completion cannot display errors."""
     given = context.params.get("global_endpoints") or os.environ.get("ETCDCTL_ENDPOINTS") or "127.0.0.1:2379"
     endpoints = [part.strip() for part in str(given).split(",") if part.strip()]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 
 from trioetcd.api import messages as m
@@ -50,10 +52,18 @@ async def add(call: Call, name: str, more: tuple[str, ...], peer_urls: str, *, l
     if call.display.is_simple:
         new = added.member.ID if added.member is not None else 0
         named = [(name if new == one.ID else one.name, url) for one in added.members for url in one.peerURLs]
-        click.echo(f'\nETCD_NAME="{name}"')
-        click.echo(f'ETCD_INITIAL_CLUSTER="{",".join(f"{who}={url}" for who, url in named)}"')
-        click.echo(f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{peer_urls}"')
-        click.echo('ETCD_INITIAL_CLUSTER_STATE="existing"')
+        variables = {
+            "ETCD_NAME": name,
+            "ETCD_INITIAL_CLUSTER": ",".join(f"{who}={url}" for who, url in named),
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS": peer_urls,
+            "ETCD_INITIAL_CLUSTER_STATE": "existing",
+        }
+        call.display.lines(["", *(f"{variable}={_double_quoted(value)}" for variable, value in variables.items())])
+
+
+def _double_quoted(text: str) -> str:
+    """Quote for a shell: scripts source these lines, and other members chose their own names."""
+    return '"' + re.sub(r'[\\"$`]', r"\\\g<0>", text) + '"'
 
 
 @member.command(needs="member ID is not provided")

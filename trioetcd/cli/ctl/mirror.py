@@ -17,6 +17,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Call, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
 from trioetcd.client import (
     Client,
@@ -117,7 +118,7 @@ class Target:
                 if not (isinstance(error, _PASSING) or error.message == _TOO_MANY):
                     raise
                 if not is_told:
-                    click.echo(f"the destination refuses, trying again: {error.message}", err=True)
+                    click.echo(f"the destination refuses, trying again: {escape_text(error.message)}", err=True)
                     is_told = True
                 await trio.sleep(self._backoff.next_seconds())
                 continue

@@ -8,6 +8,7 @@ member while one is away, and the new one may have its address.
 
 from __future__ import annotations
 
+import shlex
 from typing import Final
 
 import click
@@ -17,6 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.add_member import RETRY_SECONDS, add_learner, promote, remove
 from trioetcd.cli.ctl.command import Call, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError
 
 ANSWER_SECONDS: Final = 3.0
@@ -31,7 +33,7 @@ class _Progress:
 
     def __call__(self, line: str) -> None:
         if line != self._last:
-            click.echo(line)
+            click.echo(escape_text(line))
             self._last = line
 
 
@@ -53,8 +55,8 @@ async def replace(call: Call, old: str, peer_urls: list[str]) -> None:
     endpoints = ",".join(url for one in added.members for url in one.clientURLs if leaving is None or one != leaving)
     tell(
         "start it on its machine, if it does not run yet:\n"
-        f"  trioetcd join {endpoints or ','.join(call.settings.endpoints)} --name NAME "
-        f"--initial-advertise-peer-urls {','.join(peer_urls)} ...\n"
+        f"  trioetcd join {shlex.quote(endpoints or ','.join(call.settings.endpoints))} --name NAME "
+        f"--initial-advertise-peer-urls {shlex.quote(','.join(peer_urls))} ...\n"
         "at the address of a former member, that one's command does it as well, with an empty data directory"
     )
     await _wait_started(call, added.member.ID)

@@ -15,6 +15,7 @@ import trio
 from trioetcd.cli.ctl.arguments import Unreadable
 from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import CtlGroup, Duration
 from trioetcd.client import Client, EtcdError
@@ -63,7 +64,7 @@ async def save(call: Call, file: Path, every: float | None, keep: int | None) ->
         try:
             await _save(call, file.with_stem(f"{file.stem}-{stamp}"))
         except (EtcdError, Refusal) as error:
-            click.echo(f"Error: {error}", err=True)
+            click.echo(f"Error: {escape_text(str(error))}", err=True)
         else:
             _remove_old(file, keep)
         await trio.sleep_until(started + every)
@@ -92,7 +93,7 @@ async def _save(call: Call, file: Path) -> None:
         part.unlink(missing_ok=True)
     click.echo(f"Snapshot saved at {file}")
     if version:
-        click.echo(f"Server version {version}")
+        click.echo(f"Server version {escape_line(version)}")
 
 
 async def _receive(client: Client, part: trio.Path) -> str:

@@ -15,6 +15,7 @@ from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.endpoints import asked
 from trioetcd.cli.ctl.member_metrics import UNREADABLE, Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.client import EtcdError
 
@@ -63,7 +64,7 @@ async def top(call: Call, interval: float, *, once: bool) -> None:
     """
     once = once or not sys.stdout.isatty()
     members = (await call.client.member_list()).members
-    names = {url: one.name or f"{one.ID:x}" for one in members for url in one.clientURLs}
+    names = {url: escape_line(one.name) or f"{one.ID:x}" for one in members for url in one.clientURLs}
     endpoints = await asked(call, cluster=True)
     before = await _look(call, endpoints)
     if not once:
@@ -115,9 +116,9 @@ def _lines(members: dict[str, tuple[_Look, _Look]], *, is_coloured: bool) -> Ite
         yield f"{colour}{line}{_PLAIN}" if colour else line
     for name, (_, after) in sorted(members.items()):
         if after.error:
-            yield f"{name}: {after.error}"
+            yield f"{name}: {escape_line(after.error)}"
         elif after.status is not None and after.status.errors:
-            yield f"{name}: {', '.join(after.status.errors)}"
+            yield f"{name}: {escape_line(', '.join(after.status.errors))}"
 
 
 def _row(name: str, before: _Look, after: _Look, newest: int) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from trioetcd.cli.ctl.arguments import CtlCommand, Unreadable
 from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key
+from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.txn_text import split
 from trioetcd.client import EtcdError, prefix_end
 
@@ -103,7 +104,7 @@ async def _print_events(
                 for event in response.events:
                     await _run(command, event, _revision(response))
     except EtcdError as error:
-        click.echo(f"watch was canceled ({error.message})", err=True)
+        click.echo(f"watch was canceled ({escape_text(error.message)})", err=True)
         raise Refusal("watch is canceled by the server", 5) from error
 
 

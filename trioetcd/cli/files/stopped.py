@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import click
 
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.refusals import explained
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
@@ -69,7 +70,7 @@ def recover(directories: Sequence[Path]) -> None:
     with ExitStack() as stack:
         candidates = [_candidate(directory, stack) for directory in directories]
     for line in _advice(candidates):
-        click.echo(line)
+        click.echo(escape_line(line))
 
 
 def _candidate(directory: Path, stack: ExitStack) -> _Candidate:
@@ -125,7 +126,7 @@ def dump_log(data_dir: Path, wal_dir: Path | None, first_index: int) -> None:
         )
         for entry in log.contents.entries:
             if entry.index >= first_index:
-                click.echo(f"{entry.index}\t{entry.term}\t{_description(entry)}")
+                click.echo(f"{entry.index}\t{entry.term}\t{escape_line(_description(entry))}")
 
 
 def _description(entry: Entry) -> str:

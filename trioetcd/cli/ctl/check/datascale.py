@@ -14,6 +14,7 @@ from trioetcd.cli.ctl.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_
 from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.member_metrics import UNREADABLE, read_metrics
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client import EtcdError
 
@@ -63,7 +64,7 @@ async def datascale(call: Call, load: str, prefix: str, *, auto_compact: bool, a
     if errors:
         click.echo("FAIL: too many errors")
         for message in dict.fromkeys(errors):
-            click.echo(f"FAIL: ERROR({message}) -> {errors.count(message)}")
+            click.echo(f"FAIL: ERROR({escape_line(message)}) -> {errors.count(message)}")
         sys.exit(Exit.ERROR)
     click.echo(f"PASS: Approximate system memory used : {(after - before) / 2**20:.2f} MB.")
 

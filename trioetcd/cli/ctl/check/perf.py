@@ -15,6 +15,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_prefix
 from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit
+from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client import EtcdError
 
@@ -103,7 +104,7 @@ class _Writer:
         keeps_up = rate / self._load.puts_a_second > 0.9
         is_even, is_quick = deviation <= _DEVIATION_SECONDS_MAX, slowest <= _SLOWEST_SECONDS_MAX
         for message, count in self._errors.items():
-            click.echo(f"FAIL: ERROR({message}) -> {count}")
+            click.echo(f"FAIL: ERROR({escape_line(message)}) -> {count}")
         click.echo(f"PASS: Throughput is {rate} writes/s" if keeps_up else f"FAIL: Throughput too low: {rate} writes/s")
         click.echo(
             f"PASS: Slowest request took {slowest:f}s" if is_quick else f"Slowest request took too long: {slowest:f}s"

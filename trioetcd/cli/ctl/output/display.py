@@ -21,6 +21,7 @@ from trioetcd.api import proto_codec
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output import fields, go_json, simple
 from trioetcd.cli.ctl.output.tables import human_bytes, table
+from trioetcd.cli.ctl.output.terminal import escape_text
 
 
 @dataclass(frozen=True)
@@ -48,6 +49,7 @@ class Display:
         self.write_out = write_out
         self.is_hex = is_hex
         self.is_value_only = False
+        self._is_terminal = sys.stdout.isatty()
         self._terminal_columns = terminal_columns
         """The width of the terminal; 0 is no terminal. Where no format was chosen and there is room, lists are
         tables."""
@@ -64,7 +66,7 @@ class Display:
                 self.line(go_json.dump(go_json.as_go(response, is_hex=self.is_hex and _is_about_members(response))))
             case "protobuf":
                 shown = response.header if isinstance(response, _LEASE_RESPONSES) else response
-                _write(proto_codec.encode(shown))
+                self._write(proto_codec.encode(shown))
             case "fields":
                 self.lines(fields.of(response, is_hex=self.is_hex) or self._unsupported())
             case "table":
@@ -108,8 +110,15 @@ class Display:
             self.line(line)
 
     def line(self, line: bytes | str) -> None:
-        """Print a line; bytes as they are."""
-        _write((line if isinstance(line, bytes) else line.encode("utf-8", "surrogateescape")) + b"\n")
+        """Print a line. A pipe or file receives the exact bytes; on a terminal, control characters are escaped."""
+        self._write((line if isinstance(line, bytes) else line.encode("utf-8", "surrogateescape")) + b"\n")
+
+    def _write(self, data: bytes) -> None:
+        if self._is_terminal:
+            data = escape_text(data.decode("utf-8", "surrogateescape")).encode()
+        sys.stdout.flush()
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
 
     def _show_each(
         self, found: Sequence[AtEndpoint], name: str, head: Sequence[str], rows: Sequence[Sequence[str]]
@@ -139,7 +148,7 @@ class Display:
         if not one.error:
             self.line(f"{one.endpoint} is healthy: successfully committed proposal: took = {one.took}")
         else:
-            click.echo(f"{one.endpoint} is unhealthy: failed to commit proposal: {one.error}", err=True)
+            click.echo(escape_text(f"{one.endpoint} is unhealthy: failed to commit proposal: {one.error}"), err=True)
 
     def _unsupported(self) -> Any:
         raise Refusal(f"{self.write_out} not supported as output format", Exit.BAD_FEATURE)
@@ -209,9 +218,3 @@ def _health_json(one: Health) -> dict[str, Any]:
 
 def _is_about_members(response: object) -> bool:
     return hasattr(response, "members")
-
-
-def _write(data: bytes) -> None:
-    sys.stdout.flush()
-    sys.stdout.buffer.write(data)
-    sys.stdout.buffer.flush()

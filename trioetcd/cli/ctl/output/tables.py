@@ -7,11 +7,14 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Final
 
+from trioetcd.cli.ctl.output.terminal import escape_line
+
 _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Rows in a frame: the head in capitals and centred, the cells to the right."""
+    """Draw a framed table with centered upper-case headings and right-aligned, escaped cells."""
+    rows = [[escape_line(cell) for cell in row] for row in rows]
     titles = [title.upper().replace("_", " ") for title in head]
     widths = [max(map(_width, column)) + 2 for column in zip(titles, *rows, strict=True)]
 

@@ -1,0 +1,180 @@
+"""Keys, values and names from a cluster are never interpreted by the user's shell or terminal."""
+
+from __future__ import annotations
+
+import os
+import pty
+import select
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.harness.servers import lone_member, running
+from tests.harness.tiers import require
+from trioetcd.cli import main
+
+pytestmark = pytest.mark.process
+
+SET_TITLE = "\x1b]0;title\x07\x9b2J"
+SET_TITLE_ESCAPED = r"\x1b]0;title\x07\u009b2J"
+MEMBER_NAME = f'm$(echo)"{SET_TITLE}'
+SYNTAX = "$(touch RAN)`touch RAN`;touch RAN|'\"\\ *?[a]{b,c}!!&>RAN #é"
+KEYS = {
+    "plain/x$(touch RAN)": "",
+    f"syntax/{SYNTAX}": "",
+    "value": SYNTAX,
+    "host:a=b c": "",
+    "two words/$x": "",
+    "line/a\nplain,$(touch RAN)": "",
+    "option": "--endpoints=127.0.0.1:1",
+    "home": "~",
+    f"title/{SET_TITLE}": f"one\n\ttwo{SET_TITLE}",
+}
+# What the user types before Tab and Enter, and the arguments that the command must receive.
+COMPLETIONS = {
+    "get plain/": ["get", "plain/x$(touch RAN)"],
+    "get syntax/": ["get", f"syntax/{SYNTAX}"],
+    "put value ": ["put", "value", SYNTAX],
+    "get host:a=": ["get", "host:a=b c"],
+    "get two\\ words/": ["get", "two words/$x"],
+    "get 'plain/": ["get", "plain/x$(touch RAN)"],
+    'get "plain/': ["get", "plain/x$(touch RAN)"],
+    "get line/": ["get", "line/"],
+    "put option ": ["put", "option"],
+    "put home ": ["put", "home"],
+    "lease gr": ["lease", "grant"],
+}
+SHELLS = {
+    "bash": (["--norc"], "source ./script"),
+    "zsh": (["-f"], "autoload -U compinit; compinit -uD; source ./script"),
+    "fish": (["--no-config", "-C", "set fish_autosuggestion_enabled 0"], "source ./script"),
+}
+# Stands in for the command: completes like the real one, but only records its arguments when it is run.
+RECORDER = f"""#!/bin/sh
+if [ -n "$_TRIOETCD_COMPLETE" ]; then
+    exec {shlex.quote(sys.executable)} -c '
+from trioetcd.cli import main
+from trioetcd.cli.ctl import key_completion
+key_completion._SECONDS_MAX = 60  # the result must not depend on machine load
+main(prog_name="trioetcd")'
+fi
+printf '%s\\0' "$@" > arguments
+echo RECORDED
+"""
+
+
+def ctl(endpoint: str, *arguments: str) -> str:
+    result = CliRunner().invoke(main, ["--endpoints", endpoint, *arguments], color=True)
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    member = lone_member("trioetcd", tmp_path_factory.mktemp("member"))
+    cluster = f"{MEMBER_NAME}=http://127.0.0.1:{member.peer_port}"
+    member.command = [*member.command, f"--name={MEMBER_NAME}", f"--initial-cluster={cluster}"]
+    with running(member):
+        address = f"127.0.0.1:{member.client_port}"
+        for key, value in KEYS.items():
+            ctl(address, "put", "--", key, value)
+        ctl(address, "role", "add", SET_TITLE)
+        yield address
+
+
+@contextmanager
+def shell_session(shell: str, endpoint: str, folder: Path) -> Iterator[int]:
+    (folder / "trioetcd").write_text(RECORDER)
+    (folder / "trioetcd").chmod(0o755)
+    (folder / "script").write_text(CliRunner().invoke(main, ["completion", shell]).stdout)
+    (folder / ".local/share/fish/generated_completions").mkdir(parents=True)  # or fish parses every man page
+    environment = {
+        "PATH": f"{folder}:{os.environ['PATH']}",
+        "HOME": str(folder),
+        "TERM": "dumb",
+        "LANG": "C.UTF-8",
+        "ETCDCTL_ENDPOINTS": endpoint,
+    }
+    options, setup = SHELLS[shell]
+    terminal, device = pty.openpty()
+    command = ["setsid", "--ctty", shell, *options, "-i"]
+    with subprocess.Popen(command, stdin=device, stdout=device, stderr=device, cwd=folder, env=environment) as process:
+        try:
+            enter(terminal, f"{setup}; trioetcd")
+            yield terminal
+        finally:
+            process.kill()
+            os.close(device)
+            os.close(terminal)
+
+
+def enter(terminal: int, line: str) -> None:
+    os.write(terminal, f"{line}\n".encode())
+    shown = b""
+    while b"RECORDED" not in shown:
+        assert select.select([terminal], [], [], 60)[0], f"{line!r} did not run the command: {shown!r}"
+        shown += os.read(terminal, 4096)
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_completed_words_reach_the_command_unchanged(shell: str, endpoint: str, tmp_path: Path) -> None:
+    require(shell)
+    with shell_session(shell, endpoint, tmp_path) as terminal:
+        for typed, expected in COMPLETIONS.items():
+            enter(terminal, f"trioetcd {typed}\t")
+            assert not (tmp_path / "RAN").exists(), typed
+            assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
+
+
+@pytest.mark.parametrize(("typed", "offered"), [("plain/", ""), ("val", "plain,value")])
+def test_a_saved_bash_script_of_an_earlier_release_gets_only_plain_words(
+    endpoint: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
+    environment = {
+        "_TRIOETCD_COMPLETE": "bash_complete",
+        "COMP_WORDS": f"trioetcd\nget\n{typed}",
+        "COMP_CWORD": "2",
+        "ETCDCTL_ENDPOINTS": endpoint,
+    }
+    assert CliRunner().invoke(main, prog_name="trioetcd", env=environment).stdout.strip() == offered
+
+
+@pytest.mark.parametrize("line", ["du title/", "top --once --interval 10ms", "member list -w table"])
+def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
+    shown = ctl(endpoint, *line.split())
+    assert SET_TITLE_ESCAPED in shown
+    assert shown.replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["get --prefix title/", "role list", "role list -w json", "member list", "export", "member replace x http://x:1"],
+)
+def test_a_terminal_receives_no_control_characters(endpoint: str, line: str) -> None:
+    terminal, device = pty.openpty()
+    with os.fdopen(terminal, "rb", buffering=0) as screen, os.fdopen(device, "wb") as output:
+        command = [sys.executable, "-m", "trioetcd", "--endpoints", endpoint, *line.split()]
+        subprocess.run(command, stdout=output, stderr=output, timeout=60, check=False)
+        shown = screen.read(4096).decode()
+    assert "]0;title" in shown
+    assert [part for part in ("\x1b]", "\x07", "\x9b") if part in shown] == []
+
+
+def test_a_pipe_receives_the_exact_value(endpoint: str) -> None:
+    assert ctl(endpoint, "get", "--prefix", "title/", "--print-value-only") == f"one\n\ttwo{SET_TITLE}\n"
+
+
+def test_the_variables_of_member_add_can_be_sourced(endpoint: str) -> None:
+    added, _, variables = ctl(endpoint, "member", "add", "b", "--learner", "--peer-urls=http://127.0.0.1:1").split(
+        "\n", 2
+    )
+    ctl(endpoint, "member", "remove", added.split()[1])
+    script = f'{variables}printf %s "$ETCD_INITIAL_CLUSTER"'
+    assert f"{MEMBER_NAME}=http" in subprocess.check_output(["sh", "-c", script], text=True)

@@ -1,0 +1,26 @@
+"""Escaping of keys, values and names, so that a terminal displays them instead of interpreting them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+# Control characters, Unicode line separators, bidirectional overrides, and the surrogates that stand for invalid UTF-8.
+_CONTROLS: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff]"
+_IN_LINE: Final = re.compile(_CONTROLS)
+_IN_TEXT: Final = re.compile(rf"(?!\t|\r?\n){_CONTROLS}")
+
+
+def escape_line(text: str) -> str:
+    """Escape all control characters, for text that must stay on one line or in one table cell."""
+    return _IN_LINE.sub(_escape, text)
+
+
+def escape_text(text: str) -> str:
+    """Escape control characters other than tabs and line endings. Valid JSON stays valid and keeps its meaning."""
+    return _IN_TEXT.sub(_escape, text)
+
+
+def _escape(match: re.Match[str]) -> str:
+    code = ord(match[0])
+    return f"\\u{code:04x}" if 0x7F <= code < 0xDC80 else f"\\x{code & 0xFF:02x}"
