@@ -34,7 +34,7 @@ def main() -> int:
     if options.json:
         options.json.write_text(json.dumps(told, indent=1) + "\n")
     if options.results:
-        write_results(options.out, options.out.parent / "RESULTS.md")
+        write_results(options.out, options.out / "report.md")
     return 1 if failed else os.EX_OK
 
 

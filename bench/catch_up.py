@@ -42,7 +42,7 @@ def measure(options: Options) -> dict[str, Any]:
         found[kind] = {
             f"{way}_{name}": value
             for way, flags in ways.items()
-            for name, value in come_back(kind, puts, way, [*flags, *options.flags(kind)]).items()
+            for name, value in come_back(kind, puts, way, flags).items()
         }
         print(f"{kind:8}  {found[kind]}", flush=True)
     return {"settings": {"members": 3, "puts while away": puts}, "members": found}

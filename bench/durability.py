@@ -101,7 +101,7 @@ def measure(options: Options) -> dict[str, Any]:
     """All cases."""
     found = []
     for case in CASES:
-        result = run_case(case, flags=options.flags("trioetcd"))
+        result = run_case(case)
         found.append({"title": case.title, "members": case.members, "kills": case.kills} | result)
         print(f"{case.title}, members {case.members}: {result}", flush=True)
     return {"settings": {"connections": CONNECTIONS}, "cases": found}

@@ -23,7 +23,7 @@ def measure(options: Options) -> dict[str, Any]:
     found: dict[str, list[dict[str, float]]] = {kind: [] for kind in options.kinds}
     for number in range(options.rounds):
         for kind in options.kinds if number % 2 == 0 else reversed(options.kinds):
-            with cluster(kind, 3, extra=options.flags(kind)) as (_, servers):
+            with cluster(kind, 3) as (_, servers):
                 for _ in range(KILLS_A_ROUND):
                     times = kill_leader(servers)
                     found[kind].append(times)

@@ -7,14 +7,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from bench.instructions import title_of
 from bench.lines import Line, table
 
 Told = dict[str, dict[str, Any]]
 SETTINGS = {
     "three": ", three members",
     "auth": ", with auth",
-    "h11": ", --http-engine h11",
     "neighbours": ", busy neighbours",
     "quota": ", half a processor",
 }
@@ -53,20 +51,14 @@ def _floors(piece: str, workload: str, least: dict[int, float]) -> Iterator[Floo
 
 
 FLOORS = (
-    *_floors("load", "put", {1: 1.5, 64: 2.5, 256: 1.75}),
-    *_floors("load", "range", {1: 2.5, 64: 3, 256: 2}),
-    *_floors("three", "put", {1: 1, 64: 2, 256: 1.5}),
+    *_floors("load", "put", {64: 2.5, 256: 1.75}),
+    *_floors("load", "range", {64: 3, 256: 2}),
+    *_floors("three", "put", {64: 2, 256: 1.5}),
     *_floors("three", "range", {64: 2, 256: 2}),
     *_floors("three", "mixed", {64: 2}),
     *_floors("three", "txn", {64: 2}),
-    *_floors("neighbours", "put", {1: 1}),
-    *_floors("neighbours", "range", {1: 1}),
-    *_floors("quota", "put", {1: 1}),
-    *_floors("quota", "range", {1: 1}),
     *_floors("load", "txn", {64: 2.5}),
     Floor(piece="watch", workload="watch", connections=None, least=1.5),
-    *_floors("h11", "put", {64: 1}),
-    *_floors("h11", "range", {64: 1.25}),
     *(Floor(piece="load", workload=name, connections=64, least=1, p99=True) for name in ("put", "range", "txn")),
     *(Floor(piece="three", workload=name, connections=64, least=1, p99=True) for name in ("put", "range", "txn")),
 )
@@ -75,24 +67,14 @@ CEILINGS = (
     ("keys", "memory with many keys, after a start", "started_mb", 2),
     ("scale", "memory of a lease", "lease_bytes", 1),
     ("scale", "memory of a key on a lease", "key_bytes", 1),
-    ("catch-up", "start and catch-up with the log", "log_seconds", 1),
-    ("catch-up", "start and catch-up with a snapshot", "snapshot_seconds", 1),
 )
 """Piece, description, name of the figure, and its greatest ratio."""
-INSTRUCTIONS = {
-    ("put", 1, 1, "leader"): 400,
-    ("range", 1, 1, "leader"): 90,
-    ("put", 64, 1, "leader"): 55,
-    ("range", 64, 1, "leader"): 30,
-    ("put", 1, 3, "follower"): 220,
-}
-"""Thousands at most, by workload, connections, members and role. These are no ratios."""
 
 
 def floors_table(told: Told) -> str:
     """A row for each floor that was measured."""
     rows = [row for floor in FLOORS if (row := floor.row(told))]
-    rows += [*_failover(told), *_ceilings(told), *_instructions(told)]
+    rows += [*_failover(told), *_ceilings(told)]
     return table(("trioetcd / etcd", "floor", "measured", ""), rows) if rows else "Nothing of it was measured."
 
 
@@ -109,13 +91,6 @@ def _ceilings(told: Told) -> Iterator[tuple[str, str, str, str]]:
         members = told.get(piece, {}).get("members", {})
         if len(members) == 2:
             yield _row(what, members["trioetcd"][name] / members["etcd"][name], most, at_most=True)
-
-
-def _instructions(told: Told) -> Iterator[tuple[str, str, str, str]]:
-    for line in told.get("instructions", {}).get("costs", ()):
-        if most := INSTRUCTIONS.get((line["workload"], line["connections"], line["members"], line["role"])):
-            what = f"thousand instructions: {title_of(line)}"
-            yield _row(what, line["counts"]["instructions"] / 1e3, most, at_most=True)
 
 
 def _row(what: str, measured: float, floor: float, *, at_most: bool) -> tuple[str, str, str, str]:

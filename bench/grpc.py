@@ -111,7 +111,6 @@ class GrpcTurns(Turns):
         return cluster(
             kind,
             section.members,
-            extra=self._options.flags(kind),
             secure=section.is_secure,
         )
 

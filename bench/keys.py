@@ -51,7 +51,7 @@ def measure(options: Options) -> dict[str, Any]:
 def measure_member(kind: str, options: Options) -> dict[str, float]:
     """Fill one member, then start it again and again."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
-        server = lone_member(server_of(kind), Path(directory), extra=options.flags(kind))
+        server = lone_member(server_of(kind), Path(directory))
         with running(server):
             empty = Usage.of(server.pid)
             found = fill(server, options.keys)

@@ -7,35 +7,53 @@ what the kernel does for the call that asked it. The cost of an operation is mea
 from __future__ import annotations
 
 import re
-import shutil
-import subprocess
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.clusters import cluster
+from bench.json_workloads import workload_of
 from bench.lines import table
 from bench.load import Load, Runner
 from bench.measure import BenchError, cpu_times
 from bench.options import Options
-from bench.package_layers import NAMES, layer_of
-from bench.workloads import workload_of
+from bench.profiler import IDLE, SAMPLES_PER_SECOND, profiling, read_stacks
 from tests.harness.servers import Server
 
-SAMPLES_A_SECOND = 250
-PROFILE_SECONDS = 4.0
+PROFILE_SECONDS = 9.0
 CONNECTIONS = 64
 HOTTEST = 15
 SHOWN = 5  # of those, on the page
 
-IDLE = re.compile(r"_work \(.*/_thread_cache\.py")
-"""A thread without a job: it waits for a lock, which py-spy takes for work."""
 FRAME = re.compile(r"^(?P<function>.*) \((?P<file>[^()]*?)(?::\d+)?\)$")
+
+# The first prefix that a file's name has, below the package's folder, names its layer.
+LAYERS = (
+    ("http11", ("trioetcd/http11/", "trioetcd/sockets/")),
+    ("api codec", ("trioetcd/api/", "<json ")),
+    ("frontend", ("trioetcd/frontend/",)),
+    ("service", ("trioetcd/node/service/",)),
+    ("raft, driver", ("trioetcd/raft/", "trioetcd/node/consensus/driver.py")),
+    ("wal", ("trioetcd/storage/wal/", "trioetcd/storage/filesystem.py")),
+    ("engine", ("trioetcd/storage/engine/",)),
+    ("mvcc, machine", ("trioetcd/storage/",)),
+    ("peer", ("trioetcd/peer/",)),
+    ("node", ("trioetcd/node/",)),
+    ("trio", ("/trio/", "/outcome/")),
+)
+NAMES = (*(name for name, _ in LAYERS), "other")
+
+
+def layer_of(file: str) -> tuple[str, int] | None:
+    """The layer of a file, and where its name within the package begins; None for code of no layer."""
+    for layer, places in LAYERS:
+        for place in places:
+            if (position := file.rfind(place)) >= 0:
+                return layer, position
+    return None
 
 
 class Case(NamedTuple):
@@ -70,11 +88,11 @@ def measure(options: Options) -> dict[str, Any]:
     """Profile trioetcd under each workload."""
     found = []
     for case in CASES:
-        with cluster("trioetcd", case.members, extra=options.flags("trioetcd")) as (leader, servers):
+        with cluster("trioetcd", case.members) as (leader, servers):
             profiled = next(server for server in servers if (server is leader) is not case.follower)
             found.append(profile(case, leader, profiled, options))
             print(f"{case.title}: {found[-1]['cpu_us']:.1f} µs, {found[-1]['samples']} samples", flush=True)
-    return {"settings": {"connections": CONNECTIONS, "samples a second": SAMPLES_A_SECOND}, "cases": found}
+    return {"settings": {"connections": CONNECTIONS, "samples a second": SAMPLES_PER_SECOND}, "cases": found}
 
 
 def profile(case: Case, leader: Server, profiled: Server, options: Options) -> dict[str, Any]:
@@ -83,11 +101,12 @@ def profile(case: Case, leader: Server, profiled: Server, options: Options) -> d
     user, system = cpu_times(profiled.pid)
     sample = runner.measure(workload, leader, [profiled], case.connections)
     user_after, system_after = cpu_times(profiled.pid)
-    longer = Runner(Load(groups=()), replace(options, seconds=PROFILE_SECONDS + 1))
-    with ThreadPoolExecutor(1) as background:
-        load = background.submit(longer.measure, workload, leader, [profiled], case.connections)
-        stacks = sample_stacks(profiled.pid, PROFILE_SECONDS)
-        load.result()
+    longer = Runner(Load(groups=()), replace(options, seconds=PROFILE_SECONDS))
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "stacks.txt"
+        with profiling(profiled.pid, path):
+            longer.measure(workload, leader, [profiled], case.connections)
+        stacks = read_stacks(path)
     by_layer, by_function = fold(stacks)
     total = by_layer.total()
     if not total:
@@ -100,22 +119,6 @@ def profile(case: Case, leader: Server, profiled: Server, options: Options) -> d
         "layers": {name: by_layer[name] / total for name in NAMES},
         "functions": [[name, count / total] for name, count in by_function.most_common(HOTTEST)],
     }
-
-
-def sample_stacks(pid: int, seconds: float) -> list[tuple[list[str], int]]:
-    """Stacks of a process at work, outermost frame first, and how often each was seen."""
-    beside = Path(sys.executable).parent / "py-spy"
-    program = str(beside) if beside.exists() else shutil.which("py-spy")
-    if program is None:
-        raise BenchError("no py-spy found: install the dependency group `bench` (`pip install --group bench`)")
-    with tempfile.NamedTemporaryFile(suffix=".stacks") as file:
-        command = [program, "record", "--pid", str(pid), "--format", "raw", "--output", file.name, "--function"]
-        command += ["--full-filenames", "--rate", str(SAMPLES_A_SECOND), "--duration", str(round(seconds))]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 60, check=False)
-        lines = Path(file.name).read_text().splitlines()
-    if done.returncode:
-        raise BenchError(f"py-spy could not look into process {pid} (it needs ptrace):\n{done.stderr[-2000:]}")
-    return [(stack.split(";"), int(count)) for stack, _, count in (line.rpartition(" ") for line in lines)]
 
 
 def fold(stacks: Iterable[tuple[list[str], int]]) -> tuple[Counter[str], Counter[str]]:

@@ -10,11 +10,11 @@ from typing import Any
 
 from bench import generator, surroundings, watch, wrk
 from bench.clusters import cluster, log_in
+from bench.json_workloads import RequestWorkload, Workload, workload_of
 from bench.lines import Line, lines_table
 from bench.measure import Measurement, with_servers
 from bench.options import Options
 from bench.turns import Cluster, Turns
-from bench.workloads import RequestWorkload, Workload, workload_of
 from tests.harness.servers import Server
 
 WARM_SECONDS = 1.0
@@ -33,7 +33,6 @@ class Load:
     groups: tuple[tuple[str, ...], ...]
     members: int = 1
     connections: tuple[int, ...] = ()
-    http_engine: str | None = None
     has_auth: bool = False
     surroundings: Callable[[Sequence[int]], AbstractContextManager[None]] = surroundings.quiet
     """Runs beside the servers of these pids while they are measured."""
@@ -47,7 +46,6 @@ class Load:
             "seconds": options.seconds,
             "rounds": options.rounds,
             "generator": runner.generator_name,
-            "http-engine": self.http_engine or options.http_engine or "auto",
         }
         return {"settings": settings, "lines": [line.to_json() for lines in runner.groups for line in lines]}
 
@@ -65,13 +63,12 @@ LOADS = {
     "neighbours": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.busy_neighbours),
     "quota": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.quota),
     "auth": Load(groups=(("put", "range", "txn"),), connections=(1, 64), has_auth=True),
-    "h11": Load(groups=(("put", "range"),), connections=(64,), http_engine="h11"),
 }
 
 
 def measure_members(name: str, options: Options) -> dict[str, Any]:
     """A load on as many members as were asked for; other workloads than its own, where some were asked for."""
-    load = replace(LOADS[name], members=options.members)
+    load = replace(LOADS[name], members=options.members or 1)
     return (replace(load, groups=(options.workloads,)) if options.workloads else load).measure(options)
 
 
@@ -80,7 +77,7 @@ class Runner(Turns):
 
     def __init__(self, load: Load, options: Options) -> None:
         self._load = load
-        self._options = replace(options, http_engine=load.http_engine or options.http_engine)
+        self._options = options
         self._requests: dict[str, list[bytes]] = {}
         use_wrk = wrk.available() if options.generator == "auto" else options.generator == "wrk"
         self._send = wrk.run if use_wrk else generator.run
@@ -98,7 +95,7 @@ class Runner(Turns):
 
     def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
         """A fresh one, filled."""
-        return cluster(kind, self._load.members, extra=self._options.flags(kind), has_auth=self._load.has_auth)
+        return cluster(kind, self._load.members, has_auth=self._load.has_auth)
 
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
         """One measurement, warmed up."""

@@ -7,10 +7,17 @@ import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
+
+from tests.harness.calls import wait_for
+
+IDLE_CORES = 0.1
+IDLE_POLL_SECONDS = 0.3
+IDLE_SECONDS_MAX = 120.0
 
 
 class BenchError(RuntimeError):
@@ -54,8 +61,8 @@ class Usage:
         """As it is now."""
         return cls(
             cpu_seconds=sum(cpu_seconds(pid) for pid in pids),
-            resident_bytes=sum(_status_bytes(pid, "VmRSS") for pid in pids),
-            private_bytes=sum(_status_bytes(pid, "RssAnon") for pid in pids),
+            resident_bytes=sum(status_bytes(pid, "VmRSS") for pid in pids),
+            private_bytes=sum(status_bytes(pid, "RssAnon") for pid in pids),
         )
 
 
@@ -112,11 +119,29 @@ def _children_cpu_seconds() -> float:
     return times.children_user + times.children_system
 
 
+def wait_until_idle(pids: Sequence[int]) -> None:
+    """Wait for background work to finish and flush the page cache, so that neither slows the next measurement."""
+
+    def is_idle() -> bool | None:
+        before = Usage.of(*pids).cpu_seconds
+        time.sleep(IDLE_POLL_SECONDS)
+        return Usage.of(*pids).cpu_seconds - before <= IDLE_CORES * IDLE_POLL_SECONDS or None
+
+    wait_for(is_idle, "the servers to become idle", seconds_max=IDLE_SECONDS_MAX)
+    os.sync()
+
+
+def written_bytes(pids: Sequence[int]) -> int:
+    """Return the number of bytes that the processes have written to storage."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+
+
 def disk_bytes(path: Path) -> int:
     """Return the room on the disk of the files below `path`; room that is reserved counts, holes do not."""
     return sum(entry.stat().st_blocks * 512 for entry in path.rglob("*") if entry.is_file())
 
 
-def _status_bytes(pid: int, name: str) -> int:
+def status_bytes(pid: int, name: str) -> int:
     match = re.search(rf"^{name}:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return int(match[1]) * 1024 if match else 0

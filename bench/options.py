@@ -1,37 +1,44 @@
-"""The command line: which pieces, how long, on which servers."""
+"""The command line of `python -m bench`."""
 
 from __future__ import annotations
 
 import argparse
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from bench.clusters import KINDS
-from bench.workloads import WORKLOADS
+from bench.go_generator import LINES, STANDARD_LINES
+from bench.json_workloads import WORKLOADS
 
-EXAMPLES = """
-    python -m bench                                   every piece, one after the other
-    python -m bench --results                         the same, into bench/RESULTS.md
-    python -m bench keys scale --keys 100000          two pieces, with fewer keys
+EXAMPLES = """examples:
+    python -m bench workloads
+    python -m bench workloads --fsync-ms 3 --objects 4000
+    python -m bench workloads --servers HEAD~1,trioetcd --lines update,list
+    python -m bench workloads --servers trioetcd --lines update --rounds 1 --profile
+    python -m bench keys scale --keys 100000
     python -m bench load --workloads put,range --connections 1,64 --members 3
 
-A server that answers anything but 200, or loses an event, fails the run: there are no figures for wrong answers.
+An error response or a lost event fails the benchmark.
 """
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """The options of the command line. `kinds` in the order of the table."""
+    """Parsed arguments. `kinds` lists the servers: etcd first, then git revisions, then this work tree."""
 
     pieces: tuple[str, ...]
     kinds: tuple[str, ...]
     seconds: float
     rounds: int
+    members: int | None
+    lines: tuple[str, ...]
+    objects: int
+    fsync_ms: float
+    profile: bool
     connections: tuple[int, ...]
     workloads: tuple[str, ...]
-    members: int
-    http_engine: str | None
     generator: str
     keys: int
     scale: float
@@ -39,59 +46,65 @@ class Options:
     results: bool
     json: Path | None
 
-    def flags(self, kind: str) -> list[str]:
-        """The flags that only this kind of server is given."""
-        return [f"--http-engine={self.http_engine}"] if kind == "trioetcd" and self.http_engine else []
-
 
 def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] | None = None) -> Options:
-    """The options; `pieces` are names and what they measure."""
+    """Parse the command line. `pieces` has the name and description of each benchmark."""
+    parser = _parser(pieces)
+    given = vars(parser.parse_args(arguments))
     names = [name for name, _ in pieces]
-    meanings = "\n".join(f"    {name:14}{what}" for name, what in pieces)
+    given["pieces"] = tuple(given["pieces"]) or (("load",) if given["workloads"] else tuple(names))
+    known = {"pieces": names, "workloads": [workload.name for workload in WORKLOADS], "lines": LINES}
+    if given["pieces"] != ("workloads",):
+        known["servers"] = KINDS
+        if given["fsync_ms"] or given["profile"]:
+            parser.error("--fsync-ms and --profile apply only to the `workloads` benchmark")
+    elif given["workloads"] or given["connections"]:
+        parser.error("--workloads and --connections do not apply to the `workloads` benchmark; use --lines")
+    for option, choices in known.items():
+        if unknown := set(given[option]) - set(choices):
+            parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
+    for option in ("seconds", "rounds", "members", "objects", "keys", "scale"):
+        if given[option] is not None and not 0 < given[option] < math.inf:
+            parser.error(f"--{option} must be positive")
+    if not 0 <= given["fsync_ms"] < math.inf:
+        parser.error("--fsync-ms must be zero or positive")
+    servers = dict.fromkeys(given.pop("servers"))
+    given["kinds"] = tuple(sorted(servers, key=lambda name: (name != "etcd", name == "trioetcd")))
+    given["lines"] = tuple(line for line in LINES if line in given["lines"])
+    return Options(**given)
+
+
+def _parser(pieces: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
+    listing = "\n".join(f"    {name:14}{description}" for name, description in pieces)
     parser = argparse.ArgumentParser(
         prog="python -m bench",
-        description=f"etcd and trioetcd, in turn, under the same load.\n\npieces:\n{meanings}",
+        description=f"Compare trioetcd with etcd under the same load.\n\nbenchmarks:\n{listing}",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("pieces", nargs="*", metavar="PIECE", help="what to measure; all, when none is named")
-    add("--seconds", type=float, default=2.0, help="of each measurement under load, after a warm-up of one (default 2)")
-    add(
-        "--rounds",
-        type=int,
-        default=4,
-        help="how often both take their turn; an even number is fair (default 4)",
-    )
-    add("--connections", type=_numbers, default=(), help="numbers of connections, instead of each workload's own")
-    add("--workloads", type=_names, default=(), help="of `load`: " + ", ".join(w.name for w in WORKLOADS))
-    add(
-        "--members",
-        type=int,
-        default=1,
-        help="of `load`, `neighbours` and `quota`: members of each cluster; the load goes to the leader",
-    )
-    add("--servers", type=_names, default=KINDS, help="leave one out to look at the other alone")
-    add("--http-engine", help="of trioetcd: auto, httptools or h11")
-    add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="what sends requests")
-    add("--keys", type=int, default=1_000_000, help="of `keys` and `waits` (default 1,000,000)")
-    add("--scale", type=float, default=1.0, help="of `scale` and `catch-up`: a share of the leases, watchers and keys")
-    add("--out", type=Path, metavar="DIR", help="where figures are written as JSON (default bench/out)")
-    add("--results", action="store_true", help="write to bench/results, then bench/RESULTS.md from all that is there")
-    add("--json", type=Path, metavar="FILE", help="write every measurement of this run to one file")
-    given = vars(parser.parse_args(arguments))
-    known = {"pieces": names, "workloads": [workload.name for workload in WORKLOADS], "servers": KINDS}
-    for what, choices in known.items():
-        if unknown := set(given[what]) - set(choices):
-            parser.error(f"unknown {what}: {', '.join(sorted(unknown))}; there are {', '.join(choices)}")
-    if given["results"] and (given["workloads"] or given["connections"]):
-        parser.error("--results is for whole pieces: leave out --workloads and --connections")
-    asked = given.pop("servers")
-    given["kinds"] = tuple(kind for kind in KINDS if kind in asked)
-    here = Path(__file__).parent
-    given["out"] = given["out"] or here / ("results" if given["results"] else "out")
-    given["pieces"] = tuple(given["pieces"]) or (("load",) if given["workloads"] else tuple(names))
-    return Options(**given)
+    add("pieces", nargs="*", metavar="BENCHMARK", help="benchmarks to run (default: all)")
+    add("--servers", type=_names, default=KINDS, help="default: etcd,trioetcd; `workloads` also accepts git revisions")
+    add("--seconds", type=float, default=3.0, help="duration of each measurement (default: 3)")
+    add("--rounds", type=int, default=2, help="number of rounds; the order of the servers alternates (default: 2)")
+    add("--members", type=int, help="cluster size (default: 3 for `workloads`; 1 for `load`, `neighbours`, `quota`)")
+    add("--out", type=Path, default=Path(__file__).parent / "out", metavar="DIR", help="default: bench/out")
+    add("--results", action="store_true", help="also write DIR/report.md, with charts, from all results in DIR")
+    add("--json", type=Path, metavar="FILE", help="also write all results of this run to one file")
+
+    add = parser.add_argument_group("options for `workloads`").add_argument
+    add("--lines", type=_names, default=STANDARD_LINES, help=f"any of {', '.join(LINES)} (default: all but compact)")
+    add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
+    add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
+    add("--profile", action="store_true", help="write a py-spy profile of each member and line to DIR/profiles")
+
+    add = parser.add_argument_group("options for the other benchmarks").add_argument
+    add("--workloads", type=_names, default=(), help="for `load`, any of " + ", ".join(w.name for w in WORKLOADS))
+    add("--connections", type=_numbers, default=(), help="connection counts (default: depends on the workload)")
+    add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="load generator for JSON requests")
+    add("--keys", type=int, default=1_000_000, help="number of keys for `keys` and `waits` (default: 1,000,000)")
+    add("--scale", type=float, default=1.0, help="size multiplier for `scale` and `catch-up` (default: 1)")
+    return parser
 
 
 def _names(text: str) -> tuple[str, ...]:

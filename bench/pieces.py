@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from bench import catch_up, clients, durability, failover, grpc, instructions, keys, layers, scale, waits
+from bench import catch_up, clients, durability, failover, grpc, keys, layers, scale, waits, workloads
 from bench.load import LOADS, measure_members
 from bench.options import Options
 
@@ -21,6 +21,7 @@ class Piece(NamedTuple):
 
 
 PIECES = (
+    Piece("workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page),
     Piece(
         "load",
         "one member under load: puts, ranges, transactions, leases",
@@ -38,7 +39,6 @@ PIECES = (
     ),
     Piece("quota", "half a processor for each member", partial(measure_members, "quota"), LOADS["quota"].page),
     Piece("auth", "with auth on, as a user who is not root", LOADS["auth"].measure, LOADS["auth"].page),
-    Piece("h11", "with --http-engine h11", LOADS["h11"].measure, LOADS["h11"].page),
     Piece("grpc", "over gRPC, by etcd's own benchmark tool", grpc.measure, grpc.page),
     Piece("clients", "the library beside other Python clients", clients.measure, clients.page),
     Piece("keys", "many keys: memory, start-up time, sizes on disk", keys.measure, keys.page),
@@ -47,7 +47,6 @@ PIECES = (
     Piece("failover", "time without a leader after kill -9", failover.measure, failover.page),
     Piece("catch-up", "a follower that was away", catch_up.measure, catch_up.page),
     Piece("layers", "CPU time of an operation by layer", layers.measure, layers.page),
-    Piece("instructions", "instructions of an operation, by valgrind", instructions.measure, instructions.page),
     Piece("durability", "what was acknowledged survives", durability.measure, durability.page),
 )
 

@@ -16,7 +16,6 @@ from bench.lines import Line, meanings
 from bench.load import METHOD
 from bench.pieces import PIECES, Piece
 
-NOTES = "notes.md"
 CURVES = {"put": "a put, one member", "range": "a linearizable range of one key, one member"}
 
 Told = dict[str, dict[str, Any]]
@@ -51,8 +50,7 @@ def write_results(folder: Path, page: Path) -> None:
         f"![{name}]({(folder / f'{name}.svg').relative_to(page.parent)})" for name in write_pictures(folder, told)
     )
     sections = "\n\n".join(_section(piece, told[piece.name]) for piece in PIECES if piece.name in told)
-    notes = f"\n## Notes\n\n{(folder / NOTES).read_text()}" if (folder / NOTES).exists() else ""
-    page.write_text(f"{_head(told)}\n\n{pictures}\n\n{sections}\n{notes}")
+    page.write_text(f"{_head(told)}\n\n{pictures}\n\n{sections}\n")
 
 
 def _head(told: Told) -> str:

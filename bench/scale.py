@@ -12,13 +12,13 @@ from typing import Any
 
 from bench import generator
 from bench.clusters import cluster
+from bench.json_workloads import workload_of
 from bench.keys import side_by_side
 from bench.load import Load, Runner
 from bench.measure import Measurement, Usage
 from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, http_request, large_put, lease_grant
 from bench.streams import FanOut
-from bench.workloads import workload_of
 from tests.harness.servers import Server
 from tests.harness.wire import Connection
 
@@ -41,7 +41,7 @@ def measure(options: Options) -> dict[str, Any]:
     )
     found = {}
     for kind in options.kinds:
-        with cluster(kind, 1, extra=[*options.flags(kind), *COLLECTS.get(kind, ())]) as (server, _):
+        with cluster(kind, 1, extra=COLLECTS.get(kind, ())) as (server, _):
             scale = Scale(server, options)
             if kind != "etcd":
                 generator.send_all(server.address, _overwrites(), connections=16)

@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from bench.lines import Line
-from bench.measure import Measurement, Usage
+from bench.measure import Measurement, wait_until_idle
 from bench.options import Options
-from tests.harness.calls import wait_for, wait_leader
+from tests.harness.calls import wait_leader
 from tests.harness.servers import Server
 
 Cluster = tuple[Server, list[Server]]
-
-REST_CORES = 0.1
-REST_LOOK_SECONDS = 0.3
-REST_SECONDS_MAX = 30.0
 
 
 class Turns(ABC):
@@ -59,7 +54,7 @@ class Turns(ABC):
             with _stopped(others):
                 leader = wait_leader(servers)  # another than before, perhaps, as they were stopped
                 sample = self.measure_line(line, leader, servers)
-            _wait_for_rest([server.pid for server in servers])
+            wait_until_idle([server.pid for server in servers])
             line.samples[kind].append(sample)
             _say(number, kind, line, sample)
 
@@ -74,21 +69,6 @@ def _stopped(pids: Sequence[int]) -> Iterator[None]:
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
-
-
-def _wait_for_rest(pids: Sequence[int]) -> None:
-    """Until processes that were under load do next to nothing, and the disk has what they wrote.
-
-    What they put off, or the system for them, must not fall into another's turn.
-    """
-
-    def at_rest() -> bool | None:
-        before = Usage.of(*pids).cpu_seconds
-        time.sleep(REST_LOOK_SECONDS)
-        return Usage.of(*pids).cpu_seconds - before <= REST_CORES * REST_LOOK_SECONDS or None
-
-    wait_for(at_rest, "servers that were measured to come to rest", seconds_max=REST_SECONDS_MAX)
-    os.sync()
 
 
 def _say(number: int, kind: str, line: Line, sample: Measurement) -> None:

@@ -222,7 +222,7 @@ def measure(options: Options) -> dict[str, Any]:
     found: dict[str, dict[str, Any]] = {}
     for size in sizes:
         for kind in options.kinds:
-            with cluster(kind, MEMBERS, extra=options.flags(kind), filled=False) as (leader, _):
+            with cluster(kind, MEMBERS, filled=False) as (leader, _):
                 waits = Waits(leader, size)
                 waits.run()
             found.setdefault(str(size), {})[kind] = waits.found

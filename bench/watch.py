@@ -11,9 +11,9 @@ import argparse
 import json
 from collections.abc import Sequence
 
+from bench.json_workloads import WatchWorkload, workload_of
 from bench.measure import Measurement, Usage, latency_fields, run_own_generator
 from bench.streams import FanOut
-from bench.workloads import WatchWorkload, workload_of
 
 SAMPLED_STREAMS = 10  # all of them when puts are paced; reading values back costs the generator
 

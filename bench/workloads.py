@@ -1,122 +1,173 @@
-"""The table of workloads: each with its requests and the numbers of connections that send them."""
+"""Kubernetes, service registry and lock traffic from etcd's Go client, over mutual TLS.
+
+Each round starts a fresh cluster of every server. The servers then take turns line by line, because the speed of a
+shared machine drifts within minutes. A waiting cluster stays idle instead of being suspended, which would cause
+elections. RESULTS.md describes the workloads.
+"""
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from functools import partial
+import re
+import statistics
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
 
-from bench import requests
+import trustme
 
-REQUESTS_MADE = 20_000  # replayed in a circle; some 10 MB, so that no cache of the CPU flatters anyone
+from bench.clusters import KINDS
+from bench.go_generator import LINES, GoGenerator
+from bench.lines import table
+from bench.measure import BenchError, Usage, cpu_seconds, status_bytes, wait_until_idle, written_bytes
+from bench.options import Options
+from bench.profiler import hottest, profiling, read_stacks
+from tests.harness.calls import wait_leader
+from tests.harness.certificates import Certificates
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import Server, cluster_of, running
 
+QUOTA_BYTES = 8 << 30
+"""The standard lines never compact, so long runs would exceed the default quota."""
+COLUMNS = {"rate": "ops/s", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op", "peak_rss_mb": "peak RSS MB"}
 
-def _nothing() -> list[bytes]:
-    return []
-
-
-@dataclass(frozen=True, kw_only=True)
-class RequestWorkload:
-    """Requests and answers, closed loop: a connection sends its next request when the last was answered.
-
-    `connections` are the numbers at which it is measured unless others are asked for; `prepare` makes what has to be
-    sent once before it is measured.
-    """
-
-    name: str
-    what: str
-    make: Callable[[random.Random], bytes]
-    made: int = REQUESTS_MADE
-    connections: tuple[int, ...] = (64,)
-    prepare: Callable[[], list[bytes]] = field(default=_nothing)
-
-    def requests(self, seed: int = 1) -> list[bytes]:
-        """The requests; the same for both servers."""
-        chance = random.Random(seed)
-        return [self.make(chance) for _ in range(self.made)]
+Figures = dict[str, float]
 
 
-@dataclass(frozen=True, kw_only=True)
-class WatchWorkload:
-    """Streams that wait for events, and puts that cause them. `puts_a_second` 0 is as fast as they are answered.
-
-    All watchers watch one key, or (`keys_apart`) each one of its own.
-    """
+class Subject(NamedTuple):
+    """A running cluster with its generator. The name is "etcd", "trioetcd" or a git revision."""
 
     name: str
-    what: str
-    watchers: int
-    puts_a_second: int = 0
-    streams: int = 0  # 0: one for each watcher
-    keys_apart: bool = False
-    writers: int = 4
-
-    @property
-    def watched_keys(self) -> list[bytes]:
-        """The key of each watcher."""
-        return [requests.present_key(number if self.keys_apart else 0) for number in range(self.watchers)]
+    servers: list[Server]
+    generator: GoGenerator
 
 
-Workload = RequestWorkload | WatchWorkload
-
-KIB, MIB = 1 << 10, 1 << 20
-CURVE = (1, 16, 64, 256, 1000)
-
-WORKLOADS: tuple[Workload, ...] = (
-    RequestWorkload(
-        name="put", what="put, 256-byte values, random 8-byte keys", make=requests.random_put, connections=CURVE
-    ),
-    RequestWorkload(name="range", what="range of one key, linearizable", make=requests.one_key, connections=CURVE),
-    RequestWorkload(
-        name="range-serializable", what="range of one key, serializable", make=requests.one_key_serializable
-    ),
-    RequestWorkload(name="range-100", what="range of 100 keys, linearizable", make=requests.hundred_keys, made=900),
-    RequestWorkload(name="mixed", what="nine ranges to one put", make=requests.mixed),
-    RequestWorkload(name="txn", what="transaction: compare, put, range", make=requests.transaction),
-    RequestWorkload(name="delete", what="delete of keys that are mostly not there", make=requests.random_delete),
-    RequestWorkload(name="lease-grant", what="grant of a lease", make=requests.random_lease_grant, made=100),
-    RequestWorkload(name="lease-keep-alive", what="one keep-alive of one of 1,000 leases", make=requests.keep_alive),
-    RequestWorkload(
-        name="put-64k",
-        what="put, 64 KiB values",
-        make=partial(requests.large_put, 64 * KIB),
-        made=100,
-        connections=(16,),
-    ),
-    RequestWorkload(
-        name="range-64k",
-        what="range of one key of 64 KiB, linearizable",
-        make=requests.large_range,
-        made=100,
-        connections=(16,),
-        prepare=partial(requests.large_keys, 64 * KIB),
-    ),
-    RequestWorkload(
-        name="put-1m", what="put, 1 MiB values", make=partial(requests.large_put, MIB), made=16, connections=(4,)
-    ),
-    RequestWorkload(
-        name="range-1m",
-        what="range of one key of 1 MiB, linearizable",
-        make=requests.large_range,
-        made=100,
-        connections=(4,),
-        prepare=partial(requests.large_keys, MIB),
-    ),
-    WatchWorkload(name="watch", what="deliveries of unpaced puts, 100 watchers", watchers=100),
-    WatchWorkload(name="watch-1000", what="deliveries of unpaced puts, 1000 watchers", watchers=1000),
-    WatchWorkload(name="watch-latency", what="100 puts/s delivered to 100 watchers", watchers=100, puts_a_second=100),
-    WatchWorkload(
-        name="watch-10000",
-        what="deliveries of unpaced puts to 10,000 watchers of 10,000 keys, 100 a stream",
-        watchers=10_000,
-        streams=100,
-        keys_apart=True,
-        writers=64,
-    ),
-)
+def measure(options: Options) -> dict[str, Any]:
+    members = options.members or 3
+    samples: dict[str, dict[str, list[Figures]]] = {
+        name: {line: [] for line in options.lines} for name in options.kinds
+    }
+    for number in range(options.rounds):
+        with ExitStack() as stack:
+            order = options.kinds[::-1] if number % 2 else options.kinds
+            subjects = [stack.enter_context(start(name, members, options)) for name in order]
+            for line in options.lines:
+                for subject in subjects:
+                    try:
+                        figures = measure_line(subject, line, options)
+                    except BenchError as error:
+                        raise BenchError(f"{line} on {subject.name}: {error}") from error
+                    samples[subject.name][line].append(figures)
+                    progress = ", ".join(f"{name} {_number(value)}" for name, value in figures.items())
+                    print(f"round {number + 1}  {subject.name:8}  {line:8}  {progress}", flush=True)
+    settings = {
+        "members": members,
+        "objects": options.objects,
+        "fsync delay ms": options.fsync_ms,
+        "seconds": options.seconds,
+        "rounds": options.rounds,
+    }
+    return {"settings": settings, "samples": samples}
 
 
-def workload_of(name: str) -> Workload:
-    """The workload of that name."""
-    return next(workload for workload in WORKLOADS if workload.name == name)
+@contextmanager
+def start(name: str, members: int, options: Options) -> Iterator[Subject]:
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-workloads-")))
+        kind = "newest-etcd" if name == "etcd" else "trioetcd"
+        servers = cluster_of(kind, folder, count=members, extra=[f"--quota-backend-bytes={QUOTA_BYTES}"])
+        certificates = Certificates(folder, key_type=trustme.KeyType.RSA)
+        certificates.secure(servers)
+        tree = None if name in KINDS else extract_earlier_version(folder / "source", name)
+        for server in servers:
+            server.separate_http_port()
+            if tree is not None:
+                server.use_program(earlier_command(tree))
+            if options.fsync_ms:
+                server.delay_fsync(options.fsync_ms)
+        stack.enter_context(running(*servers))
+        generator = GoGenerator(
+            servers, certificates, objects=options.objects, seconds=options.seconds, log_path=folder / "generator.log"
+        )
+        stack.enter_context(closing(generator))
+        if "create" not in options.lines:
+            generator.prepare("create")
+            generator.run()
+            wait_until_idle([server.pid for server in servers])
+        yield Subject(name, servers, generator)
+
+
+def measure_line(subject: Subject, line: str, options: Options) -> Figures:
+    """Run one line. CPU time and disk writes include the background work that the line leaves behind."""
+    generator, pids = subject.generator, [server.pid for server in subject.servers]
+    generator.prepare(line)
+    wait_until_idle(pids)
+    with ExitStack() as stack:
+        if options.profile and subject.name != "etcd":
+            stack.enter_context(_profile(subject, line, options.out / "profiles"))
+        cpu, written, generator_cpu = Usage.of(*pids).cpu_seconds, written_bytes(pids), cpu_seconds(generator.pid)
+        sample = generator.run()
+        wait_until_idle(pids)
+        return {
+            "rate": sample.rate,
+            "p99_ms": sample.p99 / 1e3,
+            "cpu_us": (Usage.of(*pids).cpu_seconds - cpu) / sample.operations * 1e6,
+            "peak_rss_mb": max(status_bytes(pid, "VmHWM") for pid in pids) / 1e6,
+            "anon_mb": max(status_bytes(pid, "RssAnon") for pid in pids) / 1e6,
+            "written_kb": (written_bytes(pids) - written) / sample.operations / 1e3,
+            "generator_cores": (cpu_seconds(generator.pid) - generator_cpu) / sample.seconds,
+        }
+
+
+@contextmanager
+def _profile(subject: Subject, line: str, folder: Path) -> Iterator[None]:
+    leader = wait_leader(subject.servers)
+    stem = re.sub(r"[^\w.-]", "_", f"{subject.name}-{line}")
+    followers = [server for server in subject.servers if server is not leader]
+    paths = {leader.pid: folder / f"{stem}-leader.txt"}
+    paths |= {server.pid: folder / f"{stem}-follower{number}.txt" for number, server in enumerate(followers, 1)}
+    with ExitStack() as stack:
+        for pid, path in paths.items():
+            stack.enter_context(profiling(pid, path))
+        yield
+    stacks = [entry for path in paths.values() for entry in read_stacks(path)]
+    print(f"Self time in {folder / stem}-*.txt:\n{hottest(stacks)}")
+
+
+def page(result: dict[str, Any]) -> str:
+    """Compare the last server with each of the others, using the medians over the rounds."""
+    medians = {
+        name: {
+            line: {figure: statistics.median(each[figure] for each in rounds) for figure in rounds[0]}
+            for line, rounds in lines.items()
+        }
+        for name, lines in result["samples"].items()
+    }
+    *baselines, subject = medians
+    if not baselines:
+        rows = [(*_label(line), *(_number(row[name]) for name in COLUMNS)) for line, row in medians[subject].items()]
+        return table(("workload", "callers", *COLUMNS.values()), rows)
+    return "\n\n".join(f"{subject} / {name}:\n\n{_comparison(medians[subject], medians[name])}" for name in baselines)
+
+
+def _comparison(subject: dict[str, Figures], baseline: dict[str, Figures]) -> str:
+    header, footer = ["workload", "callers"], ["geometric mean", ""]
+    rows = {line: list(_label(line)) for line in subject}
+    for figure, title in COLUMNS.items():
+        ratios = []
+        for line, row in rows.items():
+            ours, theirs = subject[line][figure], baseline[line][figure]
+            ratios.append(ours / theirs if theirs else 0.0)  # A very short line may use less than one CPU clock tick.
+            row += [f"{_number(ours)} / {_number(theirs)}", f"{ratios[-1]:.2f}" if ratios[-1] else "-"]
+        header += [title, "ratio"]
+        footer += ["", f"{statistics.geometric_mean(ratios):.2f}" if all(ratios) else "-"]
+    return table(header, [*rows.values(), footer])
+
+
+def _label(line: str) -> tuple[str, str]:
+    return LINES[line].operation, str(LINES[line].callers)
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"

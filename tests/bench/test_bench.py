@@ -14,11 +14,11 @@ from types import SimpleNamespace
 import pytest
 
 from bench import generator, load, requests, turns, wrk
+from bench.json_workloads import WORKLOADS, RequestWorkload, WatchWorkload
 from bench.lines import Line, lines_table
 from bench.measure import BenchError, Measurement, Usage, disk_bytes, latency_fields, percentile
 from bench.options import Options, parse_arguments
 from bench.pieces import PIECES
-from bench.workloads import WORKLOADS, RequestWorkload, WatchWorkload
 
 GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 BAD = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n{}"
@@ -177,7 +177,7 @@ def test_both_servers_take_turns_line_by_line_while_the_other_is_stopped(monkeyp
     monkeypatch.setattr(load, "cluster", fresh)
     monkeypatch.setattr(turns, "wait_leader", lambda servers: servers[0].pid)
     monkeypatch.setattr(turns, "_stopped", stopped)
-    monkeypatch.setattr(turns, "_wait_for_rest", lambda pids: told.append(f"{pids} rests"))
+    monkeypatch.setattr(turns, "wait_until_idle", lambda pids: told.append(f"{pids} rests"))
     monkeypatch.setattr(load.Runner, "measure", measure)
     options = parse("load", "--workloads=put,range", "--connections=4", "--rounds=2")
     load.Runner(load.Load(groups=(options.workloads,)), options).run()
@@ -241,16 +241,21 @@ def test_all_pieces_are_run_unless_some_are_named() -> None:
     assert parse("keys", "scale").pieces == ("keys", "scale")
     assert parse("--workloads", "put,range", "--connections", "1,64").pieces == ("load",)
     assert parse("--servers", "trioetcd").kinds == ("trioetcd",)
-    assert parse("--results").out.name == "results"
-    assert parse("--http-engine", "h11").flags("trioetcd") == ["--http-engine=h11"]
-    assert parse("--http-engine", "h11").flags("etcd") == []
 
 
 @pytest.mark.parametrize(
-    "arguments", [("nosuch",), ("--workloads", "nosuch"), ("--servers", "nosuch"), ("--results", "--workloads", "put")]
+    ("arguments", "error"),
+    [
+        (["nosuch"], "nosuch"),
+        (["--workloads=nosuch"], "nosuch"),
+        (["--servers=nosuch"], "nosuch"),
+        (["workloads", "--lines=nosuch"], "nosuch"),
+        (["workloads", "--objects=0"], "must be positive"),
+        (["workloads", "--workloads=put"], "use --lines"),
+        (["load", "--fsync-ms=3"], "apply only to"),
+    ],
 )
-def test_what_is_not_known_is_refused(arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_arguments_are_rejected(arguments: list[str], error: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         parse(*arguments)
-    told = capsys.readouterr().err
-    assert "nosuch" in told or "whole pieces" in told
+    assert error in capsys.readouterr().err

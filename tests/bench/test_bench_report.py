@@ -36,7 +36,7 @@ def line(workload: str, connections: int | None, etcd: float, trioetcd: float, p
 def told() -> dict[str, dict[str, Any]]:
     """Figures of a run."""
     common = {"machine": "a machine", "took_seconds": 1.0}
-    load = [line("put", 1, 1000, 1400), line("put", 64, 9000, 27000), line("range", 64, 10, 30)]
+    load = [line("put", 256, 1000, 1400), line("put", 64, 9000, 27000), line("range", 64, 10, 30)]
     kills = {"etcd": [{"leader": 1.0, "put": 1.1}], "trioetcd": [{"leader": 1.5, "put": 1.6}]}
     return {
         "load": common | {"settings": {"members": 1}, "lines": load},
@@ -48,13 +48,10 @@ def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str,
     folder = tmp_path / "results"
     for name, piece in told.items():
         write_piece(folder, name, piece)
-    (folder / "notes.md").write_text("What people wrote.\n")
     write_results(folder, tmp_path / "RESULTS.md")
     page = (tmp_path / "RESULTS.md").read_text()
     assert read_pieces(folder) == json.loads(json.dumps(told))
-    assert (
-        page.index("a machine") < page.index("## load:") < page.index("## failover:") < page.index("What people wrote")
-    )
+    assert page.index("a machine") < page.index("## load:") < page.index("## failover:")
     assert "![throughput](results/throughput.svg)" in page
     for name in ("throughput", "latency-put", "latency-range"):
         ET.fromstring((folder / f"{name}.svg").read_text())
@@ -63,7 +60,7 @@ def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str,
 
 def test_a_floor_is_held_or_missed(told: dict[str, dict[str, Any]]) -> None:
     rows = {row.split("|")[1].strip(): row for row in floors_table(told).splitlines()[2:]}
-    assert "missed" in rows["put, 1 connections"]
+    assert "missed" in rows["put, 256 connections"]
     assert "3.00" in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections: p99"]

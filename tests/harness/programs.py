@@ -40,6 +40,7 @@ PROGRAMS = {
     "benchmark": Program("go", "go.etcd.io/etcd/v3/tools/benchmark"),
     "clientv3": Program("go", "./clientv3", test=True),
     "recipes": Program("go", "./recipes"),
+    "workloads": Program("go", "./workloads"),
     "kubernetes": Program("kubernetes", ".", test=True),
 }
 

@@ -1,0 +1,63 @@
+"""The `workloads` benchmark: its arithmetic, a small real run, and its detection of wrong data."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench import workloads
+from bench.go_generator import LINES
+from bench.measure import BenchError
+from bench.options import Options, parse_arguments
+from bench.requests import b64
+from tests.harness.calls import call
+from tests.harness.tiers import require
+
+
+def parse(*arguments: str) -> Options:
+    return parse_arguments([("workloads", "")], ["workloads", *arguments])
+
+
+def test_servers_and_lines_are_put_in_running_order() -> None:
+    options = parse("--servers=trioetcd,0.2.0,etcd", "--lines=lock,replay")
+    assert options.kinds == ("etcd", "0.2.0", "trioetcd")
+    assert options.lines == ("replay", "lock")
+
+
+def test_table_has_ratios_of_medians_and_their_geometric_mean() -> None:
+    def rounds(*rates: float) -> list[dict[str, float]]:
+        return [{"rate": rate, "p99_ms": 2, "cpu_us": 1000 / rate, "peak_rss_mb": 50} for rate in rates]
+
+    samples = {
+        "etcd": {"get": rounds(100), "update-1": rounds(100)},
+        "trioetcd": {"get": rounds(1, 800, 900), "update-1": rounds(50)},
+    }
+    page = " ".join(workloads.page({"samples": samples}).split())
+    assert "| get | 32 | 800 / 100 | 8.00 |" in page
+    assert "| update | 1 | 50 / 100 | 0.50 |" in page
+    assert "| geometric mean | | | 2.00 | | 1.00 | | 0.50 | | 1.00 |" in page
+
+
+@pytest.mark.process
+def test_every_line_runs_on_three_members_with_slow_disks() -> None:
+    require("go")
+    small = ("--objects=600", "--seconds=0.2", "--rounds=1")
+    result = workloads.measure(parse("--servers=trioetcd", "--fsync-ms=20", f"--lines={','.join(LINES)}", *small))
+    samples = result["samples"]["trioetcd"]
+    assert [line for line, (sample,) in samples.items() if sample["rate"] > 0] == list(LINES)
+    assert samples["update-1"][0]["rate"] <= 50, "each sequential write must wait for a delayed fsync"
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("line", "error"), [("get", "wrong version"), ("list", "wrong size"), ("update", "wrong key or value")]
+)
+def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
+    require("go")
+    options = parse("--objects=1", "--seconds=0.1", f"--lines={line}")
+    with workloads.start("trioetcd", 1, options) as subject:
+        (server,) = subject.servers
+        (stored,) = call(server, "/v3/kv/range", {"key": b64(b"/"), "range_end": b64(b"0")})["kvs"]
+        key = b64(b"/registry/pods/extra") if line == "list" else stored["key"]
+        call(server, "/v3/kv/put", {"key": key, "value": b64(b"changed")})
+        with pytest.raises(BenchError, match=error):
+            workloads.measure_line(subject, line, options)
