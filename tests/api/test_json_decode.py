@@ -163,11 +163,11 @@ def _nested_transaction(depth: int) -> bytes:
 
 
 def test_messages_nest_to_a_limit_on_both_paths() -> None:
-    assert json_codec.decode(m.TxnRequest, _nested_transaction(50)) == json_exact.decode(
-        m.TxnRequest, _nested_transaction(50)
-    )
-    for depth in (51, 300, 3_000):
-        with pytest.raises(json_codec.JsonError, match="maximum nesting depth of 100"):
+    deepest = _nested_transaction(128)
+    for decode in (json_codec.decode, json_exact.decode):
+        assert json_codec.encode(decode(m.TxnRequest, deepest)) == deepest
+    for depth in (129, 300, 3_000):
+        with pytest.raises(json_codec.JsonError, match="maximum nesting depth of 256"):
             json_codec.decode(m.TxnRequest, _nested_transaction(depth))
 
 

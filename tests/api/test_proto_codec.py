@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
 from trioetcd.api import messages as m
@@ -50,12 +52,12 @@ def test_other_spellings_are_read(cls: type, encoded: str, message: object) -> N
 @pytest.mark.parametrize(
     ("encoded", "message"),
     [
-        ("0a0561", "a field goes on behind the end, at byte 3"),
-        ("0a", "a field goes on behind the end, at byte 1"),
-        ("18", "a field goes on behind the end, at byte 1"),
-        ("1880", "a field goes on behind the end, at byte 2"),
-        ("9a0605", "a field goes on behind the end, at byte 3"),
-        ("990600", "a field goes on behind the end, at byte 3"),
+        ("0a0561", "a field is truncated at byte 3"),
+        ("0a", "a field is truncated at byte 1"),
+        ("18", "a field is truncated at byte 1"),
+        ("1880", "a field is truncated at byte 2"),
+        ("9a0605", "a field is truncated at byte 3"),
+        ("990600", "a field is truncated at byte 3"),
         ("18" + "80" * 11, "the number before byte 11 has more than 64 bits"),
         ("18" + "ff" * 9 + "02", "the number before byte 11 has more than 64 bits"),
         ("0001", "field number 0 before byte 1"),
@@ -75,7 +77,7 @@ def test_text_must_be_utf8() -> None:
     with pytest.raises(proto_codec.NotUtf8, match=r"AuthRoleAddRequest\.name: not UTF-8") as caught:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x01\xff")
     assert caught.value.told == "string field contains invalid UTF-8"
-    with pytest.raises(proto_codec.ProtoError, match="behind the end"):
+    with pytest.raises(proto_codec.ProtoError, match="truncated"):
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x02\xff")
 
 
@@ -90,9 +92,9 @@ def test_headers_are_the_same_for_every_revision() -> None:
 
 def test_nesting_has_a_limit() -> None:
     data = b""
-    for _ in range(60):  # two levels each
+    for _ in range(129):  # two levels each
         data = proto_codec.encode(m.RequestOp(request_txn=m.TxnRequest()))[:1] + _delimited(b"\x12" + _delimited(data))
-    with pytest.raises(proto_codec.ProtoError, match="nest deeper than 100"):
+    with pytest.raises(proto_codec.ProtoError, match="nest deeper than 256"):
         proto_codec.decode(m.RequestOp, data)
 
 
@@ -159,3 +161,43 @@ def test_occurrences_of_a_message_are_joined_without_copying_those_before() -> N
     data = _Counted(b"\x0a\x03\x0a\x01a" * 1000)
     assert proto_codec.decode(m.RequestOp, data) == m.RequestOp(request_range=m.RangeRequest(key=b"a"))
     assert _Counted.copied <= len(data)
+
+
+def _decode_in_steps(cls: type, data: bytes) -> tuple[object, int]:
+    steps, count = proto_codec.decode_in_steps(cls, data), 0
+    while True:
+        count += 1
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value, count
+
+
+@pytest.mark.parametrize("depth", [45, 127])
+def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
+    txn = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(b"k", bytes(1000)))] * 1000)
+    for _ in range(depth):
+        txn = m.TxnRequest(success=[m.RequestOp(request_txn=txn)])
+    data = proto_codec.encode(txn)
+    tracemalloc.start()
+    try:
+        next(proto_codec.decode_in_steps(m.TxnRequest, data))
+        assert tracemalloc.get_traced_memory()[1] < len(data), "the first step runs outside the concurrency limit"
+        decoded, _ = _decode_in_steps(m.TxnRequest, data)
+        assert tracemalloc.get_traced_memory()[1] < 2 * len(data)
+    finally:
+        tracemalloc.stop()
+    assert proto_codec.encode(decoded) == data
+
+
+def test_a_long_packed_field_is_decoded_in_steps() -> None:
+    request = m.WatchCreateRequest(filters=[1, 300, -1] * 10_000)
+    decoded, steps = _decode_in_steps(m.WatchCreateRequest, proto_codec.encode(request))
+    assert decoded == request
+    assert steps > 10
+
+
+@pytest.mark.parametrize("encoded", ["1202 0a02 7800", "1201 18 7800", "1202 1880 7800"])
+def test_a_nested_field_cannot_extend_into_its_parent(encoded: str) -> None:
+    with pytest.raises(proto_codec.ProtoError, match="PutRequest: a field is truncated"):
+        proto_codec.decode(m.RequestOp, bytes.fromhex(encoded))

@@ -4,24 +4,17 @@ The compiled path accepts only input that Go accepts too. When it is not sure, a
 path decides. This covers the differences between orjson and Go: orjson refuses invalid UTF-8, unpaired surrogates,
 numbers beyond a double and nesting beyond 1024, which the exact path then accepts. Input that can only be judged by its
 raw bytes (an integer or a name written with \u escapes) goes straight to the exact path.
-
-Generated source, not closures over a table of setters: measured with 3.11, a PutRequest of 8 and 256 bytes takes 1.8 us
-(closures: 1.9), a RangeResponse with one of them 5.2 us (6.9). The fields are set where they are read, on an object
-made without its `__init__`, which would take 0.1 us a message more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
-from typing import Any, Final, TypeVar
+from collections.abc import Generator
+from typing import Final, TypeVar
 
 import orjson
-import pybase64
 
-from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.go_scanner import LONG_BYTES
-from trioetcd.api.json_errors import NESTING_MAX, too_deep
-from trioetcd.api.schema import FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.api.json_compiled import DECODERS
 
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
@@ -29,10 +22,6 @@ _DENSE_BYTES_MAX: Final = 32 << 10
 """Of numbers, names and brackets, which take up to a millisecond for each 20 KiB."""
 _QUOTES_MAX: Final = 4096
 _FEW_VALUES_BYTES_MAX: Final = 4 << 20
-
-
-class _UnsureError(ValueError):
-    """The compiled path leaves the decision to the exact one."""
 
 
 def decode(cls: type[T], data: bytes) -> T:
@@ -86,127 +75,3 @@ def _has_few_values(data: bytes) -> bool:
         return False
     pieces = data.split(b'"', _QUOTES_MAX)
     return len(pieces) <= _QUOTES_MAX and sum(map(len, pieces[::2])) <= _DENSE_BYTES_MAX
-
-
-def _canonical(members: dict[str, Any], names: frozenset[str], aliases: dict[str, str]) -> dict[str, Any]:
-    """The members under the protocol's names: camelCase wins, unknown ones and nulls are dropped."""
-    named = {name: value for name, value in members.items() if name in names}
-    named.update((aliases[name], value) for name, value in members.items() if name in aliases)
-    return {name: value for name, value in named.items() if value is not None}
-
-
-def _names_of(cls: type) -> dict[str, Any]:
-    """The names of a message's fields and enumerations, for its source."""
-    specs = fields_of(cls)
-    return {
-        "names": frozenset(spec.name for spec in specs),
-        "aliases": {spec.camel_name: spec.name for spec in specs if spec.camel_name != spec.name},
-        **{
-            f"names_{spec.number}": {member.name: int(member) for member in spec.enum}
-            for spec in specs
-            if spec.enum is not None
-        },
-    }
-
-
-def _source(cls: type) -> Iterator[str]:
-    """The lines of `run(members, depth) -> message`."""
-    specs = fields_of(cls)
-    recursive = contains_itself(cls)
-    yield f"def run(members{', depth=0' if recursive else ''}):"
-    yield "    if type(members) is not dict: raise Unsure"
-    if recursive:
-        yield f"    if depth > {NESTING_MAX}: raise too_deep()"
-    yield "    message = new(cls)"
-    yield "    get, left = members.get, len(members)"
-    for place, spec in enumerate(specs):
-        yield f"    v = get({spec.name!r})"
-        yield "    if v is None:"
-        yield f"        message.{spec.name} = {unset(spec)}"
-        yield "    else:"
-        yield "        left -= 1"
-        yield from (f"        {line}" for line in _field(spec, recursive=recursive))
-        yield f"        message.{spec.name} = v"
-        # Most requests set the first fields of many, or one of a oneof: the rest is not looked for.
-        alone = "".join(f" and message.{one.name} is None" for one in specs[:place] if one.oneof is not None)
-        yield f"        if not left{alone}:"
-        yield from (f"            message.{later.name} = {unset(later)}" for later in specs[place + 1 :])
-        yield "            return message"
-    yield "    if left:"
-    yield f"        return run(canonical(members, names, aliases){', depth' if recursive else ''})"
-    yield from _oneofs(specs)
-    yield "    return message"
-
-
-def _field(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
-    """Turn `v` into the field's value."""
-    if not spec.repeated:
-        yield from _single(spec, recursive=recursive)
-        return
-    yield "if type(v) is not list: raise Unsure"
-    yield "items = []"
-    yield "for v in v:"
-    yield from (f"    {line}" for line in _single(spec, recursive=recursive))
-    yield "    items.append(v)"
-    yield "v = items"
-
-
-def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
-    """Turn `v` into one value."""
-    match spec.wire_type:
-        case WireType.BYTES:
-            yield "v = b64(v, None, True)"
-        case WireType.STRING:
-            yield "if type(v) is not str: raise Unsure"
-        case WireType.BOOL:
-            yield "if v is not True and v is not False: raise Unsure"
-        case WireType.MESSAGE:
-            assert spec.message is not None, "the table names the message of a nested field"
-            nested = spec.message()
-            deeper = ", depth + 1" if recursive and contains_itself(nested) else ""
-            yield f"v = run_{nested.__name__}(v{deeper})"
-        case WireType.ENUM:
-            yield "if type(v) is str:"
-            yield f"    v = names_{spec.number}.get(v)"
-            yield "    if v is None: raise Unsure"
-            yield "elif type(v) is not int or not -0x80000000 <= v <= 0x7fffffff: raise Unsure"
-        case _:
-            low, high = _LIMITS[spec.wire_type]
-            yield "if type(v) is str:"
-            yield "    n = int(v)"
-            yield f"    if str(n) != v or not {low} <= n <= {high}: raise Unsure"
-            yield "    v = n"
-            if low == 0:
-                yield "elif v == 0: raise Unsure"  # it may have been -0, which Go refuses here
-            yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Unsure"
-
-
-_LIMITS: Final = {
-    WireType.INT64: (-(1 << 63), (1 << 63) - 1),
-    WireType.UINT64: (0, (1 << 64) - 1),
-    WireType.UINT32: (0, (1 << 32) - 1),
-}
-
-
-def _oneofs(specs: tuple[FieldSpec, ...]) -> Iterator[str]:
-    """Keep of several members of a oneof the one declared last, as Go does."""
-    for oneof in sorted({spec.oneof for spec in specs if spec.oneof is not None}):
-        members = [f"message.{spec.name}" for spec in specs if spec.oneof == oneof]
-        for position in range(len(members) - 1, 0, -1):
-            keyword = "if" if position == len(members) - 1 else "elif"
-            yield f"    {keyword} {members[position]} is not None:"
-            yield f"        {' = '.join(members[:position])} = None"
-
-
-DECODERS: Final = Compiled(
-    "json decoder",
-    _source,
-    {
-        "b64": pybase64.b64decode,
-        "new": object.__new__,
-        "Unsure": _UnsureError,
-        "too_deep": too_deep,
-        "canonical": _canonical,
-    },
-    _names_of,
-)

@@ -8,9 +8,7 @@ from typing import Final
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
 from trioetcd.api.go_scanner import JsonError
 from trioetcd.api.json_encode import quote
-
-NESTING_MAX: Final = 100
-"""How deep messages may contain messages: every protobuf implementation but Go's old one stops at 100."""
+from trioetcd.api.schema import NESTING_MAX
 
 _STATUS_TEXT: Final = {code: HTTPStatus(status).phrase for code, status in HTTP_STATUS.items()}
 

@@ -16,8 +16,8 @@ from typing import Any, Final, TypeVar
 from trioetcd.api import go_base64, go_json, go_scanner
 from trioetcd.api.go_json import Raw
 from trioetcd.api.go_scanner import JsonError
-from trioetcd.api.json_errors import NESTING_MAX, too_deep
-from trioetcd.api.schema import FieldSpec, WireType, fields_of
+from trioetcd.api.json_errors import too_deep
+from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
 
 T = TypeVar("T")
 
@@ -93,8 +93,12 @@ def _message(cls: type[T], raw: Raw, depth: int) -> T:
 def _repeated(spec: FieldSpec, raw: Raw, depth: int) -> list[Any]:
     if raw.kind != "array":
         raise mismatch(raw.kind, "[]json.RawMessage")
-    values = (decode_single(spec, element, depth) for element in raw.elements)
-    return [value for value in values if value is not NOT_THERE]
+    values = []
+    for element in raw.elements:  # a comprehension would add a stack frame to every level of nesting
+        value = decode_single(spec, element, depth)
+        if value is not NOT_THERE:
+            values.append(value)
+    return values
 
 
 def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:

@@ -15,12 +15,12 @@ from pybase64 import b64decode
 
 from trioetcd.api import go_json, json_exact
 from trioetcd.api.go_scanner import LONG_BYTES, PLAIN_TEXT, Scanner, scanned_value
-from trioetcd.api.json_decode import DECODERS
-from trioetcd.api.json_errors import NESTING_MAX, too_deep
+from trioetcd.api.json_compiled import DECODERS
+from trioetcd.api.json_errors import too_deep
 from trioetcd.api.proto_encode import encoded_size
-from trioetcd.api.proto_fields import is_packed
-from trioetcd.api.proto_wire import varint_size
-from trioetcd.api.schema import FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.api.proto_wire import is_packed
+from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.varint import varint_size
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -206,20 +206,9 @@ def _field_size(spec: FieldSpec, size: int) -> int:
     return varint_size(spec.number << 3) + varint_size(size) + size
 
 
-class _Recursive(dict[type, bool]):
-    """The answers of `contains_itself`, which looks for long."""
-
-    def __missing__(self, cls: type) -> bool:
-        found = self[cls] = contains_itself(cls)
-        return found
-
-
-_RECURSIVE: Final = _Recursive()
-
-
 def _decode_short(cls: type[T], text: bytes, depth: int) -> T:
     if b"\\u" not in text:
-        deeper = (depth,) if depth and _RECURSIVE[cls] else ()
+        deeper = (depth,) if depth and contains_itself(cls) else ()
         try:
             message: T = DECODERS[cls](orjson.loads(text), *deeper)
         except (ValueError, TypeError):

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from trioetcd.api.proto_decode import NESTING_MAX, decode
+from trioetcd.api.proto_decode import decode
 from trioetcd.api.proto_encode import encode, encode_watch_response, encode_watched_event, encoded_size
 from trioetcd.api.proto_large import AT_ONCE_BYTES_MAX, decode_in_steps
 from trioetcd.api.proto_wire import NotUtf8, ProtoError
 
 __all__ = [
     "AT_ONCE_BYTES_MAX",
-    "NESTING_MAX",
     "NotUtf8",
     "ProtoError",
     "decode",

@@ -18,15 +18,15 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
-from trioetcd.api.proto_fields import DELIMITED, by_number, is_packed, tag_of
-from trioetcd.api.proto_wire import BYTES, HIGHS, varint, varint_size
+from trioetcd.api.proto_wire import DELIMITED, by_number, is_packed, tag_of
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
+from trioetcd.varint import BYTES, HIGHS, varint, varint_size
 
 _HIGH_MASK: Final = (1 << 57) - 1
 
 
 def encode(message: object) -> bytes:
-    """The protobuf encoding of a message. Services give some answers encoded: those stay as they are."""
+    """Return the protobuf encoding of a message."""
     encoded: bytes = _ENCODERS[type(message)](message)
     return encoded
 
@@ -92,7 +92,6 @@ def _encode_source(cls: type) -> Iterator[str]:
         yield f"tagged_{tag} = tagged({tag})"
     yield "def run(message):"
     yield "    parts = []"
-    yield "    add = parts.append"
     for spec in by_number(cls):
         yield f"    v = message.{spec.name}"
         yield "    if v is not None:" if spec.presence else "    if v:"
@@ -106,9 +105,9 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
         yield f"v = b''.join([{_number('x', spec)} for x in v])"
         yield from _add_delimited(tag_of(spec, packed=True))
     elif spec.wire_type not in DELIMITED:
-        yield f"add({_number('v', spec, tag_of(spec))})"
+        yield f"parts.append({_number('v', spec, tag_of(spec))})"
     elif spec.message is not None and spec.message() is m.ResponseHeader and spec.number == 1:
-        yield "add(encode_header(v))"
+        yield "parts.append(encode_header(v))"
     else:
         if spec.repeated:
             yield "for v in v:"
@@ -122,8 +121,8 @@ def _encode_field(spec: FieldSpec) -> Iterator[str]:
 
 def _add_delimited(tag: int) -> Iterator[str]:
     yield "n = len(v)"
-    yield f"add({_unsigned('n', tag)})"
-    yield "add(v)"
+    yield f"parts.append({_unsigned('n', tag)})"
+    yield "parts.append(v)"
 
 
 def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
@@ -199,33 +198,6 @@ def _encode_range(response: m.RangeResponse) -> bytes:
 
 
 _ENCODERS[m.RangeResponse] = _encode_range
-
-# -- the usual put and its response, by hand: 0.3 instead of 0.45, and 0.3 instead of 0.5 us
-
-_encode_any_put: Final = _ENCODERS[m.PutRequest]
-_encode_any_put_response: Final = _ENCODERS[m.PutResponse]
-
-
-def _encode_put(put: m.PutRequest) -> bytes:
-    """The usual put has a key and a value."""
-    key, value = put.key, put.value
-    if put.lease or put.prev_kv or put.ignore_value or put.ignore_lease or not key or not value:
-        encoded: bytes = _encode_any_put(put)
-        return encoded
-    return b"".join((b"\x0a", HIGHS[len(key)], key, b"\x12", HIGHS[len(value)], value))
-
-
-def _encode_put_response(response: m.PutResponse) -> bytes:
-    """The usual response to a put is its header."""
-    if response.header is None or response.prev_kv is not None:
-        encoded: bytes = _encode_any_put_response(response)
-        return encoded
-    return _encode_header(response.header)
-
-
-_ENCODERS[m.PutRequest] = _encode_put
-_ENCODERS[m.PutResponse] = _encode_put_response
-_ENCODERS[bytes] = bytes
 
 _MORE: Final = encode(m.RangeResponse(more=True))
 _COUNT: Final = encode(m.RangeResponse(count=1))[:1]

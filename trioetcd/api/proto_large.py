@@ -1,135 +1,101 @@
-"""Large protobuf to messages, in steps of about a millisecond, with the results and the refusals of `proto_decode`."""
+"""Decodes large protobuf messages in steps of about a millisecond, by feeding pieces to the generated decoders."""
 
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, Final, TypeVar
+from functools import cache
+from typing import Final, TypeVar
 
-from trioetcd.api.proto_decode import DECODERS, NESTING_MAX, cut_off
-from trioetcd.api.proto_fields import is_packed, tag_of
-from trioetcd.api.proto_wire import read_varint, skip_field, skip_group
-from trioetcd.api.schema import FieldSpec, contains_itself, fields_of, proto_name
+from trioetcd.api.proto_decode import DECODERS, malformed
+from trioetcd.api.proto_wire import is_packed, skip_field, skip_group, tag_of
+from trioetcd.api.schema import FieldSpec, fields_of
+from trioetcd.varint import VarintOverflow, read_varint, varint
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-Span = tuple[int, int]
 
 AT_ONCE_BYTES_MAX: Final = 16 << 10
-"""Up to this length any message takes less than some milliseconds, and is better decoded in the usual way."""
+"""Any message up to this size decodes within a few milliseconds, so it needs no steps."""
 SHORT_BYTES: Final = 4096
-"""Up to this length a message within a large one is decoded at once."""
+"""Within a large message, fields up to this size are decoded in one piece."""
 _STEP: Final = 8192
-_FIELD: Final = 8
-"""The work of a step, and that of a field. Of a short message each byte counts as one."""
+"""The work of one step, in bytes of short fields."""
+_LONG_FIELD_COST: Final = 32
+_VARINT_BYTES_MAX: Final = 10
+_START_GROUP: Final = 3
 
 
 def decode_in_steps(cls: type[T], data: bytes) -> Steps[T]:
-    """As `proto_codec.decode`. A message of few and long values takes a single step."""
-    return _Large().message(cls, data, 0)
+    """Like `proto_codec.decode`. A message that consists of a few long values takes a single step."""
+    message = cls()
+    yield from _StepwiseDecoder(data).merge(message, 0, len(data), 0)
+    return message
 
 
-class _Large:
-    """A message that is being decoded."""
+@cache
+def _fields_by_tag(cls: type) -> dict[int, FieldSpec]:
+    return {tag_of(spec, packed=packed): spec for spec in fields_of(cls) for packed in (False, is_packed(spec))}
 
-    def __init__(self) -> None:
-        self._left = _STEP
 
-    def message(self, cls: type[T], data: bytes, depth: int) -> Steps[T]:
-        """One that is no more than so deep in others."""
-        deeper = (depth,) if contains_itself(cls) else ()
-        decode = DECODERS[cls]
-        if len(data) <= SHORT_BYTES or depth > NESTING_MAX:
-            self._left -= len(data)
-            short: T = decode(data, *deeper)
-            return short
-        fields = _Fields(cls)
-        position, end, is_long = 0, len(data), False
+class _StepwiseDecoder:
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._budget = _STEP
+
+    def merge(self, message: object, position: int, end: int, depth: int) -> Steps[None]:
+        """Merge the fields between two positions into `message`."""
+        data = self._data
+        pending = position  # the start of a run of short fields that are not decoded yet
         try:
             while position < end:
                 start = position
                 tag, position = read_varint(data, position)
-                if tag & 7 == 3:
-                    is_long = True
+                if tag & 7 == _START_GROUP and 0 < tag >> 3 < 1 << 29:
                     position = yield from skip_group(data, position, tag)
                 else:
                     position = skip_field(data, position, tag)
-                fields.add(tag, start, position)
-                self._left -= _FIELD
-                if self._left <= 0:
-                    is_long = True
+                if position > end:
+                    raise malformed(type(message), end, IndexError())
+                if position - start > SHORT_BYTES:
+                    _merge(message, data[pending:start], depth)
+                    pending = position
+                    yield from self._merge_long_field(message, start, position, depth)
+                    self._budget -= _LONG_FIELD_COST
+                else:
+                    self._budget -= position - start
+                if self._budget <= 0:
+                    _merge(message, data[pending:position], depth)
+                    pending, self._budget = position, _STEP
                     yield
-                    self._left = _STEP
-        except IndexError:
-            raise cut_off(proto_name(cls), data) from None
-        if position != end:
-            raise cut_off(proto_name(cls), data)
-        if not is_long and not fields.nested:
-            few: T = decode(data, *deeper)
-            return few
-        message: T = decode(b"".join(data[slice(*span)] for span in fields.last.values()), *deeper)
-        for name, spans in fields.lists.items():
-            for first in range(0, len(spans), _STEP // _FIELD):
-                piece = b"".join(data[slice(*span)] for span in spans[first : first + _STEP // _FIELD])
-                getattr(message, name).extend(getattr(decode(piece, *deeper), name))
-                yield
-        for spec, spans in fields.nested.values():
-            setattr(message, spec.name, (yield from self._nested(spec, data, spans, depth + 1)))
-        return message
+        except (IndexError, VarintOverflow) as error:
+            raise malformed(type(message), end, error) from None
+        _merge(message, data[pending:end], depth)
 
-    def _nested(self, spec: FieldSpec, data: bytes, spans: list[Span], depth: int) -> Steps[Any]:
-        """The value of a field of messages."""
-        assert spec.message is not None, "the table names the message of a nested field"
-        cls = spec.message()
-        decode, deeper = DECODERS[cls], (depth,) if contains_itself(cls) else ()
-        values: list[Any] = []
-        spans.reverse()
-        while spans:  # they are freed one by one: a million at once would take long
-            start, end = spans.pop()
-            chunk = data[read_varint(data, read_varint(data, start)[1])[1] : end]
-            self._left -= _FIELD
-            if not spec.repeated:
-                values.append(chunk)  # all are one message
-            elif len(chunk) <= SHORT_BYTES:
-                values.append(decode(chunk, *deeper))
-                self._left -= len(chunk)
-            else:
-                values.append((yield from self.message(cls, chunk, depth)))
-            if self._left <= 0:
-                yield
-                self._left = _STEP
-        return values if spec.repeated else (yield from self.message(cls, b"".join(values), depth))
-
-
-class _Fields:
-    """Where the known fields of a message stand in its encoding, tags included."""
-
-    def __init__(self, cls: type) -> None:
-        self.last: dict[int, Span] = {}
-        """By tag, the last occurrences of single values, in their order."""
-        self.lists: dict[str, list[Span]] = {}
-        """By name, those of lists of values."""
-        self.nested: dict[int, tuple[FieldSpec, list[Span]]] = {}
-        """By tag, those of messages."""
-        self._specs = {
-            tag_of(spec, packed=packed): spec for spec in fields_of(cls) for packed in (False, is_packed(spec))
-        }
-
-    def add(self, tag: int, start: int, end: int) -> None:
-        """Note an occurrence."""
-        spec = self._specs.get(tag)
+    def _merge_long_field(self, message: object, start: int, end: int, depth: int) -> Steps[None]:
+        data = self._data
+        cls: type = type(message)
+        tag, position = read_varint(data, start)
+        spec = _fields_by_tag(cls).get(tag)
         if spec is None:
             return
+        _, position = read_varint(data, position)
         if spec.message is not None:
-            known = self.nested.get(tag)
-            if known is not None:
-                known[1].append((start, end))
-                return
-            if spec.oneof is not None:
-                for other in [other for other, (found, _) in self.nested.items() if found.oneof == spec.oneof]:
-                    del self.nested[other]
-            self.nested[tag] = spec, [(start, end)]
-        elif spec.repeated:
-            self.lists.setdefault(spec.name, []).append((start, end))
+            # An empty occurrence creates the nested message, and applies the rules for oneofs and depth.
+            _merge(message, varint(tag) + varint(0), depth)
+            value = getattr(message, spec.name)
+            yield from self.merge(value[-1] if spec.repeated else value, position, end, depth + 1)
+        elif is_packed(spec) and position < end:
+            while position < end:
+                stop = min(position + _STEP, end)
+                while stop < min(end, position + _STEP + _VARINT_BYTES_MAX) and data[stop - 1] > 127:
+                    stop += 1
+                _merge(message, varint(tag) + varint(stop - position) + data[position:stop], depth)
+                position = stop
+                yield
         else:
-            self.last.pop(tag, None)
-            self.last[tag] = start, end
+            DECODERS[cls](data, start, end, message, depth)
+
+
+def _merge(message: object, fields: bytes, depth: int) -> None:
+    if fields:
+        DECODERS[type(message)](fields, 0, len(fields), message, depth)

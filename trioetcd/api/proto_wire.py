@@ -1,7 +1,6 @@
-"""The wire format of protobuf below the messages: numbers, and how to step over a field.
+"""The protobuf wire format: field tags, and how to skip a field.
 
-tag = number << 3 | wire type      wire type 0: varint      2: length, then that many bytes
-varint                             seven bits a byte, the lowest first; all but the last byte have the eighth set
+A tag is `number << 3 | wire type`. Wire type 0 is a varint; wire type 2 is a length followed by that many bytes.
 """
 
 from __future__ import annotations
@@ -9,9 +8,15 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
+from trioetcd.api.schema import FieldSpec, WireType, fields_of
+from trioetcd.varint import BYTES as BYTES  # noqa: PLC0414 # re-exported
+from trioetcd.varint import HIGHS as HIGHS
+from trioetcd.varint import read_varint
+from trioetcd.varint import varint as varint
+
+DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100
 _FIELDS_A_STEP: Final = 1024
-_HIGHS_MAX: Final = 8192
 
 
 class ProtoError(Exception):
@@ -29,80 +34,19 @@ class NotUtf8(ProtoError):
     told = "string field contains invalid UTF-8"
 
 
-class Highs(dict[int, bytes]):
-    """The varints of numbers, kept for the next: of a number, all but the lowest seven bits are often the same.
-
-    So a number is two look-ups and a concatenation, and no loop: 0.1 instead of 0.3 us for a revision.
-    """
-
-    def __missing__(self, number: int) -> bytes:
-        out = bytearray()
-        rest = number
-        while rest >= 128:
-            out.append(rest & 0x7F | 0x80)
-            rest >>= 7
-        out.append(rest)
-        if len(self) >= _HIGHS_MAX:
-            self.clear()
-        encoded = self[number] = bytes(out)
-        return encoded
+def tag_of(spec: FieldSpec, *, packed: bool = False) -> int:
+    """The tag of a field."""
+    return spec.number << 3 | (2 if packed or spec.wire_type in DELIMITED else 0)
 
 
-HIGHS: Final = Highs()
-BYTES: Final = tuple(bytes((number,)) for number in range(256))
+def is_packed(spec: FieldSpec) -> bool:
+    """True if the field is a list of numbers, which are written as one piece."""
+    return spec.repeated and spec.wire_type not in DELIMITED
 
 
-def varint(number: int) -> bytes:
-    """An unsigned number of at most 64 bits."""
-    return BYTES[number] if number < 128 else BYTES[number & 0x7F | 0x80] + HIGHS[number >> 7]
-
-
-def varint_size(number: int) -> int:
-    """The length of `varint(number)`."""
-    return (number.bit_length() + 6) // 7 or 1
-
-
-_ID_BYTES: Final = 10
-_IDS_MAX: Final = 1024
-_IDS: Final[dict[bytes, tuple[int, int]]] = {}
-"""A cache of numbers of 9 and 10 bytes, with their size, by the 10 bytes where they stood. Each answer names its
-cluster and its member by such numbers, and the byte behind a shorter one is the next field's tag: so the same bytes
-come again and again, and a look-up takes the place of a loop."""
-
-
-def read_varint(data: bytes, position: int) -> tuple[int, int]:
-    """The number at `position` and the position behind it. Raises IndexError where the data end before it."""
-    first = data[position]
-    if first < 128:
-        return first, position + 1
-    second = data[position + 1]
-    if second < 128:
-        return first & 0x7F | second << 7, position + 2
-    third = data[position + 2]
-    if third < 128:
-        return first & 0x7F | (second & 0x7F) << 7 | third << 14, position + 3
-    number, shift = first & 0x7F | (second & 0x7F) << 7, 14
-    start = position
-    position += 2
-    known = _IDS.get(data[start : start + _ID_BYTES])
-    if known is not None:
-        return known[0], start + known[1]
-    while True:
-        byte = data[position]
-        position += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 128:
-            if number >> 64:
-                break
-            if position - start >= _ID_BYTES - 1:
-                if len(_IDS) >= _IDS_MAX:
-                    _IDS.clear()
-                _IDS[data[start : start + _ID_BYTES]] = number, position - start
-            return number, position
-        shift += 7
-        if shift == 70:
-            break
-    raise ProtoError(f"the number before byte {position} has more than 64 bits")
+def by_number(cls: type) -> list[FieldSpec]:
+    """The fields of a message in the order in which they are written."""
+    return sorted(fields_of(cls), key=lambda spec: spec.number)
 
 
 def skip_field(data: bytes, position: int, tag: int) -> int:

@@ -12,10 +12,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field, fields
 from enum import Enum, IntEnum
+from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar, dataclass_transform
 
 T = TypeVar("T")
 E = TypeVar("E", bound=IntEnum)
+NESTING_MAX: Final = 256
+"""The deepest message nesting that the decoders accept. Each nested Txn takes two levels, and etcd's default
+`--max-txn-ops` allows 128 of them."""
 _SPEC: Final = "trioetcd.api.field"
 
 
@@ -202,6 +206,7 @@ def fields_of(cls: Any) -> tuple[FieldSpec, ...]:
     return found
 
 
+@cache
 def contains_itself(cls: type) -> bool:
     """True if messages of the class can hold, however deep, messages of the same class."""
     met: set[type] = set()
