@@ -1,20 +1,14 @@
-"""Frames taken apart and put together, and the words for those that break the protocol (as etcd's library has them)."""
+"""WebSocket messages, control frames and protocol errors."""
 
 from __future__ import annotations
 
-import time
+from contextlib import suppress
 
 import pytest
+from trio.testing import memory_stream_pair
 
-from trioetcd.frontend.websocket_frames import (
-    Arrival,
-    FrameError,
-    FrameReader,
-    Opcode,
-    answer_close,
-    encode_close,
-    encode_frame,
-)
+from trioetcd.frontend.websocket import WebSocketLines
+from trioetcd.http11 import ClientGone
 
 MASK = b"\x01\x02\x03\x04"
 
@@ -32,87 +26,60 @@ def frame(first: int, payload: bytes, *, mask: bytes = MASK) -> bytes:
     return head + mask + bytes(byte ^ (mask or b"\0")[index % len(mask or b"\0")] for index, byte in enumerate(payload))
 
 
-def read(*pieces: bytes, message_bytes_max: int = 1 << 20) -> list[Arrival]:
-    reader = FrameReader(message_bytes_max=message_bytes_max)
-    found = []
-    for piece in pieces:
-        reader.feed(piece)
-        while (arrival := reader.take()) is not None:
-            found.append(arrival)
-    return found
+async def read(data: bytes, *, message_bytes_max: int = 1 << 20) -> tuple[list[bytes], bytes, bool]:
+    """Return the messages read, the server's output, and whether the client closed cleanly."""
+    client, server = memory_stream_pair()
+    await client.send_all(data)
+    await client.send_eof()
+    lines, messages = WebSocketLines(server, message_bytes_max=message_bytes_max), []
+    with suppress(ClientGone):
+        while True:
+            messages.append(await lines.read())
+    await server.aclose()
+    return messages, bytes(await client.receive_some()), lines.closed_cleanly
 
 
-@pytest.mark.parametrize("size", [0, 1, 5, 125, 126, 65_535, 65_536])
-def test_sizes_and_cuts(size: int) -> None:
-    payload = bytes(index % 251 for index in range(size))
-    data = frame(0x81, payload) + frame(0x82, payload)
-    expected = [Arrival(Opcode.TEXT, payload)] * 2
-    assert read(data) == expected
-    assert read(*(data[start : start + 997] for start in range(0, len(data), 997))) == expected
-    if size < 200:
-        assert read(*(data[index : index + 1] for index in range(len(data)))) == expected
+@pytest.mark.parametrize("size", [0, 1, 125, 126, 65_535, 65_536])
+async def test_text_and_binary_messages(size: int) -> None:
+    text, binary = "\u20ac".encode() * size, bytes(index % 251 for index in range(size))
+    assert await read(frame(0x81, text) + frame(0x82, binary)) == ([text + b"\n", binary + b"\n"], b"", False)
 
 
-def test_a_message_in_frames_with_a_ping_between() -> None:
-    data = frame(0x01, b"ab") + frame(0x89, b"?") + frame(0x00, b"cd") + frame(0x80, b"e")
-    assert read(data) == [Arrival(Opcode.PING, b"?"), Arrival(Opcode.TEXT, b"abcde")]
+async def test_a_fragmented_message_with_a_ping_in_between() -> None:
+    data = frame(0x01, b"ab") + frame(0x89, b"?") + frame(0x00, b"c") * 5000 + frame(0x80, b"e")
+    assert await read(data) == ([b"ab" + b"c" * 5000 + b"e\n"], b"\x8a\x01?", False)
 
 
 @pytest.mark.parametrize(
-    ("data", "reason"),
+    ("data", "code"),
     [
-        (frame(0x81, b"x", mask=b""), "incorrect mask flag"),
-        (frame(0xC1, b"x"), "unexpected reserved bits 0x40"),
-        (frame(0x83, b"x"), "unknown opcode 3"),
-        (frame(0x89, b"x" * 126), "control frame length > 125"),
-        (frame(0x09, b"x"), "control frame not final"),
-        (frame(0x80, b"x"), "continuation after final message frame"),
-        (frame(0x01, b"x") + frame(0x81, b"y"), "message start before final message frame"),
+        (frame(0x81, b"x", mask=b""), 1002),
+        (frame(0xC1, b"x"), 1002),
+        (frame(0x83, b"x"), 1002),
+        (frame(0x89, b"x" * 126), 1002),
+        (frame(0x09, b"x"), 1002),
+        (frame(0x80, b"x"), 1002),
+        (frame(0x01, b"x") + frame(0x81, b"y"), 1002),
+        (frame(0x88, b"\x03"), 1002),
+        (frame(0x88, b"\x03\xed"), 1002),
+        (frame(0x88, b"\x27\x0f"), 1002),
+        (frame(0x88, b"\x03\xe8\xff"), 1007),
+        (frame(0x81, b"\xff"), 1007),
+        (frame(0x02, b"x" * 60) + frame(0x80, b"x" * 600)[:60], 1009),
     ],
 )
-def test_what_breaks_the_protocol(data: bytes, reason: str) -> None:
-    with pytest.raises(FrameError, match=reason) as caught:
-        read(data)
-    assert caught.value.close == encode_close(1002, reason)
+async def test_a_protocol_error_closes_the_websocket(data: bytes, code: int) -> None:
+    messages, output, closed_cleanly = await read(data + frame(0x81, b"ignored"), message_bytes_max=100)
+    assert (messages, output[0], int.from_bytes(output[2:4]), closed_cleanly) == ([], 0x88, code, False)
 
 
-def test_what_is_too_large_is_refused_before_it_has_come() -> None:
-    start = frame(0x01, b"x" * 60) + frame(0x80, b"x" * 60)[:6]
-    with pytest.raises(FrameError, match="too large") as caught:
-        read(start, message_bytes_max=100)
-    assert caught.value.close == encode_close(1009)
+@pytest.mark.parametrize("payload", [b"", b"\x03\xe8", b"\x03\xe9bye", b"\x0f\xa0"])
+async def test_a_close_is_answered_with_its_code(payload: bytes) -> None:
+    assert await read(frame(0x88, payload)) == ([], frame(0x88, payload[:2], mask=b""), True)
 
 
-@pytest.mark.parametrize(
-    ("payload", "answer"),
-    [
-        (b"", b"\x88\x00"),
-        (b"\x03", b"\x88\x00"),
-        (b"\x03\xe8", b"\x88\x02\x03\xe8"),
-        (b"\x03\xe9bye", b"\x88\x02\x03\xe9"),
-        (b"\x0f\xa0", b"\x88\x02\x0f\xa0"),
-    ],
-)
-def test_a_close_is_answered_with_its_code(payload: bytes, answer: bytes) -> None:
-    assert answer_close(payload) == answer
-
-
-@pytest.mark.parametrize("payload", [b"\x03\xed", b"\x27\x0f", b"\x03\xe8\xff"])
-def test_a_close_with_nonsense(payload: bytes) -> None:
-    with pytest.raises(FrameError, match="close"):
-        answer_close(payload)
-
-
-@pytest.mark.parametrize(
-    ("size", "head"), [(3, b"\x81\x03"), (126, b"\x81\x7e\0\x7e"), (1 << 16, b"\x81\x7f" + b"\0" * 5 + b"\x01\0\0")]
-)
-def test_frames_of_the_server(size: int, head: bytes) -> None:
-    assert encode_frame(Opcode.TEXT, b"x" * size) == head + b"x" * size
-
-
-def test_a_message_of_many_frames_costs_no_more_the_longer_it_gets() -> None:
-    """Any client may send them; with the length counted anew for each, 50,000 took half a minute."""
-    began = time.process_time()
-    data = frame(0x01, b"a") + frame(0x00, b"") * 50_000 + frame(0x80, b"z")
-    assert read(data) == [Arrival(Opcode.TEXT, b"az")]
-    assert time.process_time() - began < 5
+@pytest.mark.parametrize("size", [3, 126, 1 << 16])
+async def test_a_line_is_sent_as_one_text_frame(size: int) -> None:
+    client, server = memory_stream_pair()
+    await WebSocketLines(server, message_bytes_max=100).send_line(b"x" * size + b"\n")
+    assert await client.receive_some() == frame(0x81, b"x" * size, mask=b"")

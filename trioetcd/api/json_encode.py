@@ -23,9 +23,7 @@ from trioetcd.api.schema import FieldSpec, WireType, fields_of
 
 
 def encode(message: object) -> bytes:
-    """The JSON of a message, without a newline. Services give some answers encoded: those stay as they are."""
-    if type(message) is bytes:
-        return message
+    """Return the JSON of a message, without a newline."""
     if type(message) is m.RangeResponse and _are_encoded(message.kvs):
         return _join_range(message)
     parts: list[str] = []
@@ -57,7 +55,7 @@ def encode_all(kvs: Sequence[Any]) -> bytes:
         return b",".join(kvs)
     parts: list[str] = []
     for kv in kvs:
-        _write_key_value(kv, parts)
+        _WRITERS[m.KeyValue](kv, parts)
         parts.append(",")
     parts.pop()
     return "".join(parts).encode()
@@ -178,53 +176,3 @@ def _escape(match: re.Match[str]) -> str:
 _b64: Final = pybase64.b64encode_as_string
 _WRITERS: Final = Compiled("json encoder", _source, {"b64": _b64, "quote": quote}, _names_of)
 _WRITERS[m.ResponseHeader] = _write_header
-_write_any_key_value: Final = _WRITERS[m.KeyValue]
-
-
-def _write_key_value(kv: m.KeyValue, parts: list[str]) -> None:
-    """The usual version of a key in one piece: with a value, and without a lease. A range may have thousands.
-
-    0.48 instead of 0.69 microseconds each, with values of 256 bytes.
-    """
-    if kv.lease or not (kv.key and kv.value and kv.create_revision and kv.mod_revision and kv.version):
-        _write_any_key_value(kv, parts)
-        return
-    parts.append(
-        f'{{"key":"{_b64(kv.key)}","create_revision":"{kv.create_revision}","mod_revision":"{kv.mod_revision}",'
-        f'"version":"{kv.version}","value":"{_b64(kv.value)}"}}'
-    )
-
-
-_WRITERS[m.KeyValue] = _write_key_value
-_write_any_range_response: Final = _WRITERS[m.RangeResponse]
-
-
-def _write_range_response(response: m.RangeResponse, parts: list[str]) -> None:
-    """The usual response to a range within a transaction, which has one version: in half the steps."""
-    header, kvs = response.header, response.kvs
-    if header is None or response.more or not response.count or len(kvs) != 1:
-        _write_any_range_response(response, parts)
-        return
-    parts.append('{"header":')
-    _write_header(header, parts)
-    parts.append(',"kvs":[')
-    _write_key_value(kvs[0], parts)
-    parts.append(f'],"count":"{response.count}"}}')
-
-
-_WRITERS[m.RangeResponse] = _write_range_response
-_write_any_put_response: Final = _WRITERS[m.PutResponse]
-
-
-def _write_put_response(response: m.PutResponse, parts: list[str]) -> None:
-    """The usual response to a put, which is its header: in half the steps."""
-    header = response.header
-    if header is None or response.prev_kv is not None:
-        _write_any_put_response(response, parts)
-        return
-    parts.append('{"header":')
-    _write_header(header, parts)
-    parts.append("}")
-
-
-_WRITERS[m.PutResponse] = _write_put_response

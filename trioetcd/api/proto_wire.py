@@ -9,10 +9,8 @@ from collections.abc import Generator
 from typing import Final
 
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
-from trioetcd.varint import BYTES as BYTES  # noqa: PLC0414 # re-exported
-from trioetcd.varint import HIGHS as HIGHS
 from trioetcd.varint import read_varint
-from trioetcd.varint import varint as varint
+from trioetcd.varint import varint as varint  # noqa: PLC0414 # re-exported
 
 DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100

@@ -11,22 +11,22 @@ that of the proxy in front of etcd's gateway (grpc-websocket-proxy):
 
 from __future__ import annotations
 
-import base64
-import hashlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
+from wsproto.connection import Connection, ConnectionState, ConnectionType
+from wsproto.events import CloseConnection, Event, Message, Ping, TextMessage
+from wsproto.frame_protocol import CloseReason
+from wsproto.utilities import generate_accept_token
 
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_stream_error, encode_unary_error
 from trioetcd.frontend.heads import TEXT, Cors, Head
-from trioetcd.frontend.websocket_frames import FrameError, FrameReader, Opcode, answer_close, encode_frame
 from trioetcd.http11 import ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
-_RECEIVE_BYTES: Final = 65_536
-_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455, 1.3
+_RECEIVE_BYTES: Final = 16_384
 
 
 class WebSocketLines:
@@ -34,28 +34,35 @@ class WebSocketLines:
 
     def __init__(self, stream: trio.abc.Stream, *, message_bytes_max: int) -> None:
         self._stream = stream
-        self._reader = FrameReader(message_bytes_max=message_bytes_max)
-        self.said_goodbye = False  # the client has closed as the protocol wants it
-        self._sending = trio.Lock()  # the reader answers pings and closes while the writer sends
+        self._protocol = Connection(ConnectionType.SERVER)
+        self._message_bytes_max = message_bytes_max
+        self._message = bytearray()
+        self.closed_cleanly = False  # the client sent a valid close frame
+        self._sending = trio.Lock()  # the reading task also sends: pongs and close frames
 
     async def read(self) -> bytes:
-        """The next message, with the newline that makes it a line."""
-        while True:
-            try:
-                arrival = self._reader.take()
-                if arrival is None:
-                    await self._receive()
-                elif arrival.opcode is Opcode.TEXT:
-                    return arrival.payload + b"\n"
-                elif arrival.opcode is Opcode.PING:
-                    await self._send(encode_frame(Opcode.PONG, arrival.payload))
-                elif arrival.opcode is Opcode.CLOSE:
-                    self.said_goodbye = True
-                    await self._send(answer_close(arrival.payload))
-                    raise ClientGone("the WebSocket was closed")
-            except FrameError as error:
-                await self._send(error.close)
-                raise ClientGone(str(error)) from error
+        """Return the next message, followed by a newline."""
+        while self._protocol.state is ConnectionState.OPEN:
+            event = next(self._protocol.events(), None)
+            if event is None:
+                await self._receive()
+            elif isinstance(event, Message):
+                self._message += event.data.encode() if isinstance(event.data, str) else event.data
+                if len(self._message) > self._message_bytes_max:
+                    await self._send(CloseConnection(CloseReason.MESSAGE_TOO_BIG))
+                elif event.message_finished:
+                    message, self._message = self._message, bytearray()
+                    return bytes(message) + b"\n"
+            elif isinstance(event, Ping):
+                await self._send(event.response())
+            elif isinstance(event, CloseConnection):
+                await self._close(event)
+        raise ClientGone("the WebSocket was closed")
+
+    async def _close(self, event: CloseConnection) -> None:
+        # wsproto also reports protocol errors as `CloseConnection`, but leaves the state open for them.
+        self.closed_cleanly = self._protocol.state is ConnectionState.REMOTE_CLOSING
+        await self._send(CloseConnection(event.code) if self.closed_cleanly else event)
 
     async def wait_departure(self) -> None:
         """Read until the client closes; what it sends after a bad request is ignored."""
@@ -67,7 +74,7 @@ class WebSocketLines:
 
     async def send_line(self, line: bytes) -> None:
         """Send a line as one text frame."""
-        await self._send(encode_frame(Opcode.TEXT, line.rstrip(b"\n")))
+        await self._send(TextMessage(line.rstrip(b"\n").decode()))
 
     async def refuse(self, error: ApiError) -> None:
         """Send the error as the gateway words it for unary calls."""
@@ -84,11 +91,12 @@ class WebSocketLines:
         data = await self._stream.receive_some(_RECEIVE_BYTES)
         if not data:
             raise ClientGone("the client closed the connection of a WebSocket")
-        self._reader.feed(data)
+        self._protocol.receive_data(bytes(data))
 
-    async def _send(self, frame: bytes) -> None:
+    async def _send(self, event: Event) -> None:
         async with self._sending:
-            await self._stream.send_all(frame)
+            if self._protocol.state is ConnectionState.OPEN or isinstance(event, CloseConnection):
+                await self._stream.send_all(self._protocol.send(event))
 
 
 Serve = Callable[[WebSocketLines, CallContext], Awaitable[object]]
@@ -128,7 +136,7 @@ def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_
             while len(body) <= bytes_max:
                 body += await wire.read()
         except ClientGone:
-            if wire.said_goodbye:
+            if wire.closed_cleanly:
                 await call(bytes(body), context)
 
     return serve
@@ -146,13 +154,12 @@ def _is_handshake(headers: Headers) -> bool:
 
 def _accept(headers: Headers) -> bytes:
     """The answer to a handshake."""
-    digest = hashlib.sha1(headers[b"sec-websocket-key"] + _ACCEPT_SUFFIX, usedforsecurity=False).digest()
     protocol = b""
     if headers.get(b"sec-websocket-protocol", b"").startswith(b"Bearer"):
         protocol = b"Sec-WebSocket-Protocol: Bearer\r\n"
     return (
         b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        b"Sec-WebSocket-Accept: %b\r\n%b\r\n" % (base64.b64encode(digest), protocol)
+        b"Sec-WebSocket-Accept: %b\r\n%b\r\n" % (generate_accept_token(headers[b"sec-websocket-key"]), protocol)
     )
 
 

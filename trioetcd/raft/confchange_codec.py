@@ -24,6 +24,7 @@ from trioetcd.raft.types import (
     Entry,
     EntryType,
 )
+from trioetcd.varint import VarintOverflow, read_varint, varint
 
 _VARINT = 0
 _BYTES = 2
@@ -90,21 +91,12 @@ def decode_conf_change_v2(data: bytes) -> ConfChangeV2:
     )
 
 
-def _varint(value: int) -> bytes:
-    groups = bytearray()
-    while value > 0x7F:
-        groups.append(value & 0x7F | 0x80)
-        value >>= 7
-    groups.append(value)
-    return bytes(groups)
-
-
 def _varint_field(number: int, value: int) -> bytes:
-    return _varint(number << 3 | _VARINT) + _varint(value)
+    return varint(number << 3 | _VARINT) + varint(value)
 
 
 def _bytes_field(number: int, value: bytes) -> bytes:
-    return _varint(number << 3 | _BYTES) + _varint(len(value)) + value
+    return varint(number << 3 | _BYTES) + varint(len(value)) + value
 
 
 def _enum(enum: type[_Enum], value: int) -> _Enum:
@@ -148,9 +140,7 @@ def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
 
 
 def _read_varint(data: bytes, position: int) -> tuple[int, int]:
-    value = 0
-    for shift, byte in zip(range(0, 64, 7), data[position:], strict=False):
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value, position + shift // 7 + 1
-    raise ConfChangeMalformed(f"the number at byte {position} of {len(data)} has no end within 10 bytes")
+    try:
+        return read_varint(data, position)
+    except (IndexError, VarintOverflow) as error:
+        raise ConfChangeMalformed(f"the number at byte {position} of {len(data)} has no end within 10 bytes") from error

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
 
 from trioetcd.raft.types import NO_LIMIT, Entry
+from trioetcd.varint import varint_size
 
 
 def entry_size(entry: Entry) -> int:
@@ -19,11 +20,6 @@ def entry_size(entry: Entry) -> int:
     term, index, _, data = entry
     size = 4 + varint_size(term) + varint_size(index)
     return size + 1 + varint_size(len(data)) + len(data) if data else size
-
-
-def varint_size(value: int) -> int:
-    """Return the number of groups of seven bits that a value takes; zero takes one."""
-    return ((value | 1).bit_length() + 6) // 7
 
 
 def entries_size(entries: Iterable[Entry]) -> int:

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from trioetcd import __version__
 from trioetcd.api.errors import Code
-from trioetcd.api.proto_wire import varint
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.metrics import CODE_NAMES
 from trioetcd.node.monitoring.calls import EndedCall
+from trioetcd.varint import varint
 
 SPANS_MAX: Final = 2048
 """Limit for the spans that wait for a slow collector; more are dropped and counted."""

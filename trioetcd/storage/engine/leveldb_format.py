@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from trioetcd.storage.wal.record import crc32c
+from trioetcd.varint import VarintOverflow, read_varint
 
 FULL, FIRST, MIDDLE, LAST = range(1, 5)
 _BLOCK_BYTES: Final = 32768
@@ -103,7 +104,7 @@ def read_manifest(path: Path) -> Manifest:
                     ends = smallest[:-_KEY_TRAILER_BYTES], largest[:-_KEY_TRAILER_BYTES]
                     tables[level, number] = Table(number, size_bytes, *ends)
             whole_bytes = end
-    except (Broken, IndexError) as broken:
+    except (Broken, IndexError, VarintOverflow) as broken:
         fault = str(broken)
     if log_number is None:
         raise Broken(f"{fault or 'it ends'}, before the first log file is named")
@@ -140,15 +141,6 @@ def _read_fields(edit: bytes) -> Iterator[tuple[int, list[Any]]]:
             else:
                 values.append(value)
         yield tag, values
-
-
-def read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Read a number of 7 bits a byte, the lowest first; also where it ends. IndexError at the end of the data."""
-    value = shift = 0
-    while data[offset] & 0x80:
-        value |= (data[offset] & 0x7F) << shift
-        offset, shift = offset + 1, shift + 7
-    return value | data[offset] << shift, offset + 1
 
 
 def masked(crc: int) -> int:

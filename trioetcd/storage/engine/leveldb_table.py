@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from trioetcd.storage.engine.leveldb_format import Broken, masked, read_varint
+from trioetcd.storage.engine.leveldb_format import Broken, masked
 from trioetcd.storage.wal.record import crc32c
+from trioetcd.varint import VarintOverflow, read_varint
 
 _FOOTER_BYTES: Final = 48
 _MAGIC: Final = 0xDB4775248B80FB57.to_bytes(8, "little")
@@ -31,7 +32,7 @@ def find_fault(path: Path) -> str | None:
         _verify(data)
     except Broken as broken:
         return str(broken)
-    except IndexError:
+    except (IndexError, VarintOverflow):
         return "its index cannot be read"
     return None
 

@@ -13,8 +13,8 @@ from pybase64 import b64encode
 
 from trioetcd.api import json_encode, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.api.proto_wire import BYTES, HIGHS
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
+from trioetcd.varint import BYTES, HIGHS
 
 EncodedKv = bytes
 """An encoded version: protobuf, with the tag and length that it has in a `RangeResponse`, or JSON."""

@@ -8,24 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import Final
 
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_head
 from trioetcd.storage.mvcc.revision import TOMBSTONE
-
-_GROUPS_BITS: Final = 14
-_GROUPS_MASK: Final = (1 << _GROUPS_BITS) - 1
-_LAST: Final = [bytes((group,)) for group in range(0x80)]
-_MORE: Final = [bytes((group | 0x80,)) for group in range(0x80)]
-_TWO_LAST: Final = (*_LAST, *(low + high for high in _LAST[1:] for low in _MORE))
-_TWO_MORE: Final = tuple(low + high for high in _MORE for low in _MORE)
-
-
-def varint(number: int) -> bytes:
-    """A protobuf varint, made of two groups of 7 bits at a time: numbers were most of the work for a record."""
-    if number <= _GROUPS_MASK:
-        return _TWO_LAST[number]
-    return _TWO_MORE[number & _GROUPS_MASK] + varint(number >> _GROUPS_BITS)
+from trioetcd.varint import varint
 
 
 @lru_cache(1024)
