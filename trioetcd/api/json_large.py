@@ -206,11 +206,11 @@ def _field_size(spec: FieldSpec, size: int) -> int:
     return varint_size(spec.number << 3) + varint_size(size) + size
 
 
-def _decode_short(cls: type[T], text: bytes, depth: int) -> T:
+def _decode_short(cls: type, text: bytes, depth: int) -> Any:
     if b"\\u" not in text:
         deeper = (depth,) if depth and contains_itself(cls) else ()
         try:
-            message: T = DECODERS[cls](orjson.loads(text), *deeper)
+            message = DECODERS[cls](orjson.loads(text), *deeper)
         except (ValueError, TypeError):
             pass  # as in `json_decode.decode`: the exact path decides
         else:

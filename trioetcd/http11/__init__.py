@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from trioetcd.http11.client import ClientConnection, ClientExchange
 from trioetcd.http11.engines import Engine
-from trioetcd.http11.inline import PendingResponse
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import (
     BadBody,
@@ -27,7 +26,7 @@ from trioetcd.http11.messages import (
 )
 from trioetcd.http11.reaper import Reaper
 from trioetcd.http11.responses import DateField, prepare_head
-from trioetcd.http11.server import Phase, ServerConnection
+from trioetcd.http11.server import PendingResponse, Phase, ServerConnection
 
 __all__ = [
     "BadBody",

@@ -14,13 +14,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from enum import Enum
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
 from trioetcd.http11.engines import Engine, head_parser
 from trioetcd.http11.incoming import Incoming
-from trioetcd.http11.inline import Begin, PendingResponse
 from trioetcd.http11.known_heads import KnownHeads
 from trioetcd.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
 from trioetcd.http11.outgoing import Outgoing
@@ -36,6 +35,26 @@ _NO_CONTENT: Final = b"HTTP/1.1 204 "
 
 _LAST_ANSWER_SECONDS: Final = 0.25
 """The time for which an answer under way is awaited once the client has ended its side: it may have left."""
+
+
+class PendingResponse(Protocol):
+    """The response to a request that `begin` took. Its owner calls `answer_inline` once, unless it is abandoned."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if it is still to be answered."""
+        ...
+
+    def abandon(self) -> None:
+        """Drop it: the client is gone, or the connection ends."""
+        ...
+
+
+Begin = Callable[[Request, bytes], PendingResponse | None]
+"""Takes a request, or leaves it to the connection's task. It may answer before it returns.
+
+The request is shared by all that have its head, so its body is given beside it.
+"""
 
 
 def _begin_nothing(_: Request, __: bytes) -> None:

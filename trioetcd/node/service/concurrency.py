@@ -51,7 +51,7 @@ class HistoryGoneError(Exception):
     """The events that a watch needs are compacted: read the present state again."""
 
 
-class Place(NamedTuple):
+class QueueEntry(NamedTuple):
     """A place in a queue: the caller's key, created at `revision`."""
 
     prefix: bytes
@@ -63,7 +63,7 @@ class Place(NamedTuple):
 class Entered(NamedTuple):
     """The result of entering a queue, with its header; `kv` is the caller's key if it existed before."""
 
-    place: Place
+    place: QueueEntry
     header: m.ResponseHeader
     is_first: bool
     kv: m.KeyValue | None
@@ -131,11 +131,11 @@ class KeyQueues:
         )
         header = header_of(response)
         kv = None if response.succeeded else _range_of(response, 0).kvs[0]
-        place = Place(prefix, key, lease, header.revision if kv is None else kv.create_revision)
+        place = QueueEntry(prefix, key, lease, header.revision if kv is None else kv.create_revision)
         is_first = _range_of(response, 1).kvs[0].create_revision == place.revision
         return Entered(place, header, is_first, kv)
 
-    async def wait_turn(self, place: Place, context: CallContext) -> m.ResponseHeader | None:
+    async def wait_turn(self, place: QueueEntry, context: CallContext) -> m.ResponseHeader | None:
         """Wait until no key is ahead; return the header of the read that found the caller's key, None if it is gone."""
         while (ahead := await self._ahead_of(place, context)) is not None:
             await self._wait_deleted(*ahead, context)
@@ -143,7 +143,7 @@ class KeyQueues:
         is_there = bool(own.kvs) and own.kvs[0].create_revision == place.revision
         return header_of(own) if is_there else None
 
-    async def leave(self, place: Place, context: CallContext) -> None:
+    async def leave(self, place: QueueEntry, context: CallContext) -> None:
         """Delete the key of a call that has ended without its turn, also when it was cancelled."""
         with trio.move_on_after(LEAVE_SECONDS, shield=True), suppress(ApiError):
             await self.delete(place.key, place.revision, context)
@@ -161,7 +161,7 @@ class KeyQueues:
             session.handle(m.WatchRequest(create_request=request))
             yield Changes(session)
 
-    async def _ahead_of(self, place: Place, context: CallContext) -> tuple[bytes, int] | None:
+    async def _ahead_of(self, place: QueueEntry, context: CallContext) -> tuple[bytes, int] | None:
         """The key that was created last before one's own, and the revision of that answer."""
         request = m.RangeRequest(
             key=place.prefix,

@@ -11,7 +11,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.node.calls import CallContext
-from trioetcd.node.service.concurrency import KeyQueues, Place, created_at, errors_as_unknown, first_in, header_of
+from trioetcd.node.service.concurrency import KeyQueues, QueueEntry, created_at, errors_as_unknown, first_in, header_of
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.service.observation import observe_queue
@@ -106,5 +106,5 @@ def _given(leader: m.LeaderKey | None) -> m.LeaderKey:
     return leader
 
 
-def _leader_key(name: bytes, place: Place) -> m.LeaderKey:
+def _leader_key(name: bytes, place: QueueEntry) -> m.LeaderKey:
     return m.LeaderKey(name=name, key=place.key, rev=place.revision, lease=place.lease)
