@@ -11,7 +11,9 @@ import pytest
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
+from trioetcd.api.errors import ApiError
 from trioetcd.api.sliced import is_sliced, json_slices, proto_slices
+from trioetcd.storage.mvcc.slices import run_whole
 
 
 class Stored:
@@ -47,7 +49,8 @@ def response(random: Random, depth: int, kvs: Any) -> Any:
     if kind == "delete":
         return m.DeleteRangeResponse(header, random.randrange(3), kvs(some(random)))
     if kind == "put":
-        return m.PutResponse(header)
+        previous = some(random)[:1]
+        return m.PutResponse(header, (previous[0] if kvs is list else kvs(previous)) if previous else None)
     ops = []
     for _ in range(random.randrange(4)):
         inner = response(random, depth - 1, kvs)
@@ -57,10 +60,15 @@ def response(random: Random, depth: int, kvs: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_pieces_are_the_whole(seed: int) -> None:
+def test_pieces_are_the_whole(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trioetcd.api.sliced.KEPT_BYTES_MAX", 5 * seed)
     whole = response(Random(seed), 2, list)
     sliced = response(Random(seed), 2, Stored)
     assert not is_sliced(whole)
     assert b"".join(json_slices(sliced)) == json_codec.encode(whole)
-    assert b"".join(proto_slices(sliced)) == proto_codec.encode(whole)
+    expected = proto_codec.encode(whole)
+    size, pieces = run_whole(proto_slices(sliced, len(expected)))
+    assert (size, b"".join(pieces)) == (len(expected), expected)
+    with pytest.raises(ApiError, match="larger than max"):
+        run_whole(proto_slices(sliced, size - 1))
     assert b"".join(json_slices(whole)) == json_codec.encode(whole)

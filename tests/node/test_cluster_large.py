@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Client, EtcdError, delete_op, get_op, mod_revision_of, put_op
 from trioetcd.node.service import lease as lease_module
-from trioetcd.storage.mvcc import txn as txn_module
+from trioetcd.storage.mvcc import checks
 from trioetcd.storage.mvcc.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -76,7 +76,7 @@ async def test_what_writes_return(client: Client) -> None:
 async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(txn_module, "KEYS_READ_MAX", 29)
+    monkeypatch.setattr(checks, "KEYS_READ_MAX", 29)
     by_value = get_op("k", prefix=True, sort_target=m.SortTarget.VALUE, sort_order=m.SortOrder.ASCEND)
     for compare, ops in (([mod_revision_of("k", prefix=True) > 0], []), ([], [by_value])):
         with pytest.raises(EtcdError, match="29 keys at most, not 30") as caught:
@@ -88,7 +88,7 @@ async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
 async def test_a_transaction_that_writes_and_returns_too_much_is_refused(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(txn_module, "KEYS_RETURNED_MAX", 29)
+    monkeypatch.setattr(checks, "KEYS_RETURNED_MAX", 29)
     for op in (get_op("k", prefix=True), delete_op("k", prefix=True, prev_kv=True)):
         with pytest.raises(EtcdError, match="return 29 keys at most, not 30") as caught:
             await client.txn(compare=[], success=[put_op("a", "b"), op])

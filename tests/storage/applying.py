@@ -6,6 +6,8 @@ from typing import Any
 
 from trioetcd.api import messages as m
 from trioetcd.storage.machine import Committed, StateMachine
+from trioetcd.storage.mvcc.reader import StoredKvs
+from trioetcd.storage.mvcc.slices import Unfinished, run_whole
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 
 
@@ -20,4 +22,20 @@ def do(machine: StateMachine, *ops: object, term: int = 1) -> list[Any]:
     """The results of requests in one entry."""
     results: list[Any] = []
     machine.apply([entry(machine, *ops, term=term)], tell=lambda _, found: results.extend(found))
-    return [m.PutResponse(m.ResponseHeader(revision=one)) if type(one) is int else one for one in results]
+    return [*map(finish, results)]
+
+
+def finish(result: Any) -> Any:
+    """Complete a result, and load the key-value pairs that would be read while it is sent."""
+    response = run_whole(result.steps) if isinstance(result, Unfinished) else result
+    match response:
+        case m.RangeResponse():
+            response.kvs = list(response.kvs)
+        case m.DeleteRangeResponse():
+            response.prev_kvs = list(response.prev_kvs)
+        case m.PutResponse(prev_kv=StoredKvs()):
+            (response.prev_kv,) = response.prev_kv
+        case m.TxnResponse():
+            for op in response.responses:
+                finish(op.response)
+    return response

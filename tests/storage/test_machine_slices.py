@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import fields, replace
+from dataclasses import replace
 from random import Random
 from typing import Any
 
 import pytest
 
-from tests.storage.applying import do
+from tests.storage.applying import do, finish
 from tests.storage.applying import entry as next_entry
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -17,8 +17,7 @@ from trioetcd.storage import leases
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import Committed, StateMachine, Tell
 from trioetcd.storage.mvcc import watch_hub
-from trioetcd.storage.mvcc.range_query import answer_range
-from trioetcd.storage.mvcc.slices import SliceSize, run_whole
+from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, first_step, run_whole
 from trioetcd.storage.mvcc.untracked import SortedKeys
 from trioetcd.storage.mvcc.watchers import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -54,19 +53,6 @@ def random_request(random: Random) -> Any:
     )
 
 
-def read_now(response: Any) -> Any:
-    """A response with lists of versions, where they are left to be read when it is sent."""
-    if isinstance(response, m.RangeResponse):
-        return replace(response, kvs=list(response.kvs))
-    if isinstance(response, m.DeleteRangeResponse):
-        return replace(response, prev_kvs=list(response.prev_kvs))
-    if isinstance(response, m.TxnResponse):
-        names = [field.name for field in fields(m.ResponseOp)]
-        ops = [m.ResponseOp(*(read_now(getattr(op, name)) for name in names)) for op in response.responses]
-        return replace(response, responses=ops)
-    return response
-
-
 class Member:
     """One of two that apply the same, in one go or in slices, and a watcher of everything and of one key."""
 
@@ -79,7 +65,7 @@ class Member:
         self.stream.create(m.WatchCreateRequest(key=KEYS[7]))
 
     def tell(self, proposal_id: int, results: Sequence[object]) -> None:
-        self.results[proposal_id] = [*map(read_now, results)]
+        self.results[proposal_id] = list(results)
 
     def hear(self) -> None:
         """Let the watchers catch up."""
@@ -92,7 +78,7 @@ class Member:
     def take_told(self) -> tuple[dict[int, list[Any]], dict[int, list[m.Event]]]:
         """Return the results by the ID of the proposal, and the events by that of the watcher, since the last call."""
         self.hear()
-        told = self.results, self.events
+        told = {number: [*map(finish, results)] for number, results in self.results.items()}, self.events
         self.results, self.events = {}, {}
         return told
 
@@ -109,7 +95,7 @@ def read_both(one: StateMachine, other: StateMachine, random: Random) -> None:
             revision=random.choice([0, random.randint(first, one.store.revision)]),
             count_only=random.random() < 0.2,
         )
-        assert answer_range(one.store, request) == answer_range(other.store, request), request
+        assert one.store.range(request) == other.store.range(request), request
 
 
 def apply_whole(machine: StateMachine, entry: Committed, tell: Tell = lambda *_: None) -> None:
@@ -189,9 +175,12 @@ def test_what_a_large_deletion_returns_is_looked_up_while_others_go_on() -> None
     assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), tell=member.tell)], "one step"
     member.machine.apply([Committed(3, 1, Proposal(3, (RaftRequest(m.PutRequest(key=b"0007")),)))])
     steps = write_behind(member.machine)
-    taken = sum(1 for _ in iter(lambda: next(steps) or 2 in member.results, True))
-    assert taken >= 300 // SMALL.keys - 1
-    assert [kv.key for kv in member.results[2][0].prev_kvs] == [b"%04d" % number for number in range(300)]
+    result, taken = member.results[2][0], 0
+    while isinstance(result, Unfinished):
+        next(steps)
+        result, taken = first_step(result.steps), taken + 1
+    assert taken >= 300 // SMALL.keys - 4, "apply reads four slices"
+    assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
 
 @pytest.mark.parametrize("request_", [m.DeleteRangeRequest(key=b"0001", range_end=b"\0"), m.LeaseRevokeRequest(ID=1)])
@@ -207,7 +196,7 @@ def test_a_deletion_counts_at_once_however_many_keys_it_has(request_: Any) -> No
     put = Proposal(3, (RaftRequest(m.PutRequest(key=b"2000", prev_kv=True)),))
     member.machine.apply([Committed(3, 1, put)], tell=member.tell)
     assert member.results[3][0].prev_kv is None
-    found = answer_range(member.machine.store, m.RangeRequest(key=b"\0", range_end=b"\0"))
+    found = member.machine.store.range(m.RangeRequest(key=b"\0", range_end=b"\0"))
     assert [kv.key for kv in found.kvs] == [b"0000", b"2000"]
     write_all(member.machine)
     assert StateMachine.open(engine=member.machine.engine).digest() == member.machine.digest()
@@ -369,7 +358,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() 
         next(writing)
     for write in filter(None, writing):
         write()
-    assert [kv.key for kv in results[0].prev_kvs] == KEYS[:5]
+    assert [kv.key for kv in finish(results[0]).prev_kvs] == KEYS[:5]
 
 
 def test_a_revocation_leaves_the_keys_of_a_later_deletion_alone() -> None:

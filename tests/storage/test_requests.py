@@ -16,14 +16,12 @@ from trioetcd.storage import requests
 from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.requests import (
     MalformedProposal,
-    PlainPut,
     Proposal,
     RaftRequest,
     decode_proposal,
     encode_proposal,
     encode_request,
     join_proposal,
-    plain_put,
     proposal_id,
 )
 
@@ -122,10 +120,9 @@ def test_the_format_stays() -> None:
 
 @pytest.mark.parametrize("key_bytes", [0, 1, 255, 256, 1023, 1024])
 @pytest.mark.parametrize("value_bytes", [0, 31, 256, 1023, 1024, 70_000])
-def test_the_usual_put_has_the_same_bytes_as_any(key_bytes: int, value_bytes: int) -> None:
+def test_a_put_has_the_bytes_of_earlier_releases(key_bytes: int, value_bytes: int) -> None:
     key, value = bytes(key_bytes), bytes(value_bytes)
     packed = msgpack.packb((1, "", 0, (key, value, 0, False, False, False)))
     assert encode_request(RaftRequest(m.PutRequest(key=key, value=value))) == packed
-    assert encode_request(plain_put(key, value)) == packed
     (decoded,) = decode_proposal(join_proposal(1, [packed])).requests
-    assert (type(decoded), decoded.op) == (PlainPut, m.PutRequest(key=key, value=value))
+    assert decoded == RaftRequest(m.PutRequest(key=key, value=value))

@@ -1,18 +1,19 @@
-"""Responses with more versions of keys than one turn of the event loop encodes: their encodings, in pieces.
+"""Encodes responses that are too large for one turn of the event loop, or for memory, in pieces.
 
-Such a response has a `SlicedKvs` in place of a list of versions. The pieces, joined, are the encoding of the same
-response with a list. A piece may be empty: then there is nothing to send yet.
+Such a response has a `SlicedKvs` in place of its key-value pairs. The concatenated pieces equal the ordinary encoding.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Final, Protocol
 
 from trioetcd.api import json_encode, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
+from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_wire import varint
 
 
@@ -27,8 +28,12 @@ class SlicedKvs(Protocol):
         ...
 
 
-_FIELDS: Final[dict[type, str]] = {m.RangeResponse: "kvs", m.DeleteRangeResponse: "prev_kvs"}
-"""The lists that may be sliced."""
+_FIELDS: Final[dict[type, str]] = {m.RangeResponse: "kvs", m.DeleteRangeResponse: "prev_kvs", m.PutResponse: "prev_kv"}
+"""The fields that may be sliced."""
+_UNSLICED: Final = (list, m.KeyValue, type(None))
+
+KEPT_BYTES_MAX: Final = 16 << 20
+"""How much protobuf is kept from measuring a response. The rest is encoded again while it is sent."""
 
 _STAND_IN: Final = m.KeyValue(create_revision=-1)
 _STAND_IN_TEXT: Final = json_encode.encode(_STAND_IN)
@@ -39,21 +44,8 @@ def is_sliced(response: object) -> bool:
     """True if a response is to be encoded in pieces."""
     field = _FIELDS.get(type(response))
     if field is not None:
-        return not isinstance(getattr(response, field), list)
-    if isinstance(response, m.TxnResponse):
-        for op in response.responses:  # any() would cost twice as much, for every transaction
-            found = op.response_range
-            if found is not None:
-                if type(found.kvs) is not list:
-                    return True
-            elif op.response_put is None and is_sliced(op.response):
-                return True
-    return False
-
-
-def _sliced(kvs: Any) -> SlicedKvs:
-    """The type of what stands for a list."""
-    return kvs  # type: ignore[no-any-return]
+        return not isinstance(getattr(response, field), _UNSLICED)
+    return isinstance(response, m.TxnResponse) and any(is_sliced(op.response) for op in response.responses)
 
 
 # -- JSON
@@ -77,10 +69,10 @@ def _with_stand_ins(response: Any, large: list[SlicedKvs]) -> Any:
     field = _FIELDS.get(type(response))
     if field is not None:
         kvs = getattr(response, field)
-        if isinstance(kvs, list) or not len(kvs):
+        if isinstance(kvs, _UNSLICED) or not len(kvs):
             return response
         large.append(kvs)
-        return replace(response, **{field: [_STAND_IN]})
+        return replace(response, **{field: _STAND_IN if isinstance(response, m.PutResponse) else [_STAND_IN]})
     if isinstance(response, m.TxnResponse):
         return replace(response, responses=[_op_with_stand_ins(op, large) for op in response.responses])
     return response
@@ -89,7 +81,7 @@ def _with_stand_ins(response: Any, large: list[SlicedKvs]) -> Any:
 def _op_with_stand_ins(op: m.ResponseOp, large: list[SlicedKvs]) -> m.ResponseOp:
     return m.ResponseOp(
         _with_stand_ins(op.response_range, large),
-        op.response_put,
+        _with_stand_ins(op.response_put, large),
         _with_stand_ins(op.response_delete_range, large),
         _with_stand_ins(op.response_txn, large),
     )
@@ -98,37 +90,76 @@ def _op_with_stand_ins(op: m.ResponseOp, large: list[SlicedKvs]) -> m.ResponseOp
 # -- protobuf
 
 
-def proto_slices(response: object) -> Iterator[bytes]:
-    """Iterate over the protobuf encoding of a response. A large range in a transaction is gathered first."""
-    if not is_sliced(response):
-        yield proto_codec.encode(response)
-    elif isinstance(response, m.RangeResponse):
-        yield proto_codec.encode(m.RangeResponse(response.header))
-        for part in _sliced(response.kvs).slices(Encoding.PROTOBUF):
-            yield proto_codec.encode(m.RangeResponse(kvs=part))
-        yield proto_codec.encode(m.RangeResponse(None, [], response.more, response.count))
-    elif isinstance(response, m.DeleteRangeResponse):
-        yield proto_codec.encode(m.DeleteRangeResponse(response.header, response.deleted))
-        for part in _sliced(response.prev_kvs).slices():
+def proto_slices(response: object, bytes_max: int) -> Generator[None, None, tuple[int, Iterator[bytes]]]:
+    """Measure a response in steps, because gRPC sends the length first. Return the size and the encoded pieces.
+
+    Raises RESOURCE_EXHAUSTED as soon as the size exceeds `bytes_max`.
+    """
+    layout = _Layout(bytes_max)
+    yield from layout.add(response)
+    return layout.size_bytes, chain.from_iterable(layout.parts)
+
+
+class _Layout:
+    """The parts of a protobuf encoding, some of them lazy, and their total size."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self.size_bytes = 0
+        self.parts: list[Iterable[bytes]] = []
+
+    def add(self, response: Any) -> Iterator[None]:
+        if isinstance(response, m.TxnResponse):
+            self._add_message(m.TxnResponse(response.header, response.succeeded))
+            for op in response.responses:
+                yield from self._add_op(op.response)
+        elif not is_sliced(response):
+            self._add_message(response)
+        elif isinstance(response, m.RangeResponse):
+            self._add_message(m.RangeResponse(response.header))
+            yield from self._add_kvs(response)
+            self._add_message(m.RangeResponse(None, [], response.more, response.count))
+        else:  # the pairs are the last field
+            self._add_message(replace(response, **{_FIELDS[type(response)]: None}))
+            yield from self._add_kvs(response)
+
+    def _add_op(self, response: object) -> Iterator[None]:
+        prefix: list[bytes] = []  # tags and lengths, known only after the contents
+        self.parts.append(prefix)
+        start = self.size_bytes
+        yield from self.add(response)
+        size_bytes = self.size_bytes - start
+        inner = _OP_TAGS[type(response)] + varint(size_bytes)
+        prefix.append(self._count(_TXN_RESPONSES + varint(len(inner) + size_bytes) + inner))
+
+    def _add_message(self, message: object) -> None:
+        self.parts.append([self._count(proto_codec.encode(message))])
+
+    def _add_kvs(self, response: object) -> Iterator[None]:
+        kept: list[bytes] = []
+        for piece in _encode_kvs(response):
+            kept.append(self._count(piece))
+            if self.size_bytes > KEPT_BYTES_MAX:
+                kept.clear()
+            yield
+        self.parts.append(kept or _encode_kvs(response))
+
+    def _count(self, piece: bytes) -> bytes:
+        self.size_bytes += len(piece)
+        if self.size_bytes > self._bytes_max:
+            text = f"grpc: trying to send message larger than max ({self.size_bytes} vs. {self._bytes_max})"
+            raise ApiError(Code.RESOURCE_EXHAUSTED, text)
+        return piece
+
+
+def _encode_kvs(response: object) -> Iterator[bytes]:
+    kvs: SlicedKvs = getattr(response, _FIELDS[type(response)])
+    if isinstance(response, m.DeleteRangeResponse):
+        for part in kvs.slices():
             yield proto_codec.encode(m.DeleteRangeResponse(prev_kvs=part))
-    elif isinstance(response, m.TxnResponse):
-        yield proto_codec.encode(m.TxnResponse(response.header, response.succeeded))
-        for op in response.responses:
-            yield from _proto_op(op)
-
-
-def _proto_op(op: m.ResponseOp) -> Iterator[bytes]:
-    if not is_sliced(op.response):
-        yield proto_codec.encode(m.TxnResponse(responses=[op]))
-        return
-    tag = _OP_TAGS[type(op.response)]
-    pieces: list[bytes] = []
-    for piece in proto_slices(op.response):
-        pieces.append(piece)
-        yield b""
-    head = tag + varint(sum(map(len, pieces)))
-    yield _TXN_RESPONSES + varint(len(head) + sum(map(len, pieces))) + head
-    yield from pieces
+    else:  # `PutResponse.prev_kv` has the same field number as `RangeResponse.kvs`
+        for part in kvs.slices(Encoding.PROTOBUF):
+            yield proto_codec.encode(m.RangeResponse(kvs=part))
 
 
 def _tag_of(message: object) -> bytes:
@@ -139,6 +170,7 @@ def _tag_of(message: object) -> bytes:
 _TXN_RESPONSES: Final = _tag_of(m.TxnResponse(responses=[m.ResponseOp()]))
 _OP_TAGS: Final[dict[type, bytes]] = {
     m.RangeResponse: _tag_of(m.ResponseOp(response_range=m.RangeResponse())),
+    m.PutResponse: _tag_of(m.ResponseOp(response_put=m.PutResponse())),
     m.DeleteRangeResponse: _tag_of(m.ResponseOp(response_delete_range=m.DeleteRangeResponse())),
     m.TxnResponse: _tag_of(m.ResponseOp(response_txn=m.TxnResponse())),
 }

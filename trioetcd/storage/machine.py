@@ -10,7 +10,6 @@ other error is raised, and must stop the member: the state in memory is then ahe
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
@@ -32,14 +31,13 @@ from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.scan import Scanned, scan_in_slices
-from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize, Steps, run_whole
+from trioetcd.storage.mvcc.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_whole
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import apply_delete_range, apply_put, apply_txn
-from trioetcd.storage.mvcc.untracked import untracked
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.parts import PARTS, PartContext
-from trioetcd.storage.requests import LogRequest, PlainPut, Proposal
+from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, POSITION
 from trioetcd.storage.sealed import Sealed
 from trioetcd.storage.v2.store import V2Store
@@ -72,20 +70,14 @@ class Outcome(NamedTuple):
     results: tuple[object, ...]
 
 
-class _Lookup(NamedTuple):
-    """Revisions that are still to be found: of the keys that a range had at a revision."""
-
-    revisions: list[int]
-    key: bytes
-    end: bytes | None
-    main: int
-
-
 Tell = Callable[[int, Sequence[object]], None]
-"""Takes the ID of a proposal, and for each of its requests a response, with its revision, or an `ApiError`.
+"""Receives a proposal's ID and, for each of its requests, a response, an `Unfinished` response or an `ApiError`.
 
-The result of a put that asks for nothing else is its revision alone.
+An `Unfinished` response delays compaction until it is finished or dropped. KV responses are None if the ID is 0.
 """
+
+_RESPONSE_SLICES: Final = 4
+"""All responses of a batch share this many slices of reading. The remaining responses are `Unfinished`."""
 
 
 def already_durable() -> None:
@@ -117,7 +109,8 @@ class StateMachine:
     def __init__(self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE) -> None:
         self._slice_size = slice_size
         self._is_within_entry = False  # of which a part is applied
-        self._late_answers: deque[tuple[Sequence[_Lookup], Callable[[], None]]] = deque()
+        self._response_size = SliceSize(*(_RESPONSE_SLICES * size for size in slice_size))
+        self._allowance: Allowance | None = None  # for the responses of the current entry; None if nobody waits
         self._handlers: Final[dict[type, Callable[[Any], object]]] = {
             m.PutRequest: self._put,
             m.DeleteRangeRequest: self._delete_range,
@@ -185,11 +178,13 @@ class StateMachine:
         """
         self.store.is_watched = self.watch_hub.has_synced
         outcomes: list[tuple[int, Sequence[object]]] = []
+        allowance = None if tell is _ignore_results else Allowance(self._response_size)
         try:
             for entry in batch:
                 self._advance(entry.index, entry.term)
                 if entry.proposal is not None:
-                    outcomes.append((entry.proposal.id, self._run_all(entry.proposal.requests)))
+                    self._allowance = allowance if entry.proposal.id else None
+                    outcomes.append((entry.proposal.id, [*map(self._run, entry.proposal.requests)]))
             wait_durable()
         except Exception as reason:
             self._seal(reason)
@@ -201,21 +196,23 @@ class StateMachine:
     # -- apply, in slices
 
     def is_large(self, proposal: Proposal) -> bool:
-        """True if a proposal is for `apply_in_slices`, as it deletes more keys than a slice has."""
-        deleted = 0
-        for request in proposal.requests:  # it is asked for every put: sum() would cost as much again
-            if type(request) is not PlainPut and type(request.op) in _MAY_DELETE_MANY:
-                deleted += self._count_deleted(request.op)
-        return deleted > self._slice_size.deletions
+        """Return whether a proposal needs `apply_in_slices`, because it may delete or compare too many keys."""
+        keys = 0
+        for request in proposal.requests:
+            if type(request.op) in _MAY_TOUCH_MANY:
+                keys += self._count_keys(request.op)
+        return keys > self._slice_size.deletions
 
-    def _count_deleted(self, op: Any) -> int:
-        """The number of keys that a request may delete."""
+    def _count_keys(self, op: Any) -> int:
         if type(op) is m.TxnRequest:
-            deleted = 0
-            for one in (*op.success, *op.failure):
+            keys = 0
+            for compare in op.compare:
+                if compare.range_end:
+                    keys += self.store.index.count_live(compare.key, end_of(compare.range_end))
+            for one in op.success + op.failure:
                 if (inner := one.request_delete_range or one.request_txn) is not None:
-                    deleted += self._count_deleted(inner)
-            return deleted
+                    keys += self._count_keys(inner)
+            return keys
         if type(op) is m.DeleteRangeRequest:
             return self.store.index.count_live(op.key, end_of(op.range_end)) if op.range_end else 1
         lease = self.leases.find(_lease_ended_by(op))
@@ -226,7 +223,7 @@ class StateMachine:
 
         What many small requests change is there after each step, and told to watchers. The entry is applied when the
         iteration ends: then reads see all of it, and the next entry may be applied, whatever that is. What is left of
-        the work is for `write_behind`, and so may be `tell`.
+        the work is for `write_behind`.
         """
         try:
             yield from self._apply_in_slices(entry, tell)
@@ -240,38 +237,22 @@ class StateMachine:
         store.fall_behind()
         self._is_within_entry = True
         self._advance(entry.index, entry.term)
-        lookups: list[_Lookup] = []
+        self._allowance = Allowance(self._response_size) if entry.proposal.id else None
         results: list[object] = []
-        store.deletions_left = slice_size
+        store.keys_left = slice_size
         for request in entry.proposal.requests:
             store.is_watched = True  # a watcher may have joined between two steps
             before, pending = store.revision, len(store.pending_deletions)
-            store.late_revisions = self._look_up_later(request.op, lookups)
             results.append(self._run(request))
-            if store.late_revisions is not None and store.revision == before:
-                lookups.pop()  # it was refused
-            store.late_revisions = None
             if deletions := store.pending_deletions[pending:]:
                 self.watch_hub.leave_to_store(before + 1, deletions)
             self.watch_hub.publish(store.take_changes())
-            if store.deletions_left < slice_size / 2:
+            if store.keys_left < slice_size / 2:
                 yield
-                store.deletions_left = slice_size
-        store.deletions_left = math.inf
+                store.keys_left = slice_size
+        store.keys_left = math.inf
         self._is_within_entry = False
-        if lookups:
-            self._late_answers.append((lookups, partial(tell, entry.proposal.id, results)))
-        else:
-            tell(entry.proposal.id, results)
-
-    def _look_up_later(self, op: object, lookups: list[_Lookup]) -> list[int] | None:
-        """A list for the revisions of the keys of a large range, if a request deletes and returns them."""
-        if not isinstance(op, m.DeleteRangeRequest) or not op.prev_kv:
-            return None
-        if self._count_deleted(op) <= self._slice_size.deletions:
-            return None
-        lookups.append(_Lookup(untracked([]), op.key, end_of(op.range_end), self.store.revision))
-        return lookups[-1].revisions
+        tell(entry.proposal.id, results)
 
     def write_behind(self) -> WriteSteps:
         """Write what `apply_in_slices` has done, and whatever is applied meanwhile, which may be any entries.
@@ -295,10 +276,7 @@ class StateMachine:
             yield from self._engine.flush(size)  # earlier entries, which the large batch must not overtake
             batch = self._engine.large_batch()
             while self._has_work_left():
-                yield from self._answer_late()
-                for _ in store.finish_deletions(batch):
-                    yield from self._answer_late()
-                    yield None
+                yield from store.finish_deletions(batch)
                 yield None
             self._put_position()
             position, revision, leaving = self.applied, store.revision, writes.leave()
@@ -313,17 +291,7 @@ class StateMachine:
         store.end_deletion()
 
     def _has_work_left(self) -> bool:
-        return self._is_within_entry or bool(self.store.pending_deletions or self._late_answers)
-
-    def _answer_late(self) -> Steps[None]:
-        """Find the revisions of deleted keys that clients wait for: history has them."""
-        while self._late_answers:
-            lookups, tell = self._late_answers.popleft()
-            for revisions, key, end, main in lookups:
-                for found in self.store.index.lived_slices(key, end, main, self._slice_size.keys):
-                    revisions += found
-                    yield
-            tell()
+        return self._is_within_entry or bool(self.store.pending_deletions)
 
     @property
     def is_behind(self) -> bool:
@@ -368,14 +336,7 @@ class StateMachine:
             )
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
-    def _run_all(self, requests: Sequence[LogRequest]) -> Sequence[object]:
-        """The results of an entry's requests."""
-        done: Sequence[object] = () if self.alarms.any or self.auth.enabled else self.store.put_plain(requests)
-        if len(done) == len(requests):
-            return done
-        return [*done, *map(self._run, requests[len(done) :])]
-
-    def _run(self, request: LogRequest) -> object:
+    def _run(self, request: RaftRequest) -> object:
         """The result of one request. One that is refused has changed nothing."""
         op = request.op
         try:
@@ -415,14 +376,14 @@ class StateMachine:
         if self.alarms.no_space and is_refused_when_full(op):
             raise ApiError.of(ErrorKind.NO_SPACE)
 
-    def _put(self, request: m.PutRequest) -> m.PutResponse | int:
-        return apply_put(self.store, self.leases, request)
+    def _put(self, request: m.PutRequest) -> object:
+        return apply_put(self.store, self.leases, request, self._allowance)
 
-    def _delete_range(self, request: m.DeleteRangeRequest) -> m.DeleteRangeResponse:
-        return apply_delete_range(self.store, request)
+    def _delete_range(self, request: m.DeleteRangeRequest) -> object:
+        return apply_delete_range(self.store, request, self._allowance)
 
-    def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
-        return apply_txn(self.store, self.leases, request)
+    def _txn(self, request: m.TxnRequest) -> object:
+        return apply_txn(self.store, self.leases, request, self._allowance)
 
     def _compact(self, request: m.CompactionRequest | HistoryExpired) -> m.CompactionResponse:
         self.store.compact(request.revision)
@@ -567,7 +528,7 @@ class StateMachine:
         return packed
 
 
-_MAY_DELETE_MANY: Final = frozenset({m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired})
+_MAY_TOUCH_MANY: Final = frozenset({m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired})
 
 
 def _lease_ended_by(op: object) -> int:

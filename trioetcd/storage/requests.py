@@ -90,9 +90,6 @@ _PYTHON_TYPES: Final[dict[WireType, type]] = {
 }
 
 
-_PUT: Final = _NUMBERS[m.PutRequest]
-
-
 class MalformedProposal(Exception):
     """An entry that this program did not write, or that was damaged where no checksum looked."""
 
@@ -105,45 +102,14 @@ class RaftRequest(NamedTuple):
     auth_revision: int = 0
 
 
-class PlainPut:
-    """The most frequent `RaftRequest` in one small object: a key and a value, of no user, with nothing else asked for.
-
-    It is made in a third of the instructions of the two objects that it stands for.
-    """
-
-    __slots__ = ("key", "value")
-    key: bytes
-    value: bytes
-    username: Final = ""
-    auth_revision: Final = 0
-
-    @property
-    def op(self) -> m.PutRequest:
-        """The operation, made anew each time."""
-        return m.PutRequest(self.key, self.value)
-
-    def __eq__(self, other: object) -> bool:
-        return RaftRequest(self.op) == (RaftRequest(other.op) if isinstance(other, PlainPut) else other)
-
-    def __hash__(self) -> int:
-        return hash((self.key, self.value))
-
-
-def plain_put(key: bytes, value: bytes) -> PlainPut:
-    """Make one; an `__init__` takes longer."""
-    put = PlainPut()
-    put.key, put.value = key, value
-    return put
-
-
-LogRequest = RaftRequest | PlainPut
+LogRequest = RaftRequest
 
 
 class Proposal(NamedTuple):
-    """The requests of one entry. By the ID, the member that proposed it finds the tasks that wait for it."""
+    """The requests of one entry. The proposer finds its waiters by `id`; 0 means that nobody on this member waits."""
 
     id: int
-    requests: tuple[LogRequest, ...]
+    requests: tuple[RaftRequest, ...]
 
 
 # -- encoding
@@ -151,21 +117,9 @@ class Proposal(NamedTuple):
 _PACKER: Final = msgpack.Packer()
 """One packer for all, empty between calls: its buffer is made once (`msgpack.packb` makes one a call, 0.7 us)."""
 
-_SHORT_BYTES: Final = 1024
-_VALUE_HEADS: Final = tuple([b"\xc4%c" % n if n < 256 else b"\xc5" + n.to_bytes(2) for n in range(_SHORT_BYTES)])
-_KEY_HEADS: Final = tuple([b"\x94\x01\xa0\x00\x96" + head for head in _VALUE_HEADS])
-"""The msgpack of a plain put before its key and before its value, by their sizes."""
-_PUT_END: Final = b"\x00\xc2\xc2\xc2"
 
-
-def encode_request(request: LogRequest) -> bytes:
+def encode_request(request: RaftRequest) -> bytes:
     """One request's bytes, for `join_proposal`."""
-    if type(request) is PlainPut:  # by hand, in a third of the instructions
-        key, value = request.key, request.value
-        try:
-            return b"".join((_KEY_HEADS[len(key)], key, _VALUE_HEADS[len(value)], value, _PUT_END))
-        except IndexError:  # a long one
-            return encode_request(RaftRequest(request.op))
     op = request.op
     cls = type(op)
     packed: bytes = _PACKER.pack((_NUMBERS[cls], request.username, request.auth_revision, _ENCODERS[cls](op)))
@@ -231,19 +185,11 @@ def decode_proposal(data: bytes, as_id: int | None = None) -> Proposal:
         raise MalformedProposal(f"an entry of {len(data)} bytes cannot be read: {error}") from error
 
 
-def _decode_requests(requests: Any) -> tuple[LogRequest, ...]:
-    decoded: list[LogRequest] = []
+def _decode_requests(requests: Any) -> tuple[RaftRequest, ...]:
+    decoded: list[RaftRequest] = []
     for number, username, auth_revision, fields in requests:
         if type(username) is not str or type(auth_revision) is not int:
             raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} should be text and number")
-        if number == _PUT and not username and not auth_revision:
-            key, value, lease, prev_kv, ignore_value, ignore_lease = fields
-            is_plain = type(lease) is int and not lease and prev_kv is ignore_value is ignore_lease is False
-            if is_plain and type(key) is type(value) is bytes:
-                put = PlainPut()  # as `plain_put`: a follower is spared a call for each put
-                put.key, put.value = key, value
-                decoded.append(put)
-                continue
         cls = _OPERATIONS.get(number)
         if cls is None:
             raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")

@@ -15,7 +15,8 @@ def test_parts_split_and_places_stay_right(seed, monkeypatch) -> None:
     random, keys, model = Random(seed), SortedKeys(), []
     for step in range(40):
         added = [bytes([random.randint(step // 2, step)]) + random.randbytes(8) for _ in range(random.randrange(30))]
-        keys.add_all(added)
+        for key in added:
+            keys.add(key)
         model = sorted(model + added)
         keys._check()
         assert list(keys) == model

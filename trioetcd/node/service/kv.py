@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
-from typing import Any, Final, cast
-
-import trio
+from typing import Any, Final, TypeVar, cast
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.sliced import is_sliced
 from trioetcd.node.auth.authenticator import Authenticator
-from trioetcd.node.calls import CallContext, Later, WouldBlock, in_slices, whole
+from trioetcd.node.calls import CallContext, Later, WouldBlock, whole
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
@@ -22,12 +20,20 @@ from trioetcd.node.turns import next_slice, run_slices
 from trioetcd.node.upkeep.compaction import Compactor
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.checks import check_delete_range, check_put, check_range, check_txn
-from trioetcd.storage.mvcc.large_range import read_range, read_txn_slices
-from trioetcd.storage.mvcc.range_query import NeedsSlices, answer_range, check_streamed
-from trioetcd.storage.mvcc.slices import Steps
+from trioetcd.storage.mvcc.checks import (
+    check_delete_range,
+    check_put,
+    check_range,
+    check_streamed,
+    check_txn,
+    check_work,
+)
+from trioetcd.storage.mvcc.reader import read_range
+from trioetcd.storage.mvcc.slices import Steps, Unfinished, first_step
 from trioetcd.storage.mvcc.store import MvccStore
-from trioetcd.storage.mvcc.txn import check_work, is_read_only, is_serializable, read_txn
+from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
+
+Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "there may be no room, and to find out may take an alarm"
@@ -75,23 +81,26 @@ class KvService:
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
         """The second step of `range`."""
         self._authenticator.check_read(context, request)
-        try:
-            response = answer_range(self._machine.store, request, whole=False, encoding=context.encoding)
-        except NeedsSlices:
-            return Later(partial(self._read_in_slices, read_range, request, context))
-        response.header = self._headers.current()
+        response = first_step(read_range(self._machine.store, request, context.encoding))
+        if isinstance(response, Unfinished):
+            return Later(partial(self._continue_read, response.steps, read_range, request, context))
+        self._headers.complete(response.header)
         return response
 
-    async def _read_in_slices(
-        self, read: Callable[[MvccStore, Any], Steps[Any]], request: object, context: CallContext
+    async def _continue_read(
+        self, steps: Steps[Any], read: Callable[[MvccStore, Any], Steps[Any]], request: object, context: CallContext
     ) -> object:
-        """Read what takes more than one turn; begin anew when a snapshot replaced the state meanwhile."""
+        """Finish a large read, restarting it if a snapshot replaces the store meanwhile."""
+
+        def restart() -> Steps[Any]:
+            return (yield from read(self._machine.store, request))
+
         while True:
             try:
-                response: Any = await run_slices(read(self._machine.store, request))
+                response = await run_slices(steps)
                 break
             except EngineClosed:
-                await trio.lowlevel.checkpoint()
+                steps = restart()
         self._authenticator.check_read(context, request)
         self._headers.complete(response.header)
         return response
@@ -119,7 +128,7 @@ class KvService:
         """Read one key, permissions apart: whether that works is how healthy the member is, also a learner."""
         if not serializable:
             await self._reads.wait_linearizable()
-        answer_range(self._machine.store, m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1))
+        self._machine.store.range(m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1))
 
     # -- put
 
@@ -136,13 +145,28 @@ class KvService:
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
         return True
 
-    def finish_put(self, _: m.PutRequest, __: CallContext, written: int | m.PutResponse) -> m.PutResponse:
+    def finish_put(
+        self, _: m.PutRequest, __: CallContext, applied: m.PutResponse | Unfinished[m.PutResponse]
+    ) -> m.PutResponse | Later:
         """The second step of `put`."""
-        if type(written) is not int:
-            assert isinstance(written, m.PutResponse), "apply answers a put with a response or a revision"
-            self._headers.complete(written.header)
-            return written
-        return m.PutResponse(self._headers.at(written))
+        return self._finish_write(applied)
+
+    def _finish_write(self, applied: Response | Unfinished[Response]) -> Response | Later:
+        if isinstance(applied, Unfinished):
+            return Later(partial(self._continue_response, applied.steps))
+        self._headers.complete(applied.header)
+        return applied
+
+    async def _continue_response(self, steps: Steps[Any]) -> object:
+        """Finish the response to an applied write. No error from here may suggest that retrying is safe."""
+        try:
+            response = await run_slices(steps)
+        except EngineClosed as error:
+            raise ApiError.of(ErrorKind.TIMEOUT) from error
+        except ApiError as error:
+            raise ApiError(error.code, f"{error.message} (the request's writes were applied)") from error
+        self._headers.complete(response.header)
+        return response
 
     # -- delete
 
@@ -157,11 +181,13 @@ class KvService:
         return True
 
     def finish_delete_range(
-        self, _: m.DeleteRangeRequest, __: CallContext, response: m.DeleteRangeResponse
+        self,
+        _: m.DeleteRangeRequest,
+        __: CallContext,
+        applied: m.DeleteRangeResponse | Unfinished[m.DeleteRangeResponse],
     ) -> m.DeleteRangeResponse | Later:
         """The second step of `delete_range`."""
-        self._headers.complete(response.header)
-        return in_slices(response) if is_sliced(response) else response
+        return self._finish_write(applied)
 
     # -- transactions
 
@@ -174,9 +200,9 @@ class KvService:
         """The first step of `txn`."""
         if self._quota.is_tight and not has_room:
             raise WouldBlock(_MAY_BE_FULL)
-        has_ranges = check_txn(request, self._max_txn_ops)
+        depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):
-            if has_ranges:
+            if depends_on_data:
                 check_work(self._machine.store, request)
             self._quota.check_alarm(request)
             self._proposals.enqueue(self._authenticator.request(request, context), waiter)
@@ -187,18 +213,16 @@ class KvService:
         return True
 
     def finish_txn(
-        self, request: m.TxnRequest, context: CallContext, applied: m.TxnResponse | None
+        self, request: m.TxnRequest, context: CallContext, applied: m.TxnResponse | Unfinished[m.TxnResponse] | None
     ) -> m.TxnResponse | Later:
         """The second step of `txn`; one that only reads is answered here."""
         if applied is not None:
-            self._headers.complete(applied.header)
-            return in_slices(applied) if is_sliced(applied) else applied
+            return self._finish_write(applied)
         self._authenticator.check_read(context, request)
-        try:
-            response = read_txn(self._machine.store, request, whole=False)
-        except NeedsSlices:
-            return Later(partial(self._read_in_slices, read_txn_slices, request, context))
-        response.header = self._headers.current()
+        response = first_step(read_txn(self._machine.store, request))
+        if isinstance(response, Unfinished):
+            return Later(partial(self._continue_read, response.steps, read_txn, request, context))
+        self._headers.complete(response.header)
         return response
 
     async def _find_room(self, request: m.PutRequest | m.TxnRequest) -> None:

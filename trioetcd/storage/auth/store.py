@@ -19,7 +19,7 @@ from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.part import Part
-from trioetcd.storage.requests import LogRequest
+from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.writes import PendingWrites
 
 
@@ -74,7 +74,7 @@ class AuthStore(Part):
         self.on_token_granted(request.name, token)
         return m.AuthenticateResponse(token=token)
 
-    def check_request(self, request: LogRequest) -> None:
+    def check_request(self, request: RaftRequest) -> None:
         """Raise `ApiError` unless a request of the log may be applied. To be asked while auth is on.
 
         What a member asks for itself is of a type of its own (`internal_ops`), and not a user's.

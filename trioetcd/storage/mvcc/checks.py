@@ -1,25 +1,64 @@
-"""Checks of a request that need no state; services make them before they propose it."""
+"""Validation of KV requests before they are read or proposed.
+
+Limits on the work of a request belong here. Apply cannot enforce them, because members of every release must reach
+the same outcome for a committed entry.
+"""
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.storage.mvcc.reader import has_filters
+from trioetcd.storage.mvcc.versions import Versions, end_of
 
 MAX_TXN_OPS: Final = 128
 """etcd's default of `--max-txn-ops`."""
 
-NESTING_MAX: Final = 32
-"""Limit for transactions within transactions. etcd bounds them by their operations alone; the codec of entries has to
-end too."""
+NESTING_MAX: Final = 128
+"""Limit on nested transactions. etcd's only limit is `--max-txn-ops`, but the codecs recurse."""
+
+KEYS_READ_MAX: Final = 25_000
+KEYS_RETURNED_MAX: Final = 200_000
+"""Limits for a writing transaction. Compares are evaluated in one step on every member. Members before 0.3.0 also
+read the ranges in that step."""
+
+COPIED_BYTES_MAX: Final = 64 << 20
+"""Limit on the stored values that one transaction rewrites with `ignore_value`."""
 
 _SORT_TARGETS: Final = frozenset(int(target) for target in m.SortTarget)
 _SORT_ORDERS: Final = frozenset(int(order) for order in m.SortOrder)
 
-_Deletes = list[tuple[bytes, bytes]]  # [key, end)
-_Puts = set[bytes]
+
+class KeySpans:
+    """A union of key ranges with logarithmic lookup. Nested transactions can contain many thousands of deletions."""
+
+    __slots__ = ("_bounds",)
+
+    def __init__(self) -> None:
+        self._bounds: list[bytes] = []  # sorted starts and ends, alternating; the last range may have no end
+
+    def add(self, start: bytes, end: bytes | None) -> None:
+        """Add [start, end). An `end` of None means no upper bound."""
+        bounds = self._bounds
+        low = bisect_left(bounds, start)
+        opening = [] if low % 2 else [start]
+        if end is None:
+            bounds[low:] = opening
+        elif start < end:
+            high = bisect_right(bounds, end)
+            bounds[low:high] = opening if high % 2 else [*opening, end]
+
+    def update(self, other: KeySpans) -> None:
+        for start, end in zip_longest(other._bounds[::2], other._bounds[1::2]):
+            self.add(start, end)
+
+    def __contains__(self, key: bytes) -> bool:
+        return bisect_right(self._bounds, key) % 2 == 1
 
 
 def check_range(request: m.RangeRequest) -> None:
@@ -28,6 +67,14 @@ def check_range(request: m.RangeRequest) -> None:
         raise ApiError.of(ErrorKind.EMPTY_KEY)
     if request.sort_target not in _SORT_TARGETS or request.sort_order not in _SORT_ORDERS:
         raise ApiError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
+
+
+def check_streamed(request: m.RangeRequest) -> None:
+    """Refuse the options that etcd's RangeStream does not support."""
+    if request.sort_order and (request.sort_target != m.SortTarget.KEY or request.sort_order != m.SortOrder.ASCEND):
+        raise ApiError(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+    if has_filters(request):
+        raise ApiError(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
 
 def check_put(request: m.PutRequest) -> None:
@@ -49,29 +96,29 @@ def check_delete_range(request: m.DeleteRangeRequest) -> None:
 def check_txn(request: m.TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> bool:
     """Refuse a transaction with too many operations, with one that is refused itself, or that changes a key twice.
 
-    True if it has ranges of keys, so that the keys it looks at have to be counted.
+    Returns whether its cost depends on the stored data, in which case a write also needs `check_work`.
     """
-    writes_twice, has_ranges = _check_ops(request, max_txn_ops, NESTING_MAX)
+    writes_twice, depends_on_data = _check_ops(request, max_txn_ops, NESTING_MAX)
     if writes_twice:
         _check_keys(request.success)
         _check_keys(request.failure)
-    return has_ranges
+    return depends_on_data
 
 
 def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[bool, bool]:
-    """Check each operation; whether one branch has two that write, and whether any has a range of keys.
+    """Check each operation. Return whether a branch has two writes, and whether the cost depends on the data.
 
     The longest of the three lists counts; a nested transaction has what this one leaves.
     """
     ops = max(len(request.compare), len(request.success), len(request.failure))
     if ops > max_ops or not nesting_left:
         raise ApiError.of(ErrorKind.TOO_MANY_OPS)
-    writes_twice = has_ranges = False
+    writes_twice = depends_on_data = False
     for guard in request.compare:
         if not guard.key:
             raise ApiError.of(ErrorKind.EMPTY_KEY)
         if guard.range_end:
-            has_ranges = True
+            depends_on_data = True
     for branch in (request.success, request.failure):
         has_written = False
         for op in branch:
@@ -79,36 +126,38 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
             if asked is not None:
                 check_range(asked)
                 if asked.range_end:
-                    has_ranges = True
+                    depends_on_data = True
                 continue
             if op.request_put is not None:
                 check_put(op.request_put)
+                depends_on_data |= op.request_put.ignore_value
             elif op.request_delete_range is not None:
                 check_delete_range(op.request_delete_range)
-                has_ranges |= bool(op.request_delete_range.range_end)
+                depends_on_data |= bool(op.request_delete_range.range_end)
             elif op.request_txn is not None:
                 inner = _check_ops(op.request_txn, max_ops - ops, nesting_left - 1)
                 writes_twice |= inner[0]
-                has_ranges |= inner[1]
+                depends_on_data |= inner[1]
             else:
                 raise ApiError.of(ErrorKind.KEY_NOT_FOUND)  # etcd's answer to an operation that is none
             if has_written:
                 writes_twice = True
             has_written = True
-    return writes_twice, has_ranges
+    return writes_twice, depends_on_data
 
 
-def _check_keys(ops: Sequence[m.RequestOp]) -> tuple[_Puts, _Deletes]:
+def _check_keys(ops: Sequence[m.RequestOp]) -> tuple[set[bytes], KeySpans]:
     r"""Refuse a branch that puts a key twice, or puts and deletes it; return what it puts and deletes, nested included.
 
     The branches of a nested transaction exclude each other, so both may put a key that nobody else does. Deletions may
     overlap. A range_end of `\0` is compared as it stands, so a deletion "from key on" is not found to overlap with
     anything: so it is in etcd, where such a transaction is accepted.
     """
-    deletes: _Deletes = [
-        (one.key, one.range_end or one.key + b"\0") for op in ops if (one := op.request_delete_range) is not None
-    ]
-    puts: _Puts = set()
+    deletes = KeySpans()
+    for op in ops:
+        if (deletion := op.request_delete_range) is not None:
+            deletes.add(deletion.key, deletion.range_end or deletion.key + b"\0")
+    puts: set[bytes] = set()
     for op in ops:
         if op.request_txn is not None:
             _check_nested_keys(op.request_txn, puts, deletes)
@@ -118,7 +167,7 @@ def _check_keys(ops: Sequence[m.RequestOp]) -> tuple[_Puts, _Deletes]:
     return puts, deletes
 
 
-def _check_nested_keys(txn: m.TxnRequest, puts: _Puts, deletes: _Deletes) -> None:
+def _check_nested_keys(txn: m.TxnRequest, puts: set[bytes], deletes: KeySpans) -> None:
     """Check a nested transaction against what is around it, and add its own keys to that."""
     puts_then, deletes_then = _check_keys(txn.success)
     puts_else, deletes_else = _check_keys(txn.failure)
@@ -127,11 +176,71 @@ def _check_nested_keys(txn: m.TxnRequest, puts: _Puts, deletes: _Deletes) -> Non
     for key in puts_else:
         if key not in puts_then:
             _add_put(key, puts, deletes)
-    deletes += deletes_then
-    deletes += deletes_else
+    deletes.update(deletes_then)
+    deletes.update(deletes_else)
 
 
-def _add_put(key: bytes, puts: _Puts, deletes: _Deletes) -> None:
-    if key in puts or (deletes and any(start <= key < end for start, end in deletes)):
+def _add_put(key: bytes, puts: set[bytes], deletes: KeySpans) -> None:
+    if key in puts or key in deletes:
         raise ApiError.of(ErrorKind.DUPLICATE_KEY)
     puts.add(key)
+
+
+def check_work(store: Versions, request: m.TxnRequest) -> int:
+    """Refuse a writing transaction that would stall every member. Return the number of its `ignore_value` puts."""
+    work = _Work(store)
+    work.add_txn(request)
+    if work.keys_read > KEYS_READ_MAX:
+        raise ApiError(
+            Code.INVALID_ARGUMENT,
+            f"etcdserver: a transaction that writes may compare, filter and sort {KEYS_READ_MAX} keys at most, "
+            f"not {work.keys_read}: read them first, then compare their revisions",
+        )
+    if work.keys_returned > KEYS_RETURNED_MAX:
+        raise ApiError(
+            Code.INVALID_ARGUMENT,
+            f"etcdserver: a transaction that writes may return {KEYS_RETURNED_MAX} keys at most, "
+            f"not {work.keys_returned}: read them in a separate request",
+        )
+    copied_bytes = 0
+    for rev in filter(None, map(store.index.newest, work.copied_keys)):
+        copied_bytes += len(store.record(rev))
+        if copied_bytes > COPIED_BYTES_MAX:
+            raise ApiError(
+                Code.INVALID_ARGUMENT,
+                f"etcdserver: a transaction may rewrite at most {COPIED_BYTES_MAX} bytes with ignore_value: "
+                "split it into smaller transactions",
+            )
+    return len(work.copied_keys)
+
+
+class _Work:
+    """The stored data that a transaction touches, summed over both branches."""
+
+    def __init__(self, store: Versions) -> None:
+        self._index = store.index
+        self.keys_read = 0
+        self.keys_returned = 0
+        self.copied_keys: set[bytes] = set()
+
+    def add_txn(self, request: m.TxnRequest) -> None:
+        self.keys_read += sum(map(self._count, request.compare))
+        for op in (*request.success, *request.failure):
+            if op.request_range is not None:
+                self._add_range(op.request_range)
+            elif op.request_put is not None and op.request_put.ignore_value:
+                self.copied_keys.add(op.request_put.key)
+            elif op.request_delete_range is not None and op.request_delete_range.prev_kv:
+                self.keys_returned += self._count(op.request_delete_range)
+            elif op.request_txn is not None:
+                self.add_txn(op.request_txn)
+
+    def _add_range(self, request: m.RangeRequest) -> None:
+        count = self._count(request)
+        if request.revision > 0 or request.sort_order or request.sort_target or has_filters(request):
+            self.keys_read += count
+        elif not request.count_only:
+            self.keys_returned += min(request.limit, count) if request.limit > 0 else count
+
+    def _count(self, span: m.Compare | m.RangeRequest | m.DeleteRangeRequest) -> int:
+        return self._index.count_live(span.key, end_of(span.range_end)) if span.range_end else 0

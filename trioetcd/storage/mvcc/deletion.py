@@ -10,6 +10,7 @@ copies a part before it changes it. So a million keys are gone in less than a mi
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 
 from sortedcontainers import SortedSet
@@ -96,7 +97,7 @@ class IndexInDeletion(KeyIndex):
     """The index of the same keys, without those of pending deletions. It shares everything with that index."""
 
     def __init__(self, index: KeyIndex) -> None:
-        self.newest_shards, self._earlier = index.newest_shards, index._earlier  # noqa: SLF001 # it is the same index
+        self._newest, self._earlier = index._newest, index._earlier  # noqa: SLF001 # it is the same index
         self._live, self._dead = index._live, index._dead  # noqa: SLF001
         self.base = index
         self.deletions: list[PendingDeletion] = []
@@ -106,18 +107,18 @@ class IndexInDeletion(KeyIndex):
         """See `KeyIndex`."""
         return self.count_live(b"", None)
 
-    def add(self, key: bytes, rev: int) -> None:
+    def add(self, key: bytes, rev: int) -> int:
         """See `KeyIndex`. A key whose deletion is pending gets its tombstone first."""
         for one in self.deletions:
             place = one.find(key)
             if place is not None:
                 self._add(key, one.revision_of(place))
                 one.returned.add(key)
-        self._add(key, rev)
+        return self._add(key, rev)
 
-    def _add(self, key: bytes, rev: int) -> None:
+    def _add(self, key: bytes, rev: int) -> int:
         self._live.own(key, key)
-        super().add(key, rev)
+        return super().add(key, rev)
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
         """See `KeyIndex`."""
@@ -128,14 +129,13 @@ class IndexInDeletion(KeyIndex):
         """See `KeyIndex`."""
         return NO_REVISION if self.is_hidden(key) else super().newest(key)
 
-    def at(self, key: bytes, main: int) -> int:
-        """See `KeyIndex`."""
-        rev = super().at(key, main)
-        return NO_REVISION if rev and self.is_hidden(key, main) else rev
+    def before(self, key: bytes, position: int) -> int:
+        rev = super().before(key, position)
+        return NO_REVISION if rev and self.is_hidden(key, position) else rev
 
-    def is_hidden(self, key: bytes, main: int | None = None) -> bool:
-        """True if a key is deleted, by revision `main` if that is given, and still in the index."""
-        return any((main is None or one.main <= main) and one.find(key) is not None for one in self.deletions)
+    def is_hidden(self, key: bytes, position: float = math.inf) -> bool:
+        """Return whether a key was deleted before `position` but has no tombstone in the index yet."""
+        return any(one.first < position and one.find(key) is not None for one in self.deletions)
 
     def count_live(self, key: bytes, end: bytes | None) -> int:
         """See `KeyIndex`."""
@@ -196,8 +196,9 @@ class IndexInDeletion(KeyIndex):
         """See `KeyIndex`."""
         return self._share_visible(self._live, *bounds(self._live, key, end), self.deletions)
 
-    def _revisions(self, live: list[bytes], dead: list[bytes], main: int) -> list[int]:
-        return super()._revisions(_without([one for one in self.deletions if one.main <= main], live), dead, main)
+    def _revisions(self, live: list[bytes], dead: list[bytes], position: int) -> list[int]:
+        earlier = [one for one in self.deletions if one.first < position]
+        return super()._revisions(_without(earlier, live), dead, position)
 
     def add_next_tombstones(self, one: PendingDeletion, keys_max: int) -> tuple[list[bytes], list[bytes], int]:
         """Give the next keys of a deletion their tombstones; return what `PendingDeletion.take` does."""

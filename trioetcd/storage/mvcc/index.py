@@ -11,13 +11,13 @@ but one pointer a key that has earlier revisions. The dicts are sharded (`shards
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TypeVar
 from zlib import crc32
 
-from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE
+from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE, position_after
 from trioetcd.storage.mvcc.shards import SHARDS, Shards, empty_shards
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.sort_runs import drain
@@ -33,8 +33,7 @@ class KeyIndex:
     """Every retained revision of every key. Ranges are [key, end); an `end` of None is beyond the last key."""
 
     def __init__(self) -> None:
-        self.newest_shards: Shards[int] = empty_shards()
-        """A loop over many puts may give keys their first revisions here; `list_as_live` must follow."""
+        self._newest: Shards[int] = empty_shards()
         self._earlier: Shards[list[int]] = empty_shards()  # ascending; each list has at least one
         self._live = SortedKeys()
         self._dead = SortedKeys()  # _live and _dead together are all keys
@@ -46,44 +45,28 @@ class KeyIndex:
 
     # -- changes
 
-    def add(self, key: bytes, rev: int) -> None:
-        """Add a revision newer than all the key has: a value, or a tombstone for a key that lives."""
+    def add(self, key: bytes, rev: int) -> int:
+        """Add a key's next revision. Return the revision of the value it replaces, or NO_REVISION."""
         shard = crc32(key) % SHARDS
-        newest = self.newest_shards[shard]
+        newest = self._newest[shard]
         before = newest.get(key, NO_REVISION)
         newest[key] = rev
         if not before:
             self._live.add(key)
-            return
+            return NO_REVISION
         _append(self._earlier[shard], key, before)
         if before & TOMBSTONE:
             self._dead.remove(key)
             self._live.add(key)
-        elif rev & TOMBSTONE:
+            return NO_REVISION
+        if rev & TOMBSTONE:
             self._live.remove(key)
             self._dead.add(key)
-
-    def replace(self, key: bytes, rev: int) -> int:
-        """As `add` for a value, of a key that has revisions; return the revision of the one that it replaces.
-
-        NO_REVISION: the key was deleted. It must then be given to `list_as_live` before anything looks at ranges.
-        """
-        shard = crc32(key) % SHARDS
-        newest = self.newest_shards[shard]
-        before, newest[key] = newest[key], rev
-        _append(self._earlier[shard], key, before)
-        if before & TOMBSTONE:
-            self._dead.remove(key)
-            return NO_REVISION
         return before
-
-    def list_as_live(self, keys: Sequence[bytes]) -> None:
-        """Put the keys that are new in `newest_shards`, or back by `replace`, into the order of all."""
-        self._live.add_all(keys)
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
         """Give keys that live, and are in order, their tombstones."""
-        newest, earlier = self.newest_shards, self._earlier
+        newest, earlier = self._newest, self._earlier
         for key, rev in zip(keys, revs, strict=True):
             shard = crc32(key) % SHARDS
             _append(earlier[shard], key, newest[shard][key])
@@ -95,13 +78,13 @@ class KeyIndex:
 
     def newest(self, key: bytes) -> int:
         """The revision at which the key has its value now; NO_REVISION if it has none."""
-        rev = self.newest_shards[crc32(key) % SHARDS].get(key, NO_REVISION)
+        rev = self._newest[crc32(key) % SHARDS].get(key, NO_REVISION)
         return NO_REVISION if rev & TOMBSTONE else rev
 
     def versions_of(self, key: bytes) -> int:
         """Count the revisions of a key, deletions included."""
         shard = crc32(key) % SHARDS
-        return (key in self.newest_shards[shard]) + len(self._earlier[shard].get(key, ()))
+        return (key in self._newest[shard]) + len(self._earlier[shard].get(key, ()))
 
     def sample(self, count: int) -> tuple[list[bytes], int]:
         """About so many keys, spread evenly over those that live, and how many each of them stands for."""
@@ -109,86 +92,67 @@ class KeyIndex:
         return self._live.every(each), each
 
     def at(self, key: bytes, main: int) -> int:
-        """The revision at which the key had its value at main revision `main`; NO_REVISION if it had none."""
-        rev = self.newest_shards[crc32(key) % SHARDS].get(key, NO_REVISION)
-        if rev >> MAIN_SHIFT > main:
-            rev = self._last_up_to(self._earlier[crc32(key) % SHARDS].get(key, ()), main)
-        return NO_REVISION if rev & TOMBSTONE else rev
+        """Return the revision of the value that a key had at a main revision, or NO_REVISION."""
+        return self.before(key, position_after(main))
 
-    @staticmethod
-    def _last_up_to(revs: list[int] | tuple[()], main: int) -> int:
-        position = bisect_left(revs, main + 1 << MAIN_SHIFT)
-        return revs[position - 1] if position else NO_REVISION
+    def before(self, key: bytes, position: int) -> int:
+        """Return the revision of the value that a key had at a position, or NO_REVISION."""
+        shard = crc32(key) % SHARDS
+        rev = self._newest[shard].get(key, NO_REVISION)
+        if rev >= position:
+            rev = _last_before(self._earlier[shard].get(key, ()), position)
+        return NO_REVISION if rev & TOMBSTONE else rev
 
     def count_live(self, key: bytes, end: bytes | None) -> int:
         """Count the keys of the range that live now; costs no walk."""
         low, high = bounds(self._live, key, end)
         return high - low
 
-    def count_all(self, key: bytes, end: bytes | None) -> int:
-        """Count the keys of the range, with those that are deleted and not compacted yet."""
-        low, high = bounds(self._dead, key, end)
-        return high - low + self.count_live(key, end)
-
     def live(self, key: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         """The keys of the range that live now, in order; at most `limit` if that is not 0."""
-        low, high = bounds(self._live, key, end)
-        if limit:
-            high = min(high, low + limit)
-        return list(self._live.islice(low, high))
-
-    def live_revisions(self, key: bytes, end: bytes | None, limit: int = 0) -> list[int]:
-        """The revisions at which the keys that `live` returns have their values."""
-        newest = self.newest_shards
-        return untracked([newest[crc32(one) % SHARDS][one] for one in self.live(key, end, limit)])
+        return self._live.between(key, end, limit or len(self._live))
 
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
         """As `live`, at once for any number of keys; an `IndexInDeletion` has to do all writes from then on."""
         return self._live.shared(*bounds(self._live, key, end))
 
-    def lived(self, key: bytes, end: bytes | None, main: int) -> list[int]:
-        """The revisions that the keys of the range had at main revision `main`, in the order of keys.
+    def scan(
+        self, key: bytes, end: bytes | None, position: int, keys_max: int, *, with_deleted: bool = True
+    ) -> tuple[list[int], bytes | None, int]:
+        """Look up the first keys of a range as of a position: up to `keys_max` live ones and as many deleted ones.
 
-        A walk over the range: 0.2 us a key.
+        Returns their revisions in key order, the key to resume from (None at the end) and the number of lookups.
+        `with_deleted` may be False if no key has been deleted since the position.
         """
-        live = [*self._live.islice(*bounds(self._live, key, end))]
-        return self._revisions(live, [*self._dead.islice(*bounds(self._dead, key, end))], main)
+        if with_deleted:
+            live, dead = self._live.between(key, end, keys_max), self._dead.between(key, end, keys_max)
+        else:
+            live, dead = self.live(key, end, keys_max), []
+        resume = None
+        if keys_max in (len(live), len(dead)):
+            resume = min(keys[-1] for keys in (live, dead) if len(keys) == keys_max) + b"\0"
+            del live[bisect_left(live, resume) :], dead[bisect_left(dead, resume) :]
+        return self._revisions(live, dead, position), resume, len(live) + len(dead)
 
     def lived_slices(self, key: bytes, end: bytes | None, main: int, keys_max: int) -> Iterator[list[int]]:
-        """Iterate over what `lived` returns, having looked at `keys_max` keys or twice that a step.
+        """Scan a whole range as of a main revision. Writes between steps do not affect the result; compaction does."""
+        start: bytes | None = key
+        while start is not None:
+            revs, start, _ = self.scan(start, end, position_after(main), keys_max)
+            yield revs
 
-        What is written between two steps changes nothing; what is compacted does.
-        """
-        while True:
-            live = self._first(self._live, key, end, keys_max)
-            dead = self._first(self._dead, key, end, keys_max)
-            ends = [keys[-1] for keys in (live, dead) if len(keys) == keys_max]
-            if not ends:
-                yield self._revisions(live, dead, main)
-                return
-            last = min(ends)
-            yield self._revisions(live[: bisect_right(live, last)], dead[: bisect_right(dead, last)], main)
-            key = last + b"\0"
-
-    @staticmethod
-    def _first(keys: SortedKeys, key: bytes, end: bytes | None, keys_max: int) -> list[bytes]:
-        low, high = bounds(keys, key, end)
-        return [*keys.islice(low, min(high, low + keys_max))]
-
-    def _revisions(self, live: list[bytes], dead: list[bytes], main: int) -> list[int]:
-        """The revisions that these keys had at `main`; which of them live now does not matter."""
+    def _revisions(self, live: list[bytes], dead: list[bytes], position: int) -> list[int]:
         keys = live
         if dead:
             keys = live + dead
             keys.sort()  # two runs in order, which is what the sort is best at
-        newest, earlier = self.newest_shards, self._earlier
-        first_after = main + 1 << MAIN_SHIFT
+        newest, earlier = self._newest, self._earlier
         revs: list[int] = []
         for one in keys:
             shard = crc32(one) % SHARDS
             rev = newest[shard][one]
-            if rev >= first_after:
-                rev = self._last_up_to(earlier[shard].get(one, ()), main)
+            if rev >= position:
+                rev = _last_before(earlier[shard].get(one, ()), position)
             if rev and not rev & TOMBSTONE:
                 revs.append(rev)
         return revs
@@ -215,7 +179,7 @@ class KeyIndex:
         was the key's value at `main` if an earlier change made it.
         """
         shard = crc32(key) % SHARDS
-        newest = self.newest_shards[shard].get(key, NO_REVISION)
+        newest = self._newest[shard].get(key, NO_REVISION)
         if not newest:
             return []
         revs = [*self._earlier[shard].get(key, ()), newest]
@@ -237,7 +201,7 @@ class KeyIndex:
             return
         self._earlier[shard].pop(key, None)
         if not revs:
-            del self.newest_shards[shard][key]
+            del self._newest[shard][key]
             self._dead.remove(key)
 
     # -- open
@@ -249,7 +213,7 @@ class KeyIndex:
         So many keys a step; in one step without `keys_max`.
         """
         index = cls()
-        newest, earlier = index.newest_shards, index._earlier
+        newest, earlier = index._newest, index._earlier
         live: list[bytes] = untracked([])  # in the order of their creation, which often is nearly theirs
         dead: list[bytes] = untracked([])
         tombstones = 0
@@ -273,6 +237,11 @@ class KeyIndex:
         index._live = yield from _sort(live, keys_max)
         index._dead = yield from _sort(dead, keys_max)
         return index
+
+
+def _last_before(revs: Sequence[int], position: int) -> int:
+    count = bisect_left(revs, position)
+    return revs[count - 1] if count else NO_REVISION
 
 
 def _runs(items: Iterator[T], items_max: int | None) -> Iterable[Iterable[T]]:

@@ -16,8 +16,6 @@ from trioetcd.api.messages import KeyValue
 _HEAD: Final = Struct(">qqqqI")
 HEAD_BYTES: Final = _HEAD.size
 pack_head: Final = _HEAD.pack
-pack_first_head: Final = Struct(">qq7xB8xI").pack
-"""As `pack_head` without the lease, for a small version: numbers of 8 bytes take long."""
 read_head: Final = _HEAD.unpack_from
 """Create revision, mod revision, version, lease and the length of the key."""
 read_lease: Final = Struct(">24xqI").unpack_from

@@ -6,11 +6,13 @@ request. Here both are one int, so that an index of a million keys holds a milli
     main << 32 | sub << 1 | tombstone        in the engine: prefix, then the 12 bytes of that number, big-endian
 
 Two changes never share main and sub, so the tombstone mark in the last bit does not disturb the order.
+
+A *position* is a point between two changes, given as the number of the next one. A read at a position sees exactly the
+revisions below it. Unlike a main revision, it can name the state in the middle of a transaction.
 """
 
 from __future__ import annotations
 
-from struct import Struct
 from typing import Final
 
 from trioetcd.storage.schema import REVISION_PREFIX
@@ -18,9 +20,8 @@ from trioetcd.storage.schema import REVISION_PREFIX
 MAIN_SHIFT: Final = 32
 TOMBSTONE: Final = 1
 NO_REVISION: Final = 0
+STEP: Final = 2  # from one change of a request to the next
 _SUB_MASK: Final = 2**32 - 1
-pack_record_key: Final = Struct(">cQI").pack
-"""The engine's key of `REVISION_PREFIX`, a main revision, and the bits below that."""
 
 
 def revision(main: int, sub: int, *, tombstone: bool = False) -> int:
@@ -36,6 +37,16 @@ def main_of(rev: int) -> int:
 def sub_of(rev: int) -> int:
     """The place of the change within its request."""
     return (rev & _SUB_MASK) >> 1
+
+
+def position_after(main: int) -> int:
+    """Return the position that follows all changes of a main revision."""
+    return main + 1 << MAIN_SHIFT
+
+
+def changes_between(before: int, after: int) -> int:
+    """Count the changes between two positions within one request."""
+    return (after - before) // STEP
 
 
 def record_key(rev: int) -> bytes:

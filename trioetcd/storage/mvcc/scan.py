@@ -20,13 +20,12 @@ FIRST_REVISION: Final = 1
 
 
 class Scanned(NamedTuple):
-    """The outcome: the index of keys, the newest revision, the leases, the size of the largest record."""
+    """The outcome: the index of keys, the newest revision and the leases."""
 
     keys: KeyIndex
     revision: int
     leases: dict[int, Lease]
     leased: Shards[Lease]  # the lease of each key that has one
-    largest_bytes: int
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
@@ -40,7 +39,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
     seen = _Seen()
     index = yield from KeyIndex.build(_scan(engine, leases, leased, seen), keys_max)
     yield from _attach(index, leased, keys_max)
-    return Scanned(index, main_of(seen.newest), leases, leased, seen.largest_bytes)
+    return Scanned(index, main_of(seen.newest), leases, leased)
 
 
 def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
@@ -57,12 +56,11 @@ def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Ste
 
 class _Seen:
     newest = FIRST_REVISION << MAIN_SHIFT
-    largest_bytes = 0
 
 
 def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
     """The keys and revisions of all records. A start waits for each of them, so no function is called for one."""
-    rev, largest_bytes, number_of, read = seen.newest, 0, int.from_bytes, read_lease
+    rev, number_of, read = seen.newest, int.from_bytes, read_lease
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
         rev = number_of(record[1:], "big")  # `revision_of_record`
         lease_id, key_bytes = read(raw)
@@ -71,7 +69,5 @@ def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen:
             leased[crc32(key) % SHARDS][key] = leases[lease_id]
         elif leases:
             leased[crc32(key) % SHARDS].pop(key, None)
-        if len(raw) > largest_bytes:
-            largest_bytes = len(raw)
         yield key, rev
-    seen.newest, seen.largest_bytes = rev, largest_bytes
+    seen.newest = rev

@@ -1,41 +1,76 @@
-"""Limits the part of a large request that is done at a time, with other requests served in between.
+"""Splits large requests into slices, so that other requests are served in between.
 
-Whatever grows with the data is a generator that does one slice a step; a task of the node runs it, with a turn for
-others after each (`node/turns.py`). What fits into one slice is answered at once, without a generator.
-
-Slices are counted in keys and bytes, not in time: so a simulation with its seed takes the same ones again.
+Work that grows with the data is a generator that does one slice per step. A task of the node runs it and yields to the
+scheduler after each step. Slices are measured in keys and bytes rather than time, so that simulations are repeatable.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
 Steps = Generator[None, None, T]
-"""Work in slices; its result is what the generator returns."""
+"""Work in slices. The generator's return value is the result."""
 
 
 class SliceSize(NamedTuple):
-    """The size of a slice, by what the work is about. Each is some milliseconds."""
+    """The size of a slice for each kind of work. Each takes a few milliseconds."""
 
-    keys: int = 1_000  # looked up in the index, or put in order
+    keys: int = 1_000  # looked up in the index, or sorted
     records: int = 250  # read from the engine
-    deletions: int = 1_000  # applied at once
-    tombstones: int = 250  # written behind a large deletion
-    size_bytes: int = 1 << 20  # of what is read or encoded
+    deletions: int = 1_000  # applied in one step
+    tombstones: int = 250  # written in the background after a large deletion
+    size_bytes: int = 1 << 20  # read or encoded
+
+
+SLICE_SIZE: Final = SliceSize()
+"""The production size. Simulations use smaller slices."""
+
+UNLIMITED: Final = SliceSize(keys=sys.maxsize, records=sys.maxsize, size_bytes=sys.maxsize)
+
+
+class Allowance:
+    """The reading that may still be done in the current step."""
+
+    __slots__ = ("keys", "records", "size_bytes")
+
+    def __init__(self, size: SliceSize) -> None:
+        self.keys = size.keys
+        self.records = size.records
+        self.size_bytes = size.size_bytes
+
+    @property
+    def is_spent(self) -> bool:
+        return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
+
+
+class Unfinished(Generic[T]):
+    """Work that needs more steps. Dropping it closes the generator, which releases whatever it holds."""
+
+    __slots__ = ("steps",)
+
+    def __init__(self, steps: Steps[T]) -> None:
+        self.steps = steps
+
+
+def first_step(steps: Steps[T]) -> T | Unfinished[T]:
+    """Take one step, and return the result if that finished the work."""
+    try:
+        next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    return Unfinished(steps)
 
 
 def run_whole(steps: Generator[Any, None, T]) -> T:
-    """Take all steps at once; what the generator returns."""
+    """Take all steps and return the result."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
             result: T = end.value
             return result
-
-
-SLICE_SIZE: Final = SliceSize()
-"""The size for a member; simulations take smaller ones."""

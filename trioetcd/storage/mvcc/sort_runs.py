@@ -33,7 +33,8 @@ def sort_runs(
         items: list[Any] = []
         for run in runs:
             items += run
-            yield
+            if len(items) < count:
+                yield
         items = go_sorted(items, key=key, descending=descending)[: limit or None]
         return items if result is None else [*map(result, items)]
     first: list[Any] = []

@@ -6,7 +6,8 @@ from typing import Any
 
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.hash import CompactionHashes, HashKv, hash_kv
-from trioetcd.storage.mvcc.range_query import answer_range
+from trioetcd.storage.mvcc.reader import read_range
+from trioetcd.storage.mvcc.slices import run_whole
 from trioetcd.storage.mvcc.versions import Versions
 
 
@@ -24,8 +25,9 @@ class MvccStore(Versions):
         self.compaction_hashes.schedule(main, compacted)
 
     def range(self, request: m.RangeRequest) -> m.RangeResponse:
-        """Answer a range that has passed `checks.check_range`; no header. Raises COMPACTED and FUTURE_REV."""
-        return answer_range(self, request)
+        """Read a whole range into memory in one step, without a header. Raises COMPACTED and FUTURE_REV."""
+        response = run_whole(read_range(self, request))
+        return m.RangeResponse(None, list(response.kvs), response.more, response.count)
 
     def hash_kv(self, revision: int = 0) -> HashKv:
         """Hash what the keys were at a revision, 0 being now, as members do. Raises COMPACTED and FUTURE_REV."""

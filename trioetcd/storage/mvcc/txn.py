@@ -1,104 +1,135 @@
-"""Transactions: guards decide which branch runs, and what runs is one revision or nothing.
+"""Transactions, puts and deletions.
 
-Everything is decided before anything is written, on the state as it was before: which branch each transaction takes
-(the nested ones too: their guards do not see what the outer one writes), and whether any operation of the chosen
-branches must be refused. So a transaction is all or nothing, alike on all members.
+A write has three phases:
 
-What is around the operations is kept plain, without generators and tables of lambdas: deciding on one guard, checking
-and answering one put takes 1.9 us beside the put's own 1.7 (with those it took 4.6).
+1. Decide. All compares, including nested ones, see the state before the transaction. Then the operations of the chosen
+   branches are checked, so a refused request changes nothing.
+2. Write. Ranges are skipped; only the store's position after each operation is recorded.
+3. Respond, only on the member where a client waits. The positions determine the response: a range reads at its
+   position, and `prev_kv` at the position before its operation.
+
+The size of a response therefore costs nothing on other members or during log replay. The `apply_` functions skip the
+third phase and return None when their `allowance` is None.
 """
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import pairwise, repeat
 from typing import Any, Final
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.mvcc.range_query import NeedsSlices, answer_range, has_filters, order_of
-from trioetcd.storage.mvcc.stored_kvs import StoredKvs
+from trioetcd.storage.mvcc.checks import KeySpans
+from trioetcd.storage.mvcc.reader import Reader
+from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
+from trioetcd.storage.mvcc.slices import UNLIMITED, Allowance, Steps, Unfinished, first_step, run_whole
 from trioetcd.storage.mvcc.versions import Versions, end_of
 
-KEYS_READ_MAX: Final = 25_000
-KEYS_RETURNED_MAX: Final = 200_000
-"""Limits of a transaction, about 100 ms each: a version that is compared must be read, of one that is returned only the
-revision is found."""
-
-_ZERO: Final = m.KeyValue()
-
-_HOLDS: Final[dict[int, Callable[[Any, Any], bool]]] = {
+_OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(m.CompareResult.EQUAL): operator.eq,
     int(m.CompareResult.NOT_EQUAL): operator.ne,
     int(m.CompareResult.GREATER): operator.gt,
     int(m.CompareResult.LESS): operator.lt,
 }
 
-_SIDES: Final = {
+_FIELDS: Final = {
     int(m.CompareTarget.VERSION): "version",
     int(m.CompareTarget.CREATE): "create_revision",
     int(m.CompareTarget.MOD): "mod_revision",
     int(m.CompareTarget.VALUE): "value",
     int(m.CompareTarget.LEASE): "lease",
 }
-"""The field that a guard's target compares: it has the same name in a guard as in a key's version."""
+"""The compared field, which has the same name in `Compare` and in `KeyValue`."""
 
 _VALUE: Final = int(m.CompareTarget.VALUE)
+_MOD: Final = int(m.CompareTarget.MOD)
+_ZERO: Final = m.KeyValue()
 
 
-def apply_txn(store: Versions, leases: Leases, request: m.TxnRequest) -> m.TxnResponse:
-    """Run a transaction and commit it. Raises what refuses it; then nothing has changed."""
-    decided: list[bool] = []
+def apply_txn(
+    store: Versions, leases: Leases, request: m.TxnRequest, allowance: Allowance | None
+) -> m.TxnResponse | Unfinished[m.TxnResponse] | None:
+    """Run and commit a transaction. If it raises `ApiError`, nothing has changed."""
+    decisions: list[bool] = []
     ops: list[m.RequestOp] = []
     counts = store.counts
-    ranges_before = counts.ranges
-    _choose(store, request, decided, ops)
-    if counts.ranges - ranges_before > 1:  # etcd looks at the guards in a transaction of its own
+    ranges = counts.ranges
+    _decide(store, request, decisions, ops)
+    if counts.ranges - ranges > 1:  # etcd evaluates the compares in a separate transaction
         counts.txns += 1
-    if _check_puts(store, leases, ops):
-        check_ranges(store, ops)
-    response = _run(store, request, iter(decided))
-    if len(ops) > 1 or (ops and _does_two(ops[0])):
-        counts.txns += 1
-    response.header = m.ResponseHeader(0, 0, store.commit())
-    return response
-
-
-def read_txn(store: Versions, request: m.TxnRequest, *, whole: bool = True) -> m.TxnResponse:
-    """Answer a transaction that `is_read_only` without going through the log; its header has the revision.
-
-    Unless it must be `whole`, what is more than one slice raises `NeedsSlices`.
-    """
-    counts, size = store.counts, store.slice_size
-    ranges_before = counts.ranges
-    if not whole:
-        for guard in request.compare:
-            if guard.range_end and store.index.count_live(guard.key, end_of(guard.range_end)) > size.records:
-                raise NeedsSlices
-    succeeded = _all_hold(store, request.compare)
-    ops = request.success if succeeded else request.failure
-    check_ranges(store, ops)
-    responses: list[m.ResponseOp] = []
-    records = size_bytes = 0
+    _check_ops(store, leases, ops)
+    ranges = counts.ranges
+    positions = [store.position]
     for op in ops:
-        assert op.request_range is not None, "it only reads"
-        found = answer_range(store, op.request_range, whole=whole)
-        found.header = m.ResponseHeader(0, 0, store.revision)
-        responses.append(m.ResponseOp(found))
-        records += len(found.kvs)
-        if store.has_large_values:
-            size_bytes += sum([len(kv.value) for kv in found.kvs])
-        if (records > size.records or size_bytes > size.size_bytes) and not whole:
-            counts.ranges = ranges_before
-            raise NeedsSlices
-    if counts.ranges - ranges_before > 1:
+        if op.request_range is not None:
+            counts.ranges += 1
+        elif op.request_put is not None:
+            _put(store, op.request_put)
+        elif op.request_delete_range is not None:
+            _delete_range(store, op.request_delete_range)
+        positions.append(store.position)
+    if len(ops) > 1 or (counts.ranges > ranges and ops[0].request_range is None):
         counts.txns += 1
-    return m.TxnResponse(m.ResponseHeader(0, 0, store.revision), succeeded, responses)
+    revision = store.commit()
+    if allowance is None:
+        return None
+    return first_step(_txn_response(Reader(store, allowance), request, revision, iter(decisions), pairwise(positions)))
+
+
+def apply_put(
+    store: Versions, leases: Leases, request: m.PutRequest, allowance: Allowance | None
+) -> m.PutResponse | Unfinished[m.PutResponse] | None:
+    """Run and commit a put. Unlike in a transaction, etcd checks the lease before the key."""
+    if request.lease:
+        leases.check(request.lease)
+    if (request.ignore_value or request.ignore_lease) and not store.index.newest(request.key):
+        raise ApiError.of(ErrorKind.KEY_NOT_FOUND)
+    if request.prev_kv or request.ignore_value or request.ignore_lease:
+        store.counts.txns += 1
+    before = store.position
+    _put(store, request)
+    store.commit()
+    return None if allowance is None else first_step(_put_response(Reader(store, allowance), request, before))
+
+
+def apply_delete_range(
+    store: Versions, request: m.DeleteRangeRequest, allowance: Allowance | None
+) -> m.DeleteRangeResponse | Unfinished[m.DeleteRangeResponse] | None:
+    """Run and commit a deletion."""
+    if request.prev_kv:
+        store.counts.txns += 1
+    before = store.position
+    _delete_range(store, request)
+    after = store.position
+    store.commit()
+    return None if allowance is None else first_step(_delete_response(Reader(store, allowance), request, before, after))
+
+
+def read_txn(store: Versions, request: m.TxnRequest) -> Steps[m.TxnResponse]:
+    """Run a transaction that `is_read_only`, without going through the log. Raises COMPACTED and FUTURE_REV."""
+    reader = Reader(store, Allowance(store.slice_size))
+    revision, position = store.revision, store.position
+    succeeded, ranges = True, 0
+    for compare in request.compare:
+        ranges += 1
+        succeeded = yield from _holds_for_range(reader, compare, position)
+        if not succeeded:
+            break
+    store.counts.ranges += ranges
+    ops = request.success if succeeded else request.failure
+    _check_revisions(store, ops, revision)
+    store.counts.ranges += len(ops)
+    if ranges + len(ops) > 1:
+        store.counts.txns += 1
+    return (yield from _txn_response(reader, request, revision, iter([succeeded]), repeat((position, position))))
 
 
 def is_read_only(request: m.TxnRequest) -> bool:
-    """True if both branches hold ranges alone (a nested transaction counts as a write, as it does in etcd)."""
+    """Return whether both branches contain only ranges. As in etcd, a nested transaction counts as a write."""
     for branch in (request.success, request.failure):
         for op in branch:
             if op.request_range is None:
@@ -107,261 +138,155 @@ def is_read_only(request: m.TxnRequest) -> bool:
 
 
 def is_serializable(request: m.TxnRequest) -> bool:
-    """True if a read-only transaction may be answered from local state."""
+    """Return whether a read-only transaction may be served from local state."""
     ranges = (op.request_range for op in (*request.success, *request.failure))
     return all(one is not None and one.serializable for one in ranges)
 
 
-def check_work(store: Versions, request: m.TxnRequest) -> None:
-    """Refuse a transaction that writes, and looks at too many keys to be applied.
-
-    That is a part of its one step, for which all members would stand still.
-    """
-    read, returned = _keys_looked_at(store, request)
-    if read > KEYS_READ_MAX:
-        raise ApiError(
-            Code.INVALID_ARGUMENT,
-            f"etcdserver: a transaction that writes may compare, filter and sort {KEYS_READ_MAX} keys at most, "
-            f"not {read}: read them before, and compare their revisions",
-        )
-    if returned > KEYS_RETURNED_MAX:
-        raise ApiError(
-            Code.INVALID_ARGUMENT,
-            f"etcdserver: a transaction that writes may return {KEYS_RETURNED_MAX} keys at most, not {returned}: "
-            "read them before",
-        )
+# -- decide
 
 
-def _keys_looked_at(store: Versions, request: m.TxnRequest) -> tuple[int, int]:
-    """Count the keys that a transaction compares, filters and sorts, and the others that it returns."""
-    read = returned = 0
-    for guard in request.compare:
-        if guard.range_end:
-            read += store.index.count_live(guard.key, end_of(guard.range_end))
-    for branch in (request.success, request.failure):
-        for op in branch:
-            asked, deletion = op.request_range, op.request_delete_range
-            if asked is not None:
-                if not asked.range_end:
-                    continue
-                count = store.index.count_live(asked.key, end_of(asked.range_end))
-                if asked.revision > 0 or has_filters(asked) or order_of(asked) is not None:
-                    read += count
-                elif not asked.count_only:
-                    returned += min(asked.limit, count) if asked.limit > 0 else count
-            elif deletion is not None:
-                if deletion.prev_kv and deletion.range_end:
-                    returned += store.index.count_live(deletion.key, end_of(deletion.range_end))
-            elif op.request_txn is not None:
-                inner = _keys_looked_at(store, op.request_txn)
-                read, returned = read + inner[0], returned + inner[1]
-    return read, returned
-
-
-# -- guards
-
-
-def _choose(store: Versions, request: m.TxnRequest, decided: list[bool], ops: list[m.RequestOp]) -> None:
-    """Decide whether the guards hold, and gather the operations of the branch.
-
-    Transactions within it are decided in their places, and their operations stand among the others.
-    """
-    succeeded = _all_hold(store, request.compare)
-    decided.append(succeeded)
+def _decide(store: Versions, request: m.TxnRequest, decisions: list[bool], ops: list[m.RequestOp]) -> None:
+    """Append each transaction's outcome to `decisions` and the chosen operations to `ops`, depth first."""
+    succeeded = True
+    for compare in request.compare:
+        store.counts.ranges += 1
+        if not _holds_now(store, compare):
+            succeeded = False
+            break
+    decisions.append(succeeded)
     for op in request.success if succeeded else request.failure:
         if op.request_txn is None:
             ops.append(op)
         else:
-            _choose(store, op.request_txn, decided, ops)
+            _decide(store, op.request_txn, decisions, ops)
 
 
-def _all_hold(store: Versions, guards: list[m.Compare]) -> bool:
-    for guard in guards:  # noqa: SIM110 # all() over a generator costs as much as the comparison
-        if not _holds(store, guard):
-            return False
-    return True
+def _holds_now(store: Versions, compare: m.Compare) -> bool:
+    if compare.range_end:
+        store.keys_left -= store.index.count_live(compare.key, end_of(compare.range_end))
+        return run_whole(_holds_for_range(Reader(store, Allowance(UNLIMITED)), compare, store.position))
+    rev = store.index.newest(compare.key)
+    if not rev:
+        return _holds_for_missing(compare)
+    # The index has the mod revision, so comparing it needs no record.
+    return _holds(compare, m.KeyValue(b"", 0, rev >> MAIN_SHIFT) if compare.target == _MOD else store.load(rev))
 
 
-def _holds(store: Versions, guard: m.Compare) -> bool:
-    """True if a guard holds for every key of its range; for no key at all, whether it holds for zeros.
-
-    A value is never compared with that of a key that is not there: such a guard fails whatever it asks.
-    """
-    store.counts.ranges += 1
-    if not guard.range_end:
-        kv = store.get(guard.key)
-        return holds_for_none(guard) if kv is None else compare(guard, kv)
-    index = store.index
-    keys = index.live(guard.key, end_of(guard.range_end))
-    if not keys:
-        return holds_for_none(guard)
-    return all(compare(guard, store.load(index.newest(key))) for key in keys)
+def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Steps[bool]:
+    range_end = compare.range_end or compare.key + b"\0"
+    holds = yield from reader.all_match(compare.key, range_end, position, partial(_holds, compare))
+    return _holds_for_missing(compare) if holds is None else holds
 
 
-def holds_for_none(guard: m.Compare) -> bool:
-    """True if a guard holds for a key that is not there."""
-    return guard.target != _VALUE and compare(guard, _ZERO)
+def _holds_for_missing(compare: m.Compare) -> bool:
+    """A missing key compares as zeros, except that any comparison of its value fails."""
+    return compare.target != _VALUE and _holds(compare, _ZERO)
 
 
-def compare(guard: m.Compare, kv: m.KeyValue) -> bool:
-    """Decide a guard on a version. An unknown target compares as equal, an unknown result holds always, as in etcd."""
-    side = _SIDES.get(guard.target)
-    holds = _HOLDS.get(guard.result)
+def _holds(compare: m.Compare, kv: m.KeyValue) -> bool:
+    """As in etcd, an unknown operator always holds and an unknown target compares as equal."""
+    field = _FIELDS.get(compare.target)
+    holds = _OPERATORS.get(compare.result)
     if holds is None:
         return True
-    if side is None:
+    if field is None:
         return holds(0, 0)
-    return holds(getattr(kv, side), getattr(guard, side) or getattr(_ZERO, side))
+    return holds(getattr(kv, field), getattr(compare, field) or getattr(_ZERO, field))
 
 
-# -- checks
+def _check_ops(store: Versions, leases: Leases, ops: list[m.RequestOp]) -> None:
+    """Refuse puts that refer to a missing key or lease, then ranges at unreadable revisions.
 
-
-def _check_puts(store: Versions, leases: Leases, ops: list[m.RequestOp]) -> bool:
-    """Refuse puts that keep what is not there, or that name a lease that is not there.
-
-    A key is not there either when the transaction itself has deleted it by then (which crashes etcd 3.5). True if there
-    are ranges at revisions, which are looked at after all puts.
+    A key is also missing if an earlier operation of the transaction deletes it (which crashes etcd 3.5).
     """
-    deleted: list[tuple[bytes, bytes | None]] = []
+    deleted: KeySpans | None = None
     has_revisions = False
     for op in ops:
-        put = op.request_put
-        if put is None:
-            if (asked := op.request_range) is not None:
-                has_revisions |= asked.revision != 0
-            elif (gone := op.request_delete_range) is not None:
-                deleted.append((gone.key, end_of(gone.range_end or gone.key + b"\0")))
-            continue
-        if put.ignore_value or put.ignore_lease:
-            is_deleted = any(start <= put.key and (end is None or put.key < end) for start, end in deleted)
-            if is_deleted or not store.index.newest(put.key):
+        if (put := op.request_put) is not None:
+            needs_key = put.ignore_value or put.ignore_lease
+            if needs_key and ((deleted is not None and put.key in deleted) or not store.index.newest(put.key)):
                 raise ApiError.of(ErrorKind.KEY_NOT_FOUND)
-        if put.lease:
-            leases.check(put.lease)
-    return has_revisions
+            if put.lease:
+                leases.check(put.lease)
+        elif op.request_range is not None:
+            has_revisions |= op.request_range.revision != 0
+        elif (deletion := op.request_delete_range) is not None:
+            deleted = deleted or KeySpans()
+            deleted.add(deletion.key, end_of(deletion.range_end or deletion.key + b"\0"))
+    if has_revisions:
+        _check_revisions(store, ops, store.revision)
 
 
-def check_ranges(store: Versions, ops: list[m.RequestOp]) -> None:
-    """Refuse ranges at revisions that cannot be read, counted from the state before the transaction."""
+def _check_revisions(store: Versions, ops: list[m.RequestOp], newest: int) -> None:
     for op in ops:
-        asked = op.request_range
-        if asked is not None and asked.revision:
-            store.check_revision(asked.revision)
+        if op.request_range is not None and (revision := op.request_range.revision):
+            if revision > newest:
+                raise ApiError.of(ErrorKind.FUTURE_REV)
+            store.check_revision(revision)
 
 
-# -- operations
+# -- write
 
 
-def _run(store: Versions, request: m.TxnRequest, decided: Iterator[bool]) -> m.TxnResponse:
-    """Run the branch that `_choose` has decided on, and those within it in the same order."""
-    succeeded = next(decided)
-    responses: list[m.ResponseOp] = []
-    for op in request.success if succeeded else request.failure:
-        responses.append(_run_op(store, op, decided))  # noqa: PERF401 # a comprehension is a call in 3.11
-    return m.TxnResponse(None, succeeded, responses)
-
-
-def _run_op(store: Versions, op: m.RequestOp, decided: Iterator[bool]) -> m.ResponseOp:
-    """Run an operation. Its answer's header has only the revision that the store was read or written at."""
-    if op.request_range is not None:
-        found = _read(store, op.request_range)
-        found.header = m.ResponseHeader(0, 0, store.read_revision)
-        return m.ResponseOp(found)
-    if op.request_put is not None:
-        put = run_put(store, op.request_put)
-        put.header = m.ResponseHeader(0, 0, store.read_revision)
-        return m.ResponseOp(None, put)
-    if op.request_delete_range is not None:
-        deleted = run_delete_range(store, op.request_delete_range)
-        deleted.header = m.ResponseHeader(0, 0, store.read_revision)
-        return m.ResponseOp(None, None, deleted)
-    assert op.request_txn is not None, "checks refuse an operation that is none"
-    inner = _run(store, op.request_txn, decided)
-    inner.header = m.ResponseHeader()
-    return m.ResponseOp(None, None, None, inner)
-
-
-def _read(store: Versions, request: m.RangeRequest) -> m.RangeResponse:
-    """A range within a write. Of a large one only the revisions are found; its records are read when it is sent."""
-    if not request.range_end:
-        return answer_range(store, request)
-    now = request.revision <= 0 or request.revision == store.read_revision
-    end = end_of(request.range_end)
-    if (
-        not now
-        or request.count_only
-        or has_filters(request)
-        or order_of(request) is not None
-        or store.index.count_live(request.key, end) <= store.slice_size.records
-    ):
-        return answer_range(store, request)
-    store.counts.ranges += 1
-    count = store.index.count_live(request.key, end)
-    revs = store.late_revisions
-    if revs is None:
-        revs = store.index.live_revisions(request.key, end, request.limit)
-    kvs = StoredKvs(revs, store.record_view(), with_values=not request.keys_only)
-    more = 0 < request.limit < count
-    return m.RangeResponse(None, kvs, more, count)  # type: ignore[arg-type] # encoders take it for the list it stands for
-
-
-def _does_two(op: m.RequestOp) -> bool:
-    """True if metrics count an operation as two: a range for what the keys had, and the write."""
-    put, deletion = op.request_put, op.request_delete_range
-    if put is not None:
-        return put.prev_kv or put.ignore_value or put.ignore_lease
-    return deletion is not None and deletion.prev_kv
-
-
-def apply_put(store: Versions, leases: Leases, request: m.PutRequest) -> m.PutResponse | int:
-    """A put on its own; the result of one that asks for nothing else is its revision.
-
-    Unlike in a transaction, the lease is looked at before the key.
-    """
-    key, lease = request.key, request.lease
-    if lease:
-        leases.check(lease)
-    if not (request.prev_kv or request.ignore_value or request.ignore_lease):  # the usual one needs no other look
-        store.put(key, request.value, lease, store.get(key))
-        return store.commit()
-    if (request.ignore_value or request.ignore_lease) and not store.index.newest(key):
-        raise ApiError.of(ErrorKind.KEY_NOT_FOUND)
-    response = run_put(store, request)
-    store.counts.txns += 1
-    response.header = m.ResponseHeader(0, 0, store.commit())
-    return response
-
-
-def apply_delete_range(store: Versions, request: m.DeleteRangeRequest) -> m.DeleteRangeResponse:
-    """A deletion on its own."""
-    response = run_delete_range(store, request)
-    if request.prev_kv:
-        store.counts.txns += 1
-    response.header = m.ResponseHeader(0, 0, store.commit())
-    return response
-
-
-def run_put(store: Versions, request: m.PutRequest) -> m.PutResponse:
-    """Put, within a request that is committed by the caller and has been checked."""
-    key = request.key
-    previous = store.get(key)
-    if request.prev_kv or request.ignore_value or request.ignore_lease:
-        store.counts.ranges += 1
+def _put(store: Versions, request: m.PutRequest) -> None:
     value, lease = request.value, request.lease
-    if previous is not None:
+    if request.ignore_value or request.ignore_lease:
+        store.counts.ranges += 1
+        previous = store.load(store.index.newest(request.key))
         if request.ignore_value:
             value = previous.value
         if request.ignore_lease:
             lease = previous.lease
-    store.put(key, value, lease, previous)
-    return m.PutResponse(None, previous if request.prev_kv else None)
+    elif request.prev_kv:
+        store.counts.ranges += 1
+    store.put(request.key, value, lease)
 
 
-def run_delete_range(store: Versions, request: m.DeleteRangeRequest) -> m.DeleteRangeResponse:
-    """Delete, within a request that is committed by the caller."""
-    previous: list[m.KeyValue] = []
+def _delete_range(store: Versions, request: m.DeleteRangeRequest) -> None:
     if request.prev_kv:
-        previous = _read(store, m.RangeRequest(request.key, request.range_end)).kvs
-    deleted = store.delete_range(request.key, request.range_end)
-    return m.DeleteRangeResponse(None, deleted, previous)
+        store.counts.ranges += 1
+    store.delete_range(request.key, request.range_end)
+
+
+# -- respond
+
+
+def _txn_response(
+    reader: Reader, request: m.TxnRequest, revision: int, decisions: Iterator[bool], spans: Iterator[tuple[int, int]]
+) -> Steps[m.TxnResponse]:
+    """Follow the path of `_decide`. `spans` has the positions before and after each operation."""
+    succeeded = next(decisions)
+    responses: list[m.ResponseOp] = []
+    for op in request.success if succeeded else request.failure:
+        response = m.ResponseOp()
+        responses.append(response)
+        if op.request_txn is not None:
+            response.response_txn = yield from _txn_response(reader, op.request_txn, 0, decisions, spans)
+            continue
+        before, after = next(spans)
+        if op.request_range is not None:
+            response.response_range = yield from reader.range(op.request_range, before)
+        elif op.request_put is not None:
+            response.response_put = yield from _put_response(reader, op.request_put, before)
+        elif op.request_delete_range is not None:
+            response.response_delete_range = yield from _delete_response(reader, op.request_delete_range, before, after)
+    return m.TxnResponse(m.ResponseHeader(0, 0, revision), succeeded, responses)
+
+
+def _put_response(reader: Reader, request: m.PutRequest, before: int) -> Steps[m.PutResponse]:
+    response = m.PutResponse(m.ResponseHeader(0, 0, before >> MAIN_SHIFT))
+    if request.prev_kv:
+        kvs: Any = (yield from reader.range(m.RangeRequest(request.key), before)).kvs
+        if kvs:
+            response.prev_kv = kvs[0] if isinstance(kvs, list) else kvs  # encoders accept a `StoredKvs` here too
+    return response
+
+
+def _delete_response(
+    reader: Reader, request: m.DeleteRangeRequest, before: int, after: int
+) -> Steps[m.DeleteRangeResponse]:
+    response = m.DeleteRangeResponse(m.ResponseHeader(0, 0, after - 1 >> MAIN_SHIFT), changes_between(before, after))
+    if request.prev_kv and response.deleted:
+        response.prev_kvs = (yield from reader.range(m.RangeRequest(request.key, request.range_end), before)).kvs
+    return response

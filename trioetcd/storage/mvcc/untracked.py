@@ -9,7 +9,7 @@ grows are taken out (`PyObject_GC_UnTrack` of the C API, which a list's own end 
 from __future__ import annotations
 
 import ctypes
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import TypeVar
@@ -44,27 +44,18 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
             _untrack(part)
         self._common: set[int] = set()  # the ids of parts that another list may have too; it has the same set
 
-    def add(self, key: bytes) -> None:
-        """Add a key."""
-        self.add_all((key,))
-
-    def add_all(self, keys: Sequence[bytes]) -> None:
-        """Add keys in any order; in a third of `SortedList`'s steps while that keeps no count of places."""
-        lists, maxes = self._lists, self._maxes
-        if self._index or not lists:
-            for key in keys:
-                super().add(key)
-            return
-        last, longest = len(lists) - 1, self._load << 1
-        for key in keys:
-            place = bisect_right(maxes, key, 0, last)  # the last part takes all greater keys too
-            part = lists[place]
-            insort(part, key)
-            if len(part) > longest:
-                self._expand(place)
-                last += 1
-        maxes[last] = lists[last][-1]
-        self._len += len(keys)
+    def between(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
+        """Return the first `limit` keys of [start, end). Slicing the parts is much faster than `irange`."""
+        lists = self._lists
+        keys: list[bytes] = []
+        for number in range(bisect_left(self._maxes, start), len(lists)):
+            part = lists[number]
+            low = 0 if keys else bisect_left(part, start)
+            high = len(part) if end is None or part[-1] < end else bisect_left(part, end)
+            keys += part[low : min(high, low + limit - len(keys))]
+            if high < len(part) or len(keys) == limit:
+                break
+        return keys
 
     def _expand(self, pos: int) -> None:
         """After a key was added to a part: if the part is too long, the list is given one more, right behind it."""

@@ -8,9 +8,8 @@ changed). Reads between them see the changes made so far. Nothing here waits or 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
-from zlib import crc32
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -22,33 +21,27 @@ from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
 from trioetcd.storage.mvcc.encodings import ENCODERS, EncodedKv
 from trioetcd.storage.mvcc.index import FROM_KEY
+from trioetcd.storage.mvcc.journal import KeyJournal
 from trioetcd.storage.mvcc.recent import Recent
 from trioetcd.storage.mvcc.records import (
-    HEAD_BYTES,
     decode_record,
-    decode_without_value,
     encode_record,
     encode_tombstone,
-    pack_first_head,
-    pack_head,
     read_head,
 )
 from trioetcd.storage.mvcc.revision import (
     MAIN_SHIFT,
-    NO_REVISION,
+    STEP,
+    TOMBSTONE,
     first_record_of,
     main_of,
-    pack_record_key,
+    position_after,
     record_key,
-    revision,
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
-from trioetcd.storage.mvcc.shards import SHARDS
 from trioetcd.storage.mvcc.slices import SliceSize
 from trioetcd.storage.mvcc.untracked import SortedKeys
-from trioetcd.storage.requests import LogRequest, PlainPut
-from trioetcd.storage.schema import REVISION_PREFIX
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32
@@ -56,10 +49,10 @@ _PENDING_COST: Final = 32
 
 
 class Change(NamedTuple):
-    """One change of one key. `previous` is what the key had before the request that changed it, if it lived then."""
+    """One change of one key. `previous` is the revision of the value it replaced, or NO_REVISION."""
 
     kv: m.KeyValue
-    previous: m.KeyValue | None
+    previous: int
 
 
 class RecordView:
@@ -106,11 +99,10 @@ class Versions:
         self._leases = leases
         self.counts = counts
         self.compaction = Compaction(engine=engine, writes=writes, counts=counts)
-        self._sub = 0  # changes since the last commit: they belong to revision + 1
         self.changes: list[Change] = []  # for `take_changes`
-        self._got_rev = NO_REVISION  # by `get`, the last time: a guard asks, and then its put
-        self._got: m.KeyValue | None = None
         self._recent = Recent(self._read)
+        self.load_record = self._recent.load
+        """Like `record`, but also adds the record to the cache."""
         self.load_encoded: Sequence[Callable[[int], EncodedKv]] = tuple(
             Recent(self._encoded_reader(encode)).load for encode in ENCODERS
         )
@@ -118,18 +110,16 @@ class Versions:
         self.is_watched = True
         """True if changes are kept for watchers. To keep them takes 0.7 of the 4 us of a put."""
         self.index = scanned.keys
-        self._large_bytes = slice_size.size_bytes // slice_size.records
-        self.has_large_values = scanned.largest_bytes > self._large_bytes
-        """True if any value was ever so large that those of a slice must be weighed, and not counted alone."""
         self._in_deletion: IndexInDeletion | None = None
         self.unwritten_from: int | None = None
         """The first revision that the engine does not have yet, while a large deletion is written behind."""
-        self.late_revisions: list[int] | None = None
-        """Takes the revisions of the keys that the next request deletes and returns: very many, looked up later."""
-        self.deletions_left = math.inf
-        """How many keys may be deleted in this step; the work of larger deletions is left to `finish_deletions`."""
+        self.keys_left = math.inf
+        """How many more keys this step may delete or compare. Larger deletions are left to `finish_deletions`."""
         self.revision = max(scanned.revision, self.compaction.revision)
         """The newest committed revision."""
+        self.position = position_after(self.revision)
+        """The position after all changes so far, including uncommitted ones."""
+        self.journal = KeyJournal(self.position)
         self.compaction.resume(self.index)
 
     # -- where it stands
@@ -140,113 +130,54 @@ class Versions:
         return self.revision if self.unwritten_from is None else self.unwritten_from - 1
 
     @property
-    def read_revision(self) -> int:
-        """The revision that a read sees now: the request's own once it has changed something."""
-        return self.revision + 1 if self._sub else self.revision
-
-    @property
     def compact_revision(self) -> int:
         """The revision up to which history is compacted; -1 if never. Reads at it are answered, before it refused."""
         return self.compaction.revision
 
     # -- writes
 
-    def put(self, key: bytes, value: bytes, lease: int, previous: m.KeyValue | None) -> None:
-        """Give a key a value; `previous` is what `get` says it has now, and the lease must be there."""
-        main = self.revision + 1
-        if previous is None:
-            create, version = main, 1
+    def put(self, key: bytes, value: bytes, lease: int) -> None:
+        """Set a key. The lease must exist."""
+        main, rev = self.revision + 1, self.position
+        self.position = rev + STEP
+        previous = self.index.add(key, rev)
+        if previous:
+            create, _, version, previous_lease, _ = read_head(self.load_record(previous))
+            if previous_lease:
+                self._leases.detach(key)
+        else:
+            create, version = main, 0
+            self.journal.add(key, rev)
             if self._in_deletion is not None:
                 self._leases.detach(key)  # its deletion may be pending
-        else:
-            create, version = previous.create_revision, previous.version + 1
-            if previous.lease:
-                self._leases.detach(key)
         if lease:
             self._leases.attach(lease, key)
-        rev = main << MAIN_SHIFT | self._sub << 1
-        self._sub += 1
-        self.index.add(key, rev)
-        record = encode_record(create, main, version, lease, key, value)
-        self._writes.values[record_key(rev)] = record
+        record = encode_record(create, main, version + 1, lease, key, value)
+        self._writes.put(record_key(rev), record)
+        self._recent.keep(rev, record)
         counts = self.counts
         counts.puts += 1
         counts.put_bytes += len(key) + len(value)
-        if len(value) > self._large_bytes:
-            self.has_large_values = True
-        self._recent.keep(rev, record)
-        if previous is not None:  # a key that is written again and again is mostly read in between
-            self._got_rev, self._got = rev, m.KeyValue(key, create, main, version, value, lease)
         if self.is_watched:
-            self.changes.append(Change(m.KeyValue(key, create, main, version, value, lease), previous))
+            self.changes.append(Change(m.KeyValue(key, create, main, version + 1, value, lease), previous))
 
-    def put_plain(self, requests: Iterable[LogRequest]) -> range:
-        """Make the plain puts that `requests` begin with. Each is a revision; these are returned.
-
-        It does what `put` and `commit` do, for a whole entry in one loop, which takes a third of the instructions.
-        """
-        first = main = self.revision + 1
-        if self._in_deletion is not None:
-            return range(first, first)
-        newest, writes, recent = self.index.newest_shards, self._writes.values, self._recent.younger
-        created: list[bytes] = []
-        records_bytes = 0
-        for put in requests:
-            if type(put) is not PlainPut:
-                break
-            key, rev = put.key, main << MAIN_SHIFT
-            if newest[crc32(key) % SHARDS].setdefault(key, rev) is not rev and (before := self.index.replace(key, rev)):
-                record = self._overwrite(put, main, self.record(before))
-            else:
-                created.append(key)
-                record = pack_first_head(main, main, 1, len(key)) + key + put.value
-                if self.is_watched:
-                    self.changes.append(Change(m.KeyValue(key, main, main, 1, put.value), None))
-            writes[pack_record_key(REVISION_PREFIX, main, 0)] = recent[rev] = record
-            size_bytes = len(record)
-            records_bytes += size_bytes
-            if size_bytes > self._large_bytes:
-                self.has_large_values = True
-            main += 1
-        if created:
-            self.index.list_as_live(created)
-        count, self.revision = main - first, main - 1
-        self._recent.note_kept(count, records_bytes)
-        self.counts.puts += count
-        self.counts.put_bytes += records_bytes - count * HEAD_BYTES
-        return range(first, main)
-
-    def _overwrite(self, put: PlainPut, main: int, previous: bytes) -> bytes:
-        """Return the record that follows `previous`, and do what else an overwritten key needs."""
-        key = put.key
-        create, _, version, lease, key_bytes = read_head(previous)
-        if lease:
-            self._leases.detach(key)
-        record = pack_head(create, main, version + 1, 0, key_bytes) + key + put.value
-        if self.is_watched:
-            self.changes.append(Change(m.KeyValue(key, create, main, version + 1, put.value), decode_record(previous)))
-        return record
-
-    def delete_range(self, key: bytes, range_end: bytes) -> int:
-        """Delete the keys of a range; return how many there were."""
+    def delete_range(self, key: bytes, range_end: bytes) -> None:
         self.counts.deletes += 1
         if not range_end:
-            keys = [key] if self.index.newest(key) else []
+            self._delete_now([key] if self.index.newest(key) else [])
         elif self._is_deferred(self.index.count_live(key, end_of(range_end))):
-            return self._defer_deletion(self.index.share_live(key, end_of(range_end)))
+            self._defer_deletion(self.index.share_live(key, end_of(range_end)))
         else:
-            keys = self.index.live(key, end_of(range_end))
-        self._delete_now(keys)
-        return len(keys)
+            self._delete_now(self.index.live(key, end_of(range_end)))
 
     def _is_deferred(self, count: int) -> bool:
         """True if the deletion of so many keys is too much for this step."""
-        return count > max(self.deletions_left, self.slice_size.deletions // _PENDING_COST)
+        return count > max(self.keys_left, self.slice_size.deletions // _PENDING_COST)
 
     def _delete_now(self, keys: Sequence[bytes]) -> None:
         for one in keys:
             self.delete(one)
-        self.deletions_left -= len(keys)
+        self.keys_left -= len(keys)
 
     def delete_leased(self, keys: Sequence[bytes]) -> None:
         """Delete the keys of a lease, in order."""
@@ -256,17 +187,14 @@ class Versions:
         else:
             self._delete_now(keys)
 
-    def _defer_deletion(self, keys: SortedKeys, *, is_of_lease: bool = False) -> int:
-        """Hide keys from readers; `finish_deletions` does the rest. Returns how many there are."""
+    def _defer_deletion(self, keys: SortedKeys, *, is_of_lease: bool = False) -> None:
+        """Hide keys from readers; `finish_deletions` does the rest."""
         if self._in_deletion is None:
             self.index = self._in_deletion = IndexInDeletion(self.index)
             self._leases.without_deleted = self._in_deletion.left_of_lease
-        deletion = PendingDeletion(
-            keys, revision(self.revision + 1, self._sub, tombstone=True), is_of_lease=is_of_lease
-        )
-        self._in_deletion.deletions.append(deletion)
-        self._sub += len(keys)
-        return len(keys)
+        self._in_deletion.deletions.append(PendingDeletion(keys, self.position | TOMBSTONE, is_of_lease=is_of_lease))
+        self.position += STEP * len(keys)
+        self.journal.forget_before(self.position)
 
     @property
     def pending_deletions(self) -> Sequence[PendingDeletion]:
@@ -305,24 +233,20 @@ class Versions:
             self._in_deletion = None
 
     def delete(self, key: bytes) -> None:
-        """Delete a key that lives."""
-        previous = self.get(key)
-        assert previous is not None, f"a key that lives has a value: {key!r}"
-        if previous.lease:
-            self._leases.detach(key)
-        main = self.revision + 1
-        rev = revision(main, self._sub, tombstone=True)
-        self._sub += 1
-        self.index.add(key, rev)
+        """Delete a key that exists."""
+        main, rev = self.revision + 1, self.position | TOMBSTONE
+        self.position += STEP
+        previous = self.index.add(key, rev)
+        self.journal.add(key, rev)
+        self._leases.detach(key)
         self._writes.put(record_key(rev), encode_tombstone(main, key))
         if self.is_watched:
             self.changes.append(Change(m.KeyValue(key, 0, main), previous))
 
     def commit(self) -> int:
         """End a request: what it changed is one revision. Returns the revision that the store is at now."""
-        if self._sub:
-            self.revision += 1
-            self._sub = 0
+        self.revision = self.position - 1 >> MAIN_SHIFT
+        self.position = self.revision + 1 << MAIN_SHIFT
         return self.revision
 
     def take_changes(self) -> list[Change]:
@@ -333,16 +257,8 @@ class Versions:
     # -- reads
 
     def get(self, key: bytes) -> m.KeyValue | None:
-        """The version that a key has now. The caller must not change it: the next call may return the same object."""
-        rev = self.index.newest(key)
-        if rev == self._got_rev:
-            return self._got
-        self._got_rev, self._got = rev, self._load_once(rev) if rev else None
-        return self._got
-
-    def _load_once(self, rev: int) -> m.KeyValue:
-        """As `load`, without the cache: mostly the version is about to be overwritten."""
-        return decode_record(self.record(rev))
+        """Return the current version of a key."""
+        return self.get_at(key, self.revision + 1)
 
     def record(self, rev: int) -> bytes:
         """The record of a revision of the index, without the cache."""
@@ -361,19 +277,8 @@ class Versions:
         """The version written at a revision of the index."""
         return decode_record(self._recent.load(rev))
 
-    def load_shared(self, rev: int) -> m.KeyValue:
-        """As `load`, for callers that do not change it: what was written or asked for last is at hand."""
-        if rev == self._got_rev and self._got is not None:
-            return self._got
-        return self.load(rev)
-
-    def load_without_value(self, rev: int) -> m.KeyValue:
-        """As `load`, without the value."""
-        return decode_without_value(self._recent.load(rev))
-
     def _encoded_reader(self, encode: Callable[[bytes], EncodedKv]) -> Callable[[int], EncodedKv]:
-        recent = self._recent
-        return lambda rev: encode(recent.younger.get(rev) or self.record(rev))
+        return lambda rev: encode(self.record(rev))
 
     def _read(self, rev: int) -> bytes:
         raw = self._writes.get(record_key(rev))
@@ -383,7 +288,7 @@ class Versions:
 
     def check_revision(self, main: int) -> None:
         """Raise COMPACTED or FUTURE_REV unless a read at revision `main` (> 0) can be answered."""
-        if main > self.read_revision:
+        if main > self.revision:
             raise ApiError.of(ErrorKind.FUTURE_REV)
         if main < self.compact_revision:
             raise ApiError.of(ErrorKind.COMPACTED)
@@ -403,6 +308,7 @@ class Versions:
             raise ApiError.of(ErrorKind.COMPACTED)
         if main > self.revision:
             raise ApiError.of(ErrorKind.FUTURE_REV)
+        self.journal.forget_before(position_after(main))
         self.compaction.schedule(main, self.index if self._in_deletion is None else self._in_deletion.base)
 
     def skip_revisions(self, count: int) -> None:
@@ -414,6 +320,7 @@ class Versions:
         rev = self.revision << MAIN_SHIFT
         self.index.add(b"", rev)
         self._writes.put(record_key(rev), encode_record(0, 0, 0, 0, b"", b""))
+        self.position = position_after(self.revision)
         self.compact(self.revision)
 
 

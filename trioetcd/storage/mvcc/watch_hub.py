@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.deletion import PendingDeletion
 from trioetcd.storage.mvcc.records import decode_record
+from trioetcd.storage.mvcc.revision import main_of
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
@@ -190,12 +191,12 @@ class WatchHub:
                 matched.setdefault(watcher, []).append(shared)
         return matched
 
-    def _previous(self, kv: m.KeyValue, known: m.KeyValue | None) -> m.KeyValue | None:
+    def _previous(self, kv: m.KeyValue, previous: int) -> m.KeyValue | None:
         """The version before the revision of the change: not before the change, if its request made another."""
         if kv.create_revision == kv.mod_revision:
             return None
-        if known is None or known.mod_revision < kv.mod_revision:
-            return known
+        if main_of(previous) < kv.mod_revision:
+            return self._store.load(previous)
         return self._previous_in_store(kv)
 
     def _previous_in_store(self, kv: m.KeyValue) -> m.KeyValue | None:

@@ -1,4 +1,4 @@
-"""Ranges in slices: the same answer as in one go, whatever is written and compacted between two slices."""
+"""The range reader matches a simple model, whatever is written and compacted between its steps."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from tests.storage.applying import do
+from tests.storage.applying import do, entry, finish
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
@@ -15,10 +15,11 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.sliced import json_slices, proto_slices
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc import go_sort, sort_runs
-from trioetcd.storage.mvcc.large_range import StoredKvs, read_range
-from trioetcd.storage.mvcc.range_query import NeedsSlices, answer_range
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs
+from trioetcd.storage.mvcc.reader import StoredKvs, read_range
+from trioetcd.storage.mvcc.records import decode_record
+from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, first_step, run_whole
+from trioetcd.storage.mvcc.txn import read_txn
 
 
 def change(machine: StateMachine, random: Random) -> None:
@@ -47,7 +48,7 @@ def random_range(machine: StateMachine, random: Random) -> m.RangeRequest:
     request = m.RangeRequest(
         key=random.choice([b"\0", b"k", b"k10"]),
         range_end=random.choice([b"\0", b"l", b"k50"]),
-        limit=random.choice([0, 0, 1, 2, 7, 100]),
+        limit=random.choice([-1, 0, 1, 2, 7, 100]),
         revision=random.choice([0, random.choice(revisions)]),
         sort_order=random.choice(list(m.SortOrder)),
         sort_target=random.choice(list(m.SortTarget)),
@@ -61,24 +62,53 @@ def random_range(machine: StateMachine, random: Random) -> m.RangeRequest:
     return request
 
 
+def protobuf(response: object) -> bytes:
+    return b"".join(run_whole(proto_slices(response, 1 << 30))[1])
+
+
+def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
+    """Compute a response from the engine's records, without the index."""
+    history = (decode_record(raw) for _, raw in machine.store.records(0, request.revision or machine.store.revision))
+    state = sorted({kv.key: kv for kv in history}.items())
+    end = request.range_end.replace(b"\0", b"\xff")
+    kvs = [kv for key, kv in state if kv.version and request.key <= key < end]
+    count = len(kvs)
+    if request.count_only:
+        return m.RangeResponse(count=count)
+    if request.min_mod_revision or request.max_create_revision:
+        kvs = [kv for kv in kvs if kv.mod_revision >= request.min_mod_revision]
+        kvs = [kv for kv in kvs if not 0 < request.max_create_revision < kv.create_revision]
+    elif request.limit > 0 and request.sort_order == m.SortOrder.NONE:
+        kvs = kvs[: request.limit + 1]
+    field = ("key", "version", "create_revision", "mod_revision", "value")[request.sort_target]
+    kvs = go_sort.go_sorted(
+        kvs, key=lambda kv: getattr(kv, field), descending=request.sort_order == m.SortOrder.DESCEND
+    )
+    if request.keys_only:
+        kvs = [replace(kv, value=b"") for kv in kvs]
+    more = 0 < request.limit < len(kvs)
+    return m.RangeResponse(None, kvs[: request.limit] if more else kvs, more, count)
+
+
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
 def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(go_sort, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(sort_runs, "FOLLOWED_MAX", followed_max)
+    monkeypatch.setattr(journal, "ENTRIES_MAX", 5 if seed % 2 else 1000)
     random = Random(f"{seed} large range")
     size = SliceSize(keys=random.randint(1, 9), records=random.randint(1, 9), size_bytes=random.choice([50, 1000]))
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=size)
     for _ in range(30):
         change(machine, random)
     steps = 0
-    for _ in range(60):
+    for _ in range(120):
         request = random_range(machine, random)
-        expected = answer_range(machine.store, request)
-        encoded = answer_range(machine.store, request, encoding=Encoding.PROTOBUF)
-        assert proto_codec.encode(encoded) == proto_codec.encode(expected)
-        encoded = answer_range(machine.store, request, encoding=Encoding.JSON)
-        assert json_codec.encode(encoded) == json_codec.encode(expected)
+        expected = model(machine, request)
+        encoded = replace(run_whole(read_range(machine.store, request, Encoding.PROTOBUF)), header=None)
+        assert protobuf(encoded) == proto_codec.encode(expected)
+        encoded = replace(run_whole(read_range(machine.store, request, Encoding.JSON)), header=None)
+        assert b"".join(json_slices(encoded)) == json_codec.encode(expected)
         reading = read_range(machine.store, request)
         while True:
             try:
@@ -88,16 +118,16 @@ def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypat
                 break
             change(machine, random)
             steps += 1
-        kvs = []
-        if answer.kvs:
-            assert isinstance(answer.kvs, StoredKvs)
+        kvs = answer.kvs
+        if isinstance(answer.kvs, StoredKvs):
+            kvs = []
             assert len(answer.kvs) == len(expected.kvs)
             for part in answer.kvs.slices():
                 assert 0 < len(part) <= size.records
                 kvs += part
                 change(machine, random)
             assert list(answer.kvs) == kvs
-            assert b"".join(proto_slices(answer)) == proto_codec.encode(replace(answer, kvs=kvs))
+            assert protobuf(answer) == proto_codec.encode(replace(answer, kvs=kvs))
             assert b"".join(json_slices(answer)) == json_codec.encode(replace(answer, kvs=kvs))
         assert m.RangeResponse(None, kvs, answer.more, answer.count) == expected, request
         change(machine, random)
@@ -121,15 +151,13 @@ def test_a_range_is_answered_at_once_or_known_to_take_longer() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))
-    assert len(answer_range(machine.store, everything, whole=False).kvs) == 20
+    assert len(first_step(read_range(machine.store, everything)).kvs) == 20
     do(machine, m.PutRequest(key=b"99"))
-    with pytest.raises(NeedsSlices):
-        answer_range(machine.store, everything, whole=False)
+    assert isinstance(first_step(read_range(machine.store, everything)), Unfinished)
     few = m.RangeRequest(key=b"\0", range_end=b"\0", limit=3)
-    assert answer_range(machine.store, few, whole=False).count == 21
+    assert first_step(read_range(machine.store, few)).count == 21
     do(machine, m.DeleteRangeRequest(key=b"99"), m.PutRequest(key=b"00", value=b"x" * 2000))
-    with pytest.raises(NeedsSlices):
-        answer_range(machine.store, everything, whole=False)
+    assert isinstance(first_step(read_range(machine.store, everything)), Unfinished)
 
 
 def test_revisions_that_cannot_be_read() -> None:
@@ -139,3 +167,41 @@ def test_revisions_that_cannot_be_read() -> None:
         with pytest.raises(ApiError) as caught:
             next(read_range(machine.store, m.RangeRequest(key=b"k", range_end=b"\0", revision=revision)))
         assert caught.value == ApiError.of(kind)
+
+
+@pytest.mark.parametrize("keys", [100, 2000])
+def test_a_page_at_an_older_revision_costs_the_same_however_many_keys_remain(keys: int) -> None:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40))
+    do(machine, *(m.PutRequest(b"k%04d" % number) for number in range(keys)))
+    request = m.RangeRequest(b"k", b"l", limit=10, revision=machine.store.revision)
+    do(machine, m.DeleteRangeRequest(b"k0003"), m.DeleteRangeRequest(b"k0080", b"k0090"), m.PutRequest(b"k9"))
+    page = first_step(read_range(machine.store, request))
+    assert replace(page, header=None) == model(machine, request)
+    assert page.count == keys
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_the_response_to_a_write_delays_compaction_until_it_is_finished_or_dropped(is_finished: bool) -> None:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
+    do(machine, *(m.PutRequest(b"k%02d" % number, b"v") for number in range(20)))
+    before = machine.store.range(m.RangeRequest(b"k", b"l")).kvs
+    results = []
+    requests = m.DeleteRangeRequest(b"k", b"l", prev_kv=True), m.PutRequest(b"k19"), m.CompactionRequest(23)
+    machine.apply([entry(machine, *requests)], lambda _, found: results.extend(found))
+    assert all(machine.store.compaction.step() for _ in range(10))
+    response = run_whole(results[0].steps) if is_finished else None
+    results.clear()
+    assert not all(machine.store.compaction.step() for _ in range(10))
+    assert response is None or finish(response).prev_kvs == before
+
+
+def test_a_response_that_would_hold_too_much_memory_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader, "HELD_BYTES_MAX", 1000)
+    machine = StateMachine.open(engine=MemoryEngine())
+    do(machine, *(m.PutRequest(b"k%02d" % number, bytes(100)) for number in range(20)))
+    everything = m.RangeRequest(b"k", b"l")
+    assert len(machine.store.range(everything).kvs) == 20
+    with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
+        machine.store.range(replace(everything, sort_target=m.SortTarget.VALUE))
+    with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
+        run_whole(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(everything)] * 7)))

@@ -1,0 +1,91 @@
+"""A small committed entry must not make every member load a large amount of data."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from tests.storage.applying import do, entry
+from trioetcd.api import messages as m
+from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.slices import SliceSize
+
+VALUE_BYTES = 100_000
+KEYS = [b"k%03d" % number for number in range(100)]
+
+
+def txn(*requests: Any, compare: tuple[m.Compare, ...] = ()) -> m.TxnRequest:
+    kinds = (m.RangeRequest, m.PutRequest, m.DeleteRangeRequest, m.TxnRequest)
+    ops = [m.RequestOp(*(one if isinstance(one, kind) else None for kind in kinds)) for one in requests]
+    return m.TxnRequest(list(compare), ops)
+
+
+PUT = m.PutRequest(b"other")
+ENTRIES = {
+    "ranges": [txn(PUT, *[m.RangeRequest(b"k", b"k003")] * 127)],
+    "single keys": [txn(PUT, *[m.RangeRequest(KEYS[0])] * 127)],
+    "nested": [txn(*[txn(*[m.RangeRequest(KEYS[0])] * 10)] * 10)],
+    "many requests": [txn(PUT, m.RangeRequest(KEYS[0]))] * 100,
+    "sorted by value": [txn(PUT, m.RangeRequest(b"k", b"l", 1, sort_order=1, sort_target=m.SortTarget.VALUE))],
+    "filtered": [txn(PUT, m.RangeRequest(b"k", b"l", min_mod_revision=1))],
+    "older revision": [txn(PUT, m.RangeRequest(b"k", b"l", revision=100))],
+    "compare": [txn(PUT, compare=(m.Compare(m.CompareResult.GREATER, m.CompareTarget.VALUE, b"k", range_end=b"l"),))],
+    "puts": [txn(*(m.PutRequest(key) for key in KEYS))],
+    "puts with prev_kv": [txn(*(m.PutRequest(key, prev_kv=True) for key in KEYS))],
+    "separate puts with prev_kv": [m.PutRequest(key, prev_kv=True) for key in KEYS],
+    "delete": [m.DeleteRangeRequest(b"k", b"l")],
+    "delete with prev_kv": [m.DeleteRangeRequest(b"k", b"l", prev_kv=True)],
+    "revoke": [m.LeaseRevokeRequest(1)],
+}
+
+
+@pytest.fixture
+def machine() -> StateMachine:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(size_bytes=VALUE_BYTES))
+    do(machine, m.LeaseGrantRequest(ID=1, TTL=60), *(m.PutRequest(key, bytes(VALUE_BYTES), 1) for key in KEYS))
+    return machine
+
+
+@contextmanager
+def allocates_at_most(size_bytes: int) -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] <= size_bytes
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", ENTRIES)
+def test_a_member_without_a_waiter_builds_no_response(machine: StateMachine, name: str) -> None:
+    committed = entry(machine, *ENTRIES[name])
+    with allocates_at_most(2 * VALUE_BYTES):
+        machine.apply([committed._replace(proposal=committed.proposal._replace(id=0))], lambda *_: None)
+
+
+@pytest.mark.parametrize("name", ENTRIES)
+def test_the_proposer_reads_only_a_few_slices_during_apply(machine: StateMachine, name: str) -> None:
+    committed = entry(machine, *ENTRIES[name])
+    with allocates_at_most(10 * VALUE_BYTES):
+        machine.apply([committed], lambda *_: None)
+
+
+def test_a_negative_limit_in_a_writing_transaction_means_no_limit() -> None:
+    machine = StateMachine.open(engine=MemoryEngine())
+    do(machine, *(m.PutRequest(b"k%03d" % number) for number in range(300)))
+    (response,) = do(machine, txn(PUT, m.RangeRequest(b"k", b"l", limit=-1)))
+    found = response.responses[1].response_range
+    assert (len(found.kvs), found.count, found.more) == (300, 300, False)
+
+
+def test_an_entry_with_many_range_compares_is_applied_in_steps() -> None:
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(deletions=150))
+    do(machine, *map(m.PutRequest, KEYS))
+    committed = entry(machine, *[txn(PUT, compare=(m.Compare(key=b"k", range_end=b"l", version=1),))] * 5)
+    assert machine.is_large(committed.proposal)
+    assert len(list(machine.apply_in_slices(committed))) == 5
