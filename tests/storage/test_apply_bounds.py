@@ -11,9 +11,13 @@ import pytest
 
 from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
+from trioetcd.api import sliced
+from trioetcd.api.errors import ApiError
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.mvcc import checks, watch_hub
+from trioetcd.storage.mvcc.slices import SliceSize, run_whole
+from trioetcd.storage.mvcc.watchers import WatchStream
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]
@@ -89,3 +93,58 @@ def test_an_entry_with_many_range_compares_is_applied_in_steps() -> None:
     committed = entry(machine, *[txn(PUT, compare=(m.Compare(key=b"k", range_end=b"l", version=1),))] * 5)
     assert machine.is_large(committed.proposal)
     assert len(list(machine.apply_in_slices(committed))) == 5
+
+
+@pytest.mark.parametrize("name", ["ranges", "nested", "puts with prev_kv", "delete with prev_kv"])
+def test_a_large_response_is_never_in_memory_as_a_whole(machine: StateMachine, name: str, monkeypatch) -> None:
+    monkeypatch.setattr(sliced, "KEPT_BYTES_MAX", VALUE_BYTES)
+    results = []
+    machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))
+    with allocates_at_most(20 * VALUE_BYTES):
+        size, pieces = run_whole(sliced.proto_slices(run_whole(results[0].steps), 1 << 30))
+        assert sum(map(len, pieces)) == size > 100 * VALUE_BYTES
+
+
+def deliveries(machine: StateMachine, stream: WatchStream) -> list[Any]:
+    while run_whole(machine.watch_hub.catch_up_steps()):
+        continue
+    return [one for one in iter(stream.take, None) if not one.created]
+
+
+@pytest.mark.parametrize("prev_kv", [False, True])
+@pytest.mark.parametrize("name", ["puts", "delete", "revoke"])
+def test_watchers_get_large_previous_values_after_apply(machine, name: str, prev_kv: bool, monkeypatch) -> None:
+    monkeypatch.setattr(watch_hub, "_BYTES_A_SLICE", 2 * VALUE_BYTES)
+    stream = WatchStream(machine.watch_hub, lambda: None)
+    stream.create(m.WatchCreateRequest(b"k", b"l", prev_kv=prev_kv))
+    committed = entry(machine, *ENTRIES[name], m.CompactionRequest(machine.store.revision + 1))
+    with allocates_at_most(5 * VALUE_BYTES):
+        machine.apply([committed])
+    machine.store.compaction.step()
+    (delivery,) = deliveries(machine, stream)
+    assert [event.kv.key for event in delivery.events] == KEYS
+    assert all((event.prev_kv is not None) == prev_kv for event in delivery.events)
+
+
+def test_a_watcher_is_canceled_if_one_revision_has_too_many_previous_bytes(machine, monkeypatch) -> None:
+    monkeypatch.setattr(watch_hub, "PREVIOUS_BYTES_MAX", 3 * VALUE_BYTES)
+    start = machine.store.revision + 1
+    do(machine, m.PutRequest(KEYS[0]), *ENTRIES["delete"])
+    greedy, plain = (WatchStream(machine.watch_hub, lambda: None) for _ in range(2))
+    greedy.create(m.WatchCreateRequest(b"k", b"l", start, prev_kv=True))
+    plain.create(m.WatchCreateRequest(b"k", b"l", start))
+    with allocates_at_most(8 * VALUE_BYTES):
+        before, canceled = deliveries(machine, greedy)
+    assert [event.mod_revision for event in before.events] == [start]
+    assert (canceled.canceled, canceled.compact_revision) == (True, start + 2)
+    assert f"previous values of revision {start + 1} exceed" in canceled.cancel_reason
+    assert sum(len(one.events) for one in deliveries(machine, plain)) == 1 + len(KEYS)
+
+
+def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine, monkeypatch) -> None:
+    monkeypatch.setattr(checks, "COPIED_BYTES_MAX", 10 * VALUE_BYTES)
+    puts = [m.PutRequest(key, ignore_value=True) for key in KEYS]
+    assert checks.check_txn(txn(txn(*puts)))
+    assert checks.check_work(machine.store, txn(txn(*puts[:9]))) == 9
+    with pytest.raises(ApiError, match="at most 1000000 bytes with ignore_value"):
+        checks.check_work(machine.store, txn(txn(*puts[:11])))

@@ -68,7 +68,7 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
 
     machine.apply(batch, tell=tell)
     assert list(told) == [10, 12]
-    assert told[10] == [2, 3]
+    assert told[10] == [m.PutResponse(m.ResponseHeader(revision=revision)) for revision in (2, 3)]
     assert told[12] == []
     assert writes_when_told == [0, 0], "whoever waits need not wait for the engine"
     assert engine.writes == [(3, False)]  # two versions, and the position

@@ -34,6 +34,7 @@ _UNSLICED: Final = (list, m.KeyValue, type(None))
 
 KEPT_BYTES_MAX: Final = 16 << 20
 """How much protobuf is kept from measuring a response. The rest is encoded again while it is sent."""
+_SMALL_BYTES: Final = 16 << 10
 
 _STAND_IN: Final = m.KeyValue(create_revision=-1)
 _STAND_IN_TEXT: Final = json_encode.encode(_STAND_IN)
@@ -97,7 +98,22 @@ def proto_slices(response: object, bytes_max: int) -> Generator[None, None, tupl
     """
     layout = _Layout(bytes_max)
     yield from layout.add(response)
-    return layout.size_bytes, chain.from_iterable(layout.parts)
+    return layout.size_bytes, _coalesce(chain.from_iterable(layout.parts))
+
+
+def _coalesce(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Join runs of small pieces, such as headers and length prefixes, so that each does not cost a write."""
+    small = bytearray()
+    for piece in pieces:
+        if small and len(small) + len(piece) > _SMALL_BYTES:
+            yield bytes(small)
+            small.clear()
+        if len(piece) > _SMALL_BYTES:
+            yield piece
+        else:
+            small += piece
+    if small:
+        yield bytes(small)
 
 
 class _Layout:

@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
-import trio
-
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -65,16 +63,6 @@ class Later(NamedTuple):
     """Returned when making the response takes more than one turn: a task awaits `make()`, which returns it."""
 
     make: Callable[[], Awaitable[Any]]
-
-
-def in_slices(response: object) -> Later:
-    """Wrap a finished response that takes more than one turn to encode."""
-
-    async def make() -> object:
-        await trio.lowlevel.checkpoint()
-        return response
-
-    return Later(make)
 
 
 class TwoSteps(NamedTuple):

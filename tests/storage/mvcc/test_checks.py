@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
+from tests.storage.applying import do
 from trioetcd.api import messages as m
+from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.storage.mvcc.checks import NESTING_MAX, check_delete_range, check_put, check_range, check_txn
+from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.checks import NESTING_MAX, KeySpans, check_delete_range, check_put, check_range, check_txn
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 
 
@@ -107,6 +113,21 @@ def test_transactions_nest_only_so_deep() -> None:
         txn = m.TxnRequest(success=[m.RequestOp(request_txn=txn)])
     check_txn(txn)
     (request,) = decode_proposal(encode_proposal(Proposal(1, (RaftRequest(txn),)))).requests
-    assert request.op == txn
+    assert proto_codec.encode(request.op) == proto_codec.encode(txn)  # `==` needs more stack than the codecs
+    (response,) = do(StateMachine.open(engine=MemoryEngine()), txn)
+    assert response.header.revision == 2
     with pytest.raises(ApiError, match="too many operations"):
         check_txn(m.TxnRequest(failure=[m.RequestOp(request_txn=txn)]))
+
+
+def test_key_spans_contain_the_keys_of_all_added_ranges() -> None:
+    random = Random(1)
+    keys = [bytes([number]) for number in range(15)]
+    for _ in range(200):
+        ranges = [(random.choice(keys), random.choice([None, *keys])) for _ in range(random.randrange(6))]
+        spans, other = KeySpans(), KeySpans()
+        for start, end in ranges:
+            random.choice([spans, other]).add(start, end)
+        spans.update(other)
+        for key in keys:
+            assert (key in spans) == any(start <= key < (end or b"z") for start, end in ranges)

@@ -1,4 +1,4 @@
-"""Keys that are added many at a time are where `SortedList` would have them."""
+"""`SortedKeys` behaves like a sorted list while its parts split."""
 
 from __future__ import annotations
 
@@ -20,5 +20,7 @@ def test_parts_split_and_places_stay_right(seed, monkeypatch) -> None:
         model = sorted(model + added)
         keys._check()
         assert list(keys) == model
+        start, end, limit = bytes([random.randrange(20)]), bytes([random.randrange(40)]), random.randrange(50)
+        assert keys.between(start, end, limit) == [key for key in model if start <= key < end][:limit]
         if added and random.random() < 0.3:  # from now on places are counted
             assert keys.bisect_left(added[0]) == model.index(added[0])

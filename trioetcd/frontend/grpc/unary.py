@@ -7,7 +7,6 @@ which it came, and answered by whoever has its result.
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
@@ -17,7 +16,7 @@ import trio
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
 from trioetcd.api.services import Rpc
-from trioetcd.api.sliced import is_sliced, proto_slices
+from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
@@ -29,11 +28,11 @@ from trioetcd.frontend.metadata import TRACEPARENT
 from trioetcd.frontend.observed import ObservedCall
 from trioetcd.frontend.refusals import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
-from trioetcd.http2 import Stream
+from trioetcd.http2 import ErrorCode, Stream
 from trioetcd.metrics import RpcCalls
 from trioetcd.node.calls import CallContext, Later
 from trioetcd.node.parking import Signal
-from trioetcd.node.turns import next_slice
+from trioetcd.node.turns import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
@@ -117,45 +116,39 @@ def _answer(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) ->
 
 
 async def _answer_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: _TaskCall) -> None:
-    """Answer; a large answer waits while the client leaves too much of the earlier ones."""
+    """Send a response. A large one waits until the client has read enough of the earlier ones."""
     if not is_sliced(response):
         _answer(rpc, session, stream, encode(response))
         return
     async with session.large_answers:
         await session.wait_room()
-        pieces = await _encode_large(response)
-        size = sum(map(len, pieces))
-        session.unsent_bytes += size
+        try:
+            size, pieces = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
+        except EngineClosed as error:
+            raise ApiError(
+                Code.UNAVAILABLE, "etcdserver: a snapshot was installed while reading the response"
+            ) from error
+        held_bytes = min(size, KEPT_BYTES_MAX)
+        session.unsent_bytes += held_bytes
     try:
-        if size > _SENT_BYTES_MAX:
-            text = f"grpc: trying to send message larger than max ({size} vs. {_SENT_BYTES_MAX})"
-            raise ApiError(Code.RESOURCE_EXHAUSTED, text)
         rpc.calls.sent_bytes += size
         session.connection.start(stream, HEAD)
         session.connection.send(stream, prefix(size))
-        while pieces:
-            piece = pieces.popleft()
+        while (piece := await next_slice(pieces)) is not None:
             size -= len(piece)
-            session.unsent_bytes -= len(piece)
+            if size < held_bytes:
+                session.unsent_bytes -= held_bytes - size
+                held_bytes = size
             session.connection.send(stream, piece)
             session.flush()
             await call.wait_sent(session, stream)
+    except EngineClosed:
+        session.connection.reset(stream, ErrorCode.INTERNAL_ERROR)  # a status cannot follow half a message
+    else:
+        session.connection.end(stream, OK)
     finally:
-        session.unsent_bytes -= size
-    session.connection.end(stream, OK)
+        session.unsent_bytes -= held_bytes
     session.flush()
-
-
-async def _encode_large(response: object) -> deque[bytes]:
-    """The encoding of a response, made in slices, but all of it: gRPC sends a message's length first."""
-    slices = proto_slices(response)
-    made: deque[bytes] = deque()
-    try:
-        while (piece := await next_slice(slices)) is not None:
-            made.append(piece)
-    except EngineClosed as error:
-        raise ApiError(Code.UNAVAILABLE, "etcdserver: the state was replaced meanwhile: ask again") from error
-    return made
 
 
 class _InlineCall(InlineCall, StreamOwner):

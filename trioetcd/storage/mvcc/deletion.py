@@ -196,9 +196,8 @@ class IndexInDeletion(KeyIndex):
         """See `KeyIndex`."""
         return self._share_visible(self._live, *bounds(self._live, key, end), self.deletions)
 
-    def _revisions(self, live: list[bytes], dead: list[bytes], position: int) -> list[int]:
-        earlier = [one for one in self.deletions if one.first < position]
-        return super()._revisions(_without(earlier, live), dead, position)
+    def _without_pending(self, run: list[bytes], position: int, /) -> list[bytes]:
+        return _without([one for one in self.deletions if one.first < position], run)
 
     def add_next_tombstones(self, one: PendingDeletion, keys_max: int) -> tuple[list[bytes], list[bytes], int]:
         """Give the next keys of a deletion their tombstones; return what `PendingDeletion.take` does."""

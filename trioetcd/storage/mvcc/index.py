@@ -132,7 +132,14 @@ class KeyIndex:
         if keys_max in (len(live), len(dead)):
             resume = min(keys[-1] for keys in (live, dead) if len(keys) == keys_max) + b"\0"
             del live[bisect_left(live, resume) :], dead[bisect_left(dead, resume) :]
-        return self._revisions(live, dead, position), resume, len(live) + len(dead)
+        lookups = len(live) + len(dead)
+        if with_deleted:
+            live = self._without_pending(live, position)
+        return self._revisions(live, dead, position), resume, lookups
+
+    def _without_pending(self, run: list[bytes], _position: int, /) -> list[bytes]:
+        """Let `IndexInDeletion` hide keys from a run of consecutive live keys."""
+        return run
 
     def lived_slices(self, key: bytes, end: bytes | None, main: int, keys_max: int) -> Iterator[list[int]]:
         """Scan a whole range as of a main revision. Writes between steps do not affect the result; compaction does."""

@@ -26,6 +26,7 @@ class Scanned(NamedTuple):
     revision: int
     leases: dict[int, Lease]
     leased: Shards[Lease]  # the lease of each key that has one
+    record_bytes: int
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
@@ -39,7 +40,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
     seen = _Seen()
     index = yield from KeyIndex.build(_scan(engine, leases, leased, seen), keys_max)
     yield from _attach(index, leased, keys_max)
-    return Scanned(index, main_of(seen.newest), leases, leased)
+    return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes)
 
 
 def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
@@ -56,6 +57,7 @@ def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Ste
 
 class _Seen:
     newest = FIRST_REVISION << MAIN_SHIFT
+    record_bytes = 0
 
 
 def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
@@ -69,5 +71,6 @@ def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen:
             leased[crc32(key) % SHARDS][key] = leases[lease_id]
         elif leases:
             leased[crc32(key) % SHARDS].pop(key, None)
+        seen.record_bytes += len(raw)
         yield key, rev
     seen.newest = rev

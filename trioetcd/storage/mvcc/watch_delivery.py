@@ -38,16 +38,25 @@ class SharedEvent:
         "size_bytes",
     )
 
-    def __init__(self, kv: m.KeyValue, prev_kv: m.KeyValue | None) -> None:
+    def __init__(self, kv: m.KeyValue, prev_kv: m.KeyValue | None = None) -> None:
         self.kv = kv  # of a deletion, key and mod revision
-        self.prev_kv = prev_kv
+        self.prev_kv: m.KeyValue | None = None
         self.event = m.Event(_PUT if kv.create_revision else _DELETE, kv)
         self.json: bytes | None = None
         self.json_with_prev: bytes | None = None
         self.protobuf: bytes | None = None
         self.protobuf_with_prev: bytes | None = None
-        size = _OVERHEAD_BYTES + len(kv.key) + len(kv.value)
-        self.size_bytes = size if prev_kv is None else size + len(prev_kv.key) + len(prev_kv.value)
+        self.size_bytes = _OVERHEAD_BYTES + len(kv.key) + len(kv.value)
+        if prev_kv is not None:
+            self.set_previous(prev_kv)
+
+    def set_previous(self, prev_kv: m.KeyValue | None) -> int:
+        """Add the previous version before the event is queued, and return the size of its value."""
+        if prev_kv is None:
+            return 0
+        self.prev_kv = prev_kv
+        self.size_bytes += len(prev_kv.key) + len(prev_kv.value)
+        return len(prev_kv.value)
 
     @property
     def mod_revision(self) -> int:

@@ -20,8 +20,7 @@ at the compact revision).
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
-from itertools import count, groupby, islice
-from operator import attrgetter
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -43,6 +42,10 @@ _CHANGES_A_SLICE: Final = 1_000
 _BYTES_A_SLICE: Final = 10 << 20
 _CHANGES_A_STEP: Final = 500
 _BYTES_A_STEP: Final = 4 << 20
+
+PREVIOUS_BYTES_MAX: Final = 256 << 20
+"""Limit on the previous values of one revision, which is delivered as a whole. One small deletion could otherwise load
+the entire database on every member. A watcher that needs more is canceled as compacted, so its client lists again."""
 
 
 class WatchStatus(NamedTuple):
@@ -134,9 +137,10 @@ class WatchHub:
     def publish(self, changes: Sequence[Change]) -> None:
         """Tell the synced watchers of changes that have just been written; several revisions may come at once."""
         if self._synced:
-            for number, (watcher, events) in enumerate(self._match(changes).items()):
+            matched, has_all_previous = self._match(changes)
+            for number, (watcher, events) in enumerate(matched.items()):
                 admits = watcher.stream.admits(events)
-                if admits and number < _TOLD_AT_ONCE_MAX:
+                if admits and number < _TOLD_AT_ONCE_MAX and (has_all_previous or not watcher.prev_kv):
                     watcher.stream.push_events(watcher, events, self._store.revision)
                 else:
                     self._synced.remove(watcher)
@@ -177,19 +181,22 @@ class WatchHub:
         if self._unsynced:
             self.wake()
 
-    def _match(self, changes: Sequence[Change]) -> dict[Watcher, list[SharedEvent]]:
+    def _match(self, changes: Sequence[Change]) -> tuple[dict[Watcher, list[SharedEvent]], bool]:
+        """Return each watcher's events, and whether the previous values that they need fit into one step."""
         matched: dict[Watcher, list[SharedEvent]] = {}
         watchers_of = self._synced.of
-        for change in changes:
-            kv = change.kv
+        bytes_left = _BYTES_A_SLICE
+        for kv, previous in changes:
             shared: SharedEvent | None = None
             for watcher in watchers_of(kv.key):
                 if kv.mod_revision < watcher.next_revision or not watcher.wants(kv):
                     continue
                 if shared is None:
-                    shared = SharedEvent(kv, self._previous(kv, change.previous))
+                    shared = SharedEvent(kv)
+                if watcher.prev_kv and shared.prev_kv is None and bytes_left > 0:
+                    bytes_left -= shared.set_previous(self._previous(kv, previous))
                 matched.setdefault(watcher, []).append(shared)
-        return matched
+        return matched, bytes_left > 0
 
     def _previous(self, kv: m.KeyValue, previous: int) -> m.KeyValue | None:
         """The version before the revision of the change: not before the change, if its request made another."""
@@ -220,11 +227,13 @@ class WatchHub:
             return False
         first = min(watcher.next_revision for watcher in ready)
         kvs, last = yield from self._read(first, limit)
-        stops = yield from self._deliver_past(kvs, [watcher for watcher in ready if watcher.next_revision <= last])
+        replay = _Replay([watcher for watcher in ready if watcher.next_revision <= last], self._previous_in_store)
+        yield from replay.match(kvs)
+        self._deliver(replay)
         for watcher in ready:
             if watcher not in self._unsynced:
                 continue  # it ended between two steps
-            reached = stops.get(watcher.stream, last + 1)
+            reached = replay.stops.get(watcher.stream, last + 1)
             watcher.next_revision = max(watcher.next_revision, reached)
             del self._unsynced[watcher]
             if watcher.next_revision > self._store.revision:
@@ -272,37 +281,14 @@ class WatchHub:
                 yield
         return kvs, newest
 
-    def _deliver_past(
-        self, kvs: list[m.KeyValue], watchers: list[Watcher]
-    ) -> Generator[None, None, dict[Receiver, int]]:
-        """Deliver changes to the watchers that have not seen them; return from where on a stream had no more room."""
-        wanted = WatcherSet(watchers)
-        with_prev = any(watcher.prev_kv for watcher in watchers)
-        pending: dict[Watcher, list[SharedEvent]] = {}
-        room = {watcher.stream: watcher.stream.room() for watcher in watchers}
-        stops: dict[Receiver, int] = {}
-        numbers = count(1)
-        for main, group in groupby(kvs, attrgetter("mod_revision")):
-            for kv in group:
-                if not next(numbers) % _CHANGES_A_STEP:
-                    yield
-                takers = [
-                    watcher
-                    for watcher in wanted.of(kv.key)
-                    if watcher.next_revision <= main and watcher.stream not in stops and watcher.wants(kv)
-                ]
-                if takers:
-                    shared = SharedEvent(kv, self._previous_in_store(kv) if with_prev else None)
-                    for watcher in takers:
-                        pending.setdefault(watcher, []).append(shared)
-                        room[watcher.stream].take(shared)
-            for stream, left in room.items():
-                if left.is_used_up and stream not in stops:
-                    stops[stream] = main + 1
-        for watcher, events in pending.items():
-            if watcher in self._unsynced:  # else it ended between two steps
+    def _deliver(self, replay: _Replay) -> None:
+        for watcher, events in replay.events.items():
+            if events and watcher in self._unsynced:  # otherwise it was canceled between two steps
                 watcher.stream.push_events(watcher, events, self._store.revision)
-        return stops
+        for watcher, revision in replay.oversized.items():
+            if watcher in self._unsynced:
+                reason = f"etcdserver: the previous values of revision {revision} exceed {PREVIOUS_BYTES_MAX} bytes"
+                watcher.stream.cancel_compacted(watcher, revision + 1, reason)
 
     # -- progress
 
@@ -349,6 +335,57 @@ class WatchHub:
                     self.add(watcher)
         if self._unsynced:
             self.wake()
+
+
+class _Replay:
+    """Distributes one slice of history among unsynced watchers."""
+
+    def __init__(self, watchers: list[Watcher], previous_of: Callable[[m.KeyValue], m.KeyValue | None]) -> None:
+        self._watchers = WatcherSet(watchers)
+        self._previous_of = previous_of
+        self._room = {watcher.stream: watcher.stream.room() for watcher in watchers}
+        self._revision = 0
+        self._previous_bytes = 0  # loaded for that revision
+        self.events: dict[Watcher, list[SharedEvent]] = {watcher: [] for watcher in watchers}
+        self.stops: dict[Receiver, int] = {}  # the first revision that does not fit into a stream's queue
+        self.oversized: dict[Watcher, int] = {}  # the revision that exceeded PREVIOUS_BYTES_MAX
+
+    def match(self, kvs: list[m.KeyValue]) -> Generator[None, None, None]:
+        step_bytes = 0
+        for number, kv in enumerate(kvs, 1):
+            if kv.mod_revision != self._revision:
+                self._revision, self._previous_bytes = kv.mod_revision, 0
+            loaded_bytes = self._add(kv)
+            self._previous_bytes += loaded_bytes
+            step_bytes += loaded_bytes
+            if not number % _CHANGES_A_STEP or step_bytes >= _BYTES_A_STEP:
+                step_bytes = 0
+                yield
+
+    def _add(self, kv: m.KeyValue) -> int:
+        """Give a change to the watchers that want it, and return the size of the previous value loaded for them."""
+        revision, loaded_bytes = kv.mod_revision, 0
+        shared: SharedEvent | None = None
+        for watcher in self._watchers.of(kv.key):
+            stream = watcher.stream
+            if not watcher.next_revision <= revision < self.stops.get(stream, revision + 1) or not watcher.wants(kv):
+                continue
+            if shared is None:
+                shared = SharedEvent(kv)
+            if watcher.prev_kv and shared.prev_kv is None and kv.create_revision != revision:
+                if self._previous_bytes > PREVIOUS_BYTES_MAX:
+                    self._give_up(watcher)
+                    continue
+                loaded_bytes = shared.set_previous(self._previous_of(kv))
+            self.events[watcher].append(shared)
+            if not self._room[stream].take(shared):
+                self.stops[stream] = revision + 1
+        return loaded_bytes
+
+    def _give_up(self, watcher: Watcher) -> None:
+        self._watchers.remove(watcher)
+        self.oversized[watcher] = self._revision
+        self.events[watcher] = [event for event in self.events[watcher] if event.mod_revision < self._revision]
 
 
 def _ignore() -> None:

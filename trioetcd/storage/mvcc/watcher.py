@@ -20,15 +20,11 @@ class Room:
         self._events = events
         self._bytes = size_bytes
 
-    @property
-    def is_used_up(self) -> bool:
-        """True if nothing more should be added, but for the rest of a revision of which it has a part."""
-        return self._events <= 0 or self._bytes <= 0
-
-    def take(self, event: SharedEvent) -> None:
-        """Count an event."""
+    def take(self, event: SharedEvent) -> bool:
+        """Count an event. Return False if the queue should take nothing after the event's revision."""
         self._events -= 1
         self._bytes -= event.size_bytes
+        return self._events > 0 and self._bytes > 0
 
 
 class Receiver(Protocol):
@@ -75,7 +71,7 @@ class Receiver(Protocol):
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
         """Queue events of one watcher; `revision` is the store's."""
 
-    def cancel_compacted(self, watcher: Watcher, compact_revision: int) -> None:
+    def cancel_compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """End a watcher whose next revision is compacted."""
 
 

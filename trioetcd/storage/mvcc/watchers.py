@@ -193,12 +193,12 @@ class WatchStream:
             )
         )
 
-    def cancel_compacted(self, watcher: Watcher, compact_revision: int) -> None:
+    def cancel_compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """End a watcher whose next revision is compacted."""
         del self._watchers[watcher.id]
         self._left_behind.add(watcher.id)
         self._hub.remove(watcher)
-        self.push(WatchDelivery(watcher.id, 0, canceled=True, compact_revision=compact_revision))
+        self.push(WatchDelivery(watcher.id, 0, canceled=True, compact_revision=compact_revision, cancel_reason=reason))
 
     def push(self, delivery: WatchDelivery) -> None:
         """Queue something to send."""
