@@ -300,7 +300,7 @@ def test_what_a_watcher_missed_is_one_response_made_in_several_steps() -> None:
 def test_the_queue_is_bounded_by_bytes() -> None:
     world = World()
     stream = world.stream(bytes_max=10_000)
-    stream.create(watch(key=b"k"))
+    stream.create(watch(key=b"k", prev_kv=True))
     for _ in range(10):
         world.do(put(b"k", b"x" * 4000))
     # Created, an event of 4 kB, and one of 8 kB that goes with what was before.

@@ -24,6 +24,7 @@ from trioetcd.storage.mvcc.index import FROM_KEY
 from trioetcd.storage.mvcc.journal import KeyJournal
 from trioetcd.storage.mvcc.recent import Recent
 from trioetcd.storage.mvcc.records import (
+    HEAD_BYTES,
     decode_record,
     encode_record,
     encode_tombstone,
@@ -110,6 +111,8 @@ class Versions:
         self.is_watched = True
         """True if changes are kept for watchers. To keep them takes 0.7 of the 4 us of a put."""
         self.index = scanned.keys
+        self.record_bytes = scanned.record_bytes
+        """The total size of the records found at startup and written since. Compaction does not reduce it."""
         self._in_deletion: IndexInDeletion | None = None
         self.unwritten_from: int | None = None
         """The first revision that the engine does not have yet, while a large deletion is written behind."""
@@ -153,13 +156,17 @@ class Versions:
         if lease:
             self._leases.attach(lease, key)
         record = encode_record(create, main, version + 1, lease, key, value)
-        self._writes.put(record_key(rev), record)
+        self._write(rev, record)
         self._recent.keep(rev, record)
         counts = self.counts
         counts.puts += 1
         counts.put_bytes += len(key) + len(value)
         if self.is_watched:
             self.changes.append(Change(m.KeyValue(key, create, main, version + 1, value, lease), previous))
+
+    def _write(self, rev: int, record: bytes) -> None:
+        self._writes.values[record_key(rev)] = record
+        self.record_bytes += len(record)
 
     def delete_range(self, key: bytes, range_end: bytes) -> None:
         self.counts.deletes += 1
@@ -212,6 +219,7 @@ class Versions:
             while deletion.keys:
                 keys, left, rev = index.add_next_tombstones(deletion, self.slice_size.tombstones)
                 self._leases.detach_all(left)
+                self.record_bytes += HEAD_BYTES * len(keys) + sum(map(len, keys))
                 batch.add(
                     [(record_key(rev + 2 * place), encode_tombstone(main, key)) for place, key in enumerate(keys)]
                 )
@@ -239,7 +247,7 @@ class Versions:
         previous = self.index.add(key, rev)
         self.journal.add(key, rev)
         self._leases.detach(key)
-        self._writes.put(record_key(rev), encode_tombstone(main, key))
+        self._write(rev, encode_tombstone(main, key))
         if self.is_watched:
             self.changes.append(Change(m.KeyValue(key, 0, main), previous))
 
@@ -319,7 +327,7 @@ class Versions:
         self.revision += count
         rev = self.revision << MAIN_SHIFT
         self.index.add(b"", rev)
-        self._writes.put(record_key(rev), encode_record(0, 0, 0, 0, b"", b""))
+        self._write(rev, encode_record(0, 0, 0, 0, b"", b""))
         self.position = position_after(self.revision)
         self.compact(self.revision)
 
