@@ -13,41 +13,31 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
 import trio
 import trustme
+from click.testing import CliRunner
 from trio.testing import MockClock
 
 from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
 from tests.node.auth.auth_calls import log_in, set_up
+from tests.proxy.rig import create, upstream_of, watchers
 from tests.tls.authority import Authority
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
-from trioetcd.client.client import open_channel
+from trioetcd.cli.proxy.grpc_proxy_command import grpc_proxy
 from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.proxy.registry import Place, Registry
 from trioetcd.proxy.services import ProxyServices
-from trioetcd.proxy.upstream import Upstream
 from trioetcd.proxy.watches import WatchSession
 from trioetcd.testing.cluster import MemoryCluster
 
 BY_NAME = {rpc.name: rpc for rpc in RPCS}
-
-
-@asynccontextmanager
-async def upstream_of(cluster: MemoryCluster, *, namespace: bytes = b"") -> AsyncIterator[Upstream]:
-    async def dial(endpoint: Any) -> trio.abc.Stream:
-        return await cluster.network.host("proxy").dial(endpoint.url)
-
-    endpoints = [member.client_url for member in cluster.members]
-    async with open_channel(endpoints, open_stream=dial, random=Random(1), retry_seconds=30) as channel:
-        yield Upstream(channel, namespace=namespace, random=Random(1))
 
 
 @asynccontextmanager
@@ -65,21 +55,17 @@ async def put(services: ProxyServices, key: bytes, value: bytes = b"v") -> int:
     return (await ask(services, "Put", m.PutRequest(key=key, value=value))).header.revision
 
 
-def create(key: bytes = b"a", **options: Any) -> m.WatchRequest:
-    return m.WatchRequest(create_request=m.WatchCreateRequest(key=key, **options))
+async def receive(session: WatchSession) -> m.WatchResponse:
+    header, delivery = await session.receive()
+    return delivery.response(header)
 
 
 async def values(session: WatchSession, count: int) -> list[bytes]:
     """The values of the next events."""
     found: list[bytes] = []
     while len(found) < count:
-        found += [event.kv.value for event in (await session.receive()).events]
+        found += [event.kv.value for event in (await receive(session)).events]
     return found
-
-
-def watchers(cluster: MemoryCluster) -> int:
-    """Count the watches on the members."""
-    return sum(member.parts.machine.watch_hub.status().watchers for member in cluster.members)
 
 
 async def test_watches_of_the_same_keys_are_one(autojump_clock: MockClock) -> None:
@@ -88,31 +74,31 @@ async def test_watches_of_the_same_keys_are_one(autojump_clock: MockClock) -> No
         async with services.watches.open(ANYONE) as one, services.watches.open(ANYONE) as other:
             one.handle(create())
             one.handle(create(prev_kv=True, filters=[int(m.FilterType.NODELETE)]))
-            created = [await one.receive() for _ in range(2)]
+            created = [await receive(one) for _ in range(2)]
             assert [(answer.watch_id, answer.created, answer.header.revision) for answer in created] == [
                 (0, True, first),
                 (1, True, first),
             ]
             other.handle(create(start_revision=first))
-            assert (await other.receive()).created
+            assert (await receive(other)).created
             assert await values(other, 1) == [b"0"]
             await put(services, b"a", b"1")
             assert await values(one, 2) == [b"1", b"1"]
             assert await values(other, 1) == [b"1"]
             await trio.sleep(1)
             assert watchers(cluster) == 1, "the one that was behind has joined the others"
-            assert services.watches.watchers_spared == 2
-            assert services.watches.responses_spared > 0
+            assert services.watches.watchers_coalesced == 2
+            assert services.watches.responses_coalesced > 0
             await ask(services, "DeleteRange", m.DeleteRangeRequest(key=b"a"))
             await put(services, b"a", b"2")
-            told = [await one.receive() for _ in range(3)]
+            told = [await receive(one) for _ in range(3)]
             assert [(answer.watch_id, answer.events[0].prev_kv is None) for answer in told] == [
                 (0, True),
                 (0, True),
                 (1, True),
             ]
             one.handle(m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1)))
-            assert (await one.receive()).canceled
+            assert (await receive(one)).canceled
             assert await values(other, 2) == [b"", b"2"]
         await trio.sleep(1)
         assert watchers(cluster) == 0
@@ -121,7 +107,7 @@ async def test_watches_of_the_same_keys_are_one(autojump_clock: MockClock) -> No
 async def test_a_watch_goes_on_when_its_member_dies(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         session.handle(create())
-        await session.receive()
+        await receive(session)
         for number in range(9):
             await (await cluster.wait_leader()).client.put("a", f"{number}")
             if number % 3 == 1:
@@ -137,7 +123,7 @@ async def test_it_follows_the_members(autojump_clock: MockClock) -> None:
         services = ProxyServices(upstream=upstream, nursery=nursery)
         async with services.watches.open(ANYONE) as session:
             session.handle(create())
-            await session.receive()
+            await receive(session)
             [first] = cluster.members
             for _ in range(2):
                 await cluster.add_member()
@@ -155,7 +141,7 @@ async def test_a_compacted_watch_says_so(autojump_clock: MockClock) -> None:
             newest = await put(services, b"a")
         await ask(services, "Compact", m.CompactionRequest(revision=newest))
         session.handle(create(start_revision=2))
-        created, canceled = await session.receive(), await session.receive()
+        created, canceled = await receive(session), await receive(session)
         assert (created.created, canceled.canceled, canceled.compact_revision) == (True, True, newest)
 
 
@@ -166,39 +152,18 @@ async def test_a_watch_whose_token_has_expired_is_to_begin_anew(autojump_clock: 
         alice = CallContext(token=await log_in(member, "alice", "apw"))
         async with services.watches.open(alice) as session:
             session.handle(create())
-            assert (await session.receive()).created
+            assert (await receive(session)).created
             await trio.sleep(5)  # a watch that goes on needs no token
             await member.kill()
             await member.start()
             with pytest.raises(ApiError, match="invalid auth token") as ended, trio.fail_after(20):
-                await session.receive()
+                await receive(session)
             assert ended.value.code is Code.UNAVAILABLE
         async with services.watches.open(alice) as session:
             session.handle(create())
-            refused = await session.receive()
+            refused = await receive(session)
             assert (refused.watch_id, refused.created, refused.canceled) == (-1, True, True)
             assert refused.cancel_reason == "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
-
-
-async def test_a_client_that_does_not_read_is_let_go(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("trioetcd.proxy.watches._ANSWERS_MAX", 10)
-    async with (
-        MemoryCluster(1) as cluster,
-        proxy(cluster) as services,
-        services.watches.open(ANYONE) as slow,
-        services.watches.open(ANYONE) as other,
-    ):
-        for session in (slow, other):
-            session.handle(create())
-            await session.receive()
-        for _ in range(21):
-            await put(services, b"a")
-            await values(other, 1)
-        with pytest.raises(ApiError) as ended:
-            await slow.receive()
-        assert ended.value.code is Code.UNAVAILABLE
 
 
 async def test_a_lease_is_renewed_once_for_all(autojump_clock: MockClock) -> None:
@@ -311,10 +276,10 @@ async def test_a_namespace(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster, namespace=b"ns/") as services:
         async with services.watches.open(ANYONE) as session:
             session.handle(create(b"\0", range_end=b"\0"))
-            await session.receive()
+            await receive(session)
             await cluster.client.put("outside", "x")
             await put(services, b"a")
-            [event] = (await session.receive()).events
+            [event] = (await receive(session)).events
             assert event.kv.key == b"a"
         assert (await cluster.client.get("ns/a")).count == 1
         everything = await ask(services, "Range", m.RangeRequest(key=b"\0", range_end=b"\0"))
@@ -327,13 +292,25 @@ async def test_errors_are_those_of_the_cluster(autojump_clock: MockClock) -> Non
             await ask(services, "LeaseRevoke", m.LeaseRevokeRequest(ID=9))
 
 
+@pytest.mark.parametrize(
+    "flag", ["--trusted-ca-file=ca.pem", "--client-crl-file=crl.pem", "--metrics-addr=https://127.0.0.1:0"]
+)
+def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
+    (unused,) = free_ports(1)
+    result = CliRunner().invoke(
+        grpc_proxy, ["start", "--listen-addr=127.0.0.1:0", f"--endpoints=127.0.0.1:{unused}", flag]
+    )
+    assert result.exit_code == 1
+    assert "requires TLS; add --cert-file" in result.output
+
+
 @pytest.mark.process
 def test_clients_of_a_proxy_do_not_become_the_user_of_its_certificate(tmp_path: Path) -> None:
     authority = Authority(trustme.CA(), tmp_path)
     port, nobody = free_ports(2)
     command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--listen-addr=127.0.0.1:{port}"]
     command += [f"--endpoints=https://127.0.0.1:{nobody}", f"--cacert={authority.file.path}"]
-    for name, first_line, status in (("root", "has the common name 'root'", 1), (None, "cannot be read from yet", 0)):
+    for name, first_line, status in (("root", "has the common name 'root'", 1), (None, "not reachable yet", 0)):
         pair = authority.issue("proxy", name=name)
         own = [f"--cert={pair.certificate.path}", f"--key={pair.key.path}"]
         with subprocess.Popen([*command, *own], stderr=subprocess.PIPE) as process:
@@ -352,7 +329,7 @@ def test_the_command(tmp_path: Path) -> None:
     wrong = ["--experimental-leasing-prefix=x", "--resolver-prefix=x"]
     refused = subprocess.run([*command, *wrong], capture_output=True, text=True, check=False)
     assert refused.returncode == 2
-    assert "--experimental-leasing-prefix is not served here" in refused.stderr
+    assert "--experimental-leasing-prefix is not supported" in refused.stderr
     assert "--resolver-ttl (1 or more)" in refused.stderr
     with running(member):
         command += [f"--endpoints=127.0.0.1:{member.client_port}", "--endpoints-auto-sync-interval=50ms"]

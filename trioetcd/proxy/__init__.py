@@ -1,1 +1,1 @@
-"""Proxies between clients and a cluster: a gateway for TCP connections, and one that shares gRPC requests."""
+"""The TCP gateway and the gRPC proxy."""

@@ -1,7 +1,7 @@
-"""The TCP gateway: takes connections on one address, and joins each to a member that can be reached.
+"""The TCP gateway: accepts connections on one address and forwards each to a reachable member.
 
-It looks at no byte of them, so TLS goes through it. A member that cannot be dialled is left out until it can be again,
-which is tried at each `retry_seconds`.
+The gateway does not inspect the traffic, so TLS passes through. An unreachable member is skipped, and probed every
+`retry_seconds` until it accepts connections again.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import trio
 
 from trioetcd.log import Logger
 
-_PIECE_BYTES: Final = 65_536
+_CHUNK_BYTES: Final = 65_536
 _DIAL_SECONDS: Final = 5.0
-_UNWEIGHTED_CHANCE: Final = 0.01
-"""The weight of an endpoint without one, where others have one (RFC 2782 wants it very small)."""
+_UNWEIGHTED_PROBABILITY: Final = 0.01
+"""Probability of choosing a zero-weight endpoint over weighted ones. RFC 2782 requires it to be very small."""
 
 
 class Endpoint(NamedTuple):
-    """The client address of a member. Those of the lowest priority are used while one of them is there."""
+    """A member's client address. The reachable endpoints with the lowest priority value are used."""
 
     host: str
     port: int
@@ -37,7 +37,7 @@ Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
 
 
 class Gateway:
-    """Joins connections to endpoints in turn, or by their weights."""
+    """Distributes connections round-robin, or by SRV weight."""
 
     def __init__(
         self, *, endpoints: Sequence[Endpoint], dial: Dial, retry_seconds: float, random: Random, log: Logger
@@ -56,9 +56,9 @@ class Gateway:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve until cancelled; open connections end with it."""
+        """Serve until cancelled, which also closes all connections."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._look_for_failed)
+            nursery.start_soon(self._probe_failed)
             for listener in listeners:
                 nursery.start_soon(trio.serve_listeners, self._serve, [listener])
             self._log.info("ready to proxy client requests", endpoints=[str(one) for one in self._endpoints])
@@ -70,17 +70,17 @@ class Gateway:
                 member = await self._connect(endpoint)
                 if member is not None:
                     async with member:
-                        await _join(client, member)
+                        await _relay(client, member)
                     return
-            self._log.warning("a connection was closed: no endpoint can be reached")
+            self._log.warning("closed a connection because no endpoint is reachable")
 
     def pick(self) -> Endpoint | None:
-        """The endpoint of the next connection; None while none can be reached."""
+        """Choose the endpoint for the next connection; return None if all are unreachable."""
         alive = [one for one in self._endpoints if one not in self._failed]
         best = min((one.priority for one in alive), default=0)
         weighted = [one for one in alive if one.priority == best and one.weight]
         unweighted = [one for one in alive if one.priority == best and not one.weight]
-        if weighted and not (unweighted and self._random.random() < _UNWEIGHTED_CHANCE):
+        if weighted and not (unweighted and self._random.random() < _UNWEIGHTED_PROBABILITY):
             return self._random.choices(weighted, [one.weight for one in weighted])[0]
         if not unweighted:
             return None
@@ -94,14 +94,14 @@ class Gateway:
         except (OSError, trio.TooSlowError) as error:
             if endpoint not in self._failed:
                 self._failed.add(endpoint)
-                self._log.warning("deactivated endpoint", address=str(endpoint), error=str(error) or "too slow")
+                self._log.warning("deactivated endpoint", address=str(endpoint), error=str(error) or "timed out")
             return None
         if endpoint in self._failed:
             self._failed.discard(endpoint)
             self._log.info("activated endpoint", address=str(endpoint))
         return member
 
-    async def _look_for_failed(self) -> None:
+    async def _probe_failed(self) -> None:
         while True:
             await trio.sleep(self._retry_seconds)
             for endpoint in list(self._failed):
@@ -110,18 +110,18 @@ class Gateway:
                     await trio.aclose_forcefully(member)
 
 
-async def _join(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
-    """Pass on what comes from both sides, until both have ended or one broke."""
+async def _relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
+    """Copy in both directions until both reach EOF or either connection breaks."""
     async with trio.open_nursery() as nursery:
         for source, target in ((one, other), (other, one)):
-            nursery.start_soon(_pass_on, source, target, nursery.cancel_scope)
+            nursery.start_soon(_copy, source, target, nursery.cancel_scope)
 
 
-async def _pass_on(
+async def _copy(
     source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream, scope: trio.CancelScope
 ) -> None:
     try:
-        while data := await source.receive_some(_PIECE_BYTES):
+        while data := await source.receive_some(_CHUNK_BYTES):
             await target.send_all(data)
         await target.send_eof()
     except trio.BrokenResourceError:

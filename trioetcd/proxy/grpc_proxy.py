@@ -1,4 +1,4 @@
-"""The gRPC proxy: one address for many clients, who share watches, keep-alives and serializable reads."""
+"""Runs the gRPC proxy: a member's front end on top of services that forward to a cluster."""
 
 from __future__ import annotations
 
@@ -8,19 +8,21 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
+from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
 from trioetcd.frontend.heads import Cors
+from trioetcd.frontend.health import Answer
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.frontend.pages import get_pages, metrics_page
+from trioetcd.frontend.pages import HealthHandler, get_pages, metrics_page
 from trioetcd.frontend.pprof import pprof_rows
-from trioetcd.frontend.routes import Route, build_routes
+from trioetcd.frontend.routes import Route, Routes, build_routes
 from trioetcd.log import Logger
-from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
+from trioetcd.metrics import CONTENT_TYPE, UNKNOWN_VERSION, RpcCalls
 from trioetcd.metrics.rpcs import RpcCounters
-from trioetcd.node.calls import ANYONE
+from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring import task_tree
 from trioetcd.node.monitoring.calls import CallMonitor, log_calls
 from trioetcd.node.monitoring.profiling import SampleStacks
@@ -30,6 +32,8 @@ from trioetcd.proxy.services import RANGE, ProxyServices
 from trioetcd.proxy.upstream import Upstream
 
 _PROBED_KEY: Final = b"health"
+_AUTH_REQUIRED: Final = (ErrorKind.USER_EMPTY.message, ErrorKind.PERMISSION_DENIED.message)
+"""The proxy has no credentials, so these are the responses of a healthy cluster with auth enabled."""
 GRACE_SECONDS: Final = 5.0
 
 
@@ -46,7 +50,7 @@ def _log_every_call(log: Logger) -> CallMonitor:
 
 
 class ProxyView:
-    """The proxy as its front end sees it: a `FrontendMember`."""
+    """Implements `FrontendMember` for the proxy."""
 
     def __init__(self, services: ProxyServices, upstream: Upstream, monitor: CallMonitor | None) -> None:
         self.services = services
@@ -56,39 +60,43 @@ class ProxyView:
             self._counters.watch(monitor)
 
     def version(self) -> VersionInfo:
-        """The version of this program; that of the cluster is its members' to tell."""
+        """Return the proxy's version. It does not track the cluster version."""
         return VersionInfo(etcdserver=SERVER_VERSION, etcdcluster="not_decided")
 
     def active_alarms(self) -> Sequence[str]:
-        """The members tell of them."""
+        """Return no alarms: they are reported by the members."""
         return ()
 
     def has_leader(self) -> bool:
-        """The read that follows finds out."""
+        """Return True: the linearizable probe that follows fails if there is no leader."""
         return True
 
     def is_learner(self) -> bool:
-        """False: it is no member."""
         return False
 
     async def probe_read(self, *, serializable: bool) -> None:
         """Read one key; raises `ApiError`."""
         request = m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1, serializable=serializable)
-        await self._upstream.call(RANGE, request, ANYONE)
+        try:
+            await self._upstream.call(RANGE, request, CallContext(require_leader=not serializable))
+        except ApiError as error:
+            if error.message not in _AUTH_REQUIRED:
+                raise
 
     def count_health(self, *, ok: bool) -> None:
-        """Nobody asks how often."""
+        """Do nothing: the proxy has no health check metrics."""
 
     def rpc_calls(self, rpc: Rpc, client_version: str = UNKNOWN_VERSION) -> RpcCalls:
-        """The counters of an RPC's calls, by clients that say they have this version."""
         return self._counters.of(rpc, client_version)
 
     def metrics_text(self) -> bytes:
-        """The calls of clients, and what they share, by etcd's names."""
+        return self._counters.text() + self.coalescing_metrics()
+
+    def coalescing_metrics(self) -> bytes:
         watches, cache = self.services.watches, self.services.cache
         values = {
-            ("watchers_coalescing_total", "gauge"): watches.watchers_spared,
-            ("events_coalescing_total", "counter"): watches.responses_spared,
+            ("watchers_coalescing_total", "gauge"): watches.watchers_coalesced,
+            ("events_coalescing_total", "counter"): watches.responses_coalesced,
             ("cache_keys_total", "gauge"): len(cache),
             ("cache_hits_total", "gauge"): cache.hits,
             ("cache_misses_total", "gauge"): cache.misses,
@@ -97,28 +105,26 @@ class ProxyView:
             f"# TYPE etcd_grpc_proxy_{name} {kind}\netcd_grpc_proxy_{name} {value}\n"
             for (name, kind), value in values.items()
         ]
-        return self._counters.text() + "".join(shared).encode()
+        return "".join(shared).encode()
 
     def debug_vars(self) -> Mapping[str, object]:
-        """Count the watches on the cluster that can be joined."""
         return {"watch_broadcasts": self.services.watches.broadcasts}
 
     def debug_tasks(self, *, as_json: bool) -> bytes:
-        """The live tree of tasks."""
         return task_tree.render(as_json=as_json)
 
 
 class ProxySettings(NamedTuple):
-    """Settings for the side of the clients."""
+    """Settings of the client listener."""
 
     max_request_bytes: int
     keepalive: Keepalive
     streams_max: int | None = None
-    """Calls that one connection may have open; None is any number."""
+    """Maximum concurrent streams per connection; None is unlimited."""
     is_ordered: bool = False
     """See `ProxyServices`."""
     logs_calls: bool = False
-    """Log each call, at the level debug."""
+    """Log every call at debug level."""
     contains_defects: bool = False
     """See `ClientListener`."""
 
@@ -127,6 +133,7 @@ async def run_proxy(
     upstream: Upstream,
     *,
     listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
+    metrics_listeners: Sequence[trio.abc.Listener[trio.abc.Stream]] = (),
     settings: ProxySettings,
     registry: Registry,
     sample_stacks: SampleStacks | None = None,
@@ -134,18 +141,35 @@ async def run_proxy(
     stop: trio.Event,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until `stop` is set, and then requests in flight for a moment. With `sample_stacks` there are profiles."""
+    """Serve until `stop` is set, then give requests in flight `GRACE_SECONDS` to finish.
+
+    `metrics_listeners` serve only metrics and health checks. `sample_stacks` enables pprof on `listeners`.
+    """
     async with trio.open_nursery() as background:
         services = ProxyServices(
-            upstream=upstream, nursery=background, registry=registry, is_ordered=settings.is_ordered
+            upstream=upstream,
+            nursery=background,
+            registry=registry,
+            is_ordered=settings.is_ordered,
+            max_request_bytes=settings.max_request_bytes,
         )
         view = ProxyView(services, upstream, _log_every_call(log) if settings.logs_calls else None)
         max_request_bytes = settings.max_request_bytes
+        pages = _proxy_pages(view, upstream, Cors())
+        if sample_stacks is not None:
+            pages |= pprof_rows(sample=sample_stacks, command_line=(), cors=Cors())
+        if metrics_listeners:
+            metrics_listener = ClientListener(
+                listeners=metrics_listeners,
+                routes=Routes(_proxy_pages(view, upstream, Cors(())), cors=Cors(()), has_gateway=False),
+                log=log,
+                connections_max=METRICS_CONNECTIONS_MAX,
+                contains_defects=settings.contains_defects,
+            )
+            await background.start(metrics_listener.run)
         listener = ClientListener(
             listeners=listeners,
-            routes=build_routes(
-                member=view, max_request_bytes=max_request_bytes, more=_proxys_own_pages(view, sample_stacks)
-            ),
+            routes=build_routes(member=view, max_request_bytes=max_request_bytes, more=pages),
             grpc=GrpcServer(
                 methods=build_methods(member=view, max_request_bytes=max_request_bytes),
                 keepalive=settings.keepalive,
@@ -157,7 +181,7 @@ async def run_proxy(
         async with trio.open_nursery() as clients:
             await clients.start(listener.run)
             registration = await clients.start(_run_registry, registry)
-            await _learn_header(view, log)
+            await _check_cluster(view, log)
             log.info("ready to proxy client requests")
             task_status.started()
             await stop.wait()
@@ -172,20 +196,35 @@ async def _run_registry(registry: Registry, *, task_status: trio.TaskStatus[trio
         await registry.run()
 
 
-def _proxys_own_pages(view: ProxyView, sample_stacks: SampleStacks | None) -> Mapping[str, Route]:
-    """The paths at which etcd's proxy has its own metrics and health, and the profiles."""
-    cors, get = Cors(), frozenset({"GET"})
-    profiles = {} if sample_stacks is None else pprof_rows(sample=sample_stacks, command_line=(), cors=cors)
+def _proxy_pages(view: ProxyView, upstream: Upstream, cors: Cors) -> dict[str, Route]:
+    """Build the monitoring routes, which both listeners serve."""
+    get = frozenset({"GET"})
+    probes = {
+        path: Route(page, get, b"GET")
+        for path, page in get_pages(view, cors).items()
+        if path.startswith(("/health", "/livez", "/readyz"))
+    }
+
+    async def member_metrics(_: str) -> Answer:
+        try:
+            text = await upstream.fetch_metrics()
+        except ApiError as error:
+            return Answer(ok=False, body=f"{error.message}\n".encode())
+        # etcd's members also export the proxy's families, as zeros.
+        lines = [line for line in text.splitlines(keepends=True) if b"etcd_grpc_proxy_" not in line]
+        return Answer(ok=True, body=b"".join(lines) + view.coalescing_metrics())
+
     return {
+        **probes,
+        "/metrics": Route(HealthHandler(cors, ((b"Content-Type", CONTENT_TYPE),), member_metrics), frozenset()),
         "/proxy/metrics": Route(metrics_page(view, cors), get, b"GET"),
-        "/proxy/health": Route(get_pages(view, cors)["/health"], get, b"GET"),
-        **profiles,
+        "/proxy/health": probes["/health"],
     }
 
 
-async def _learn_header(view: ProxyView, log: Logger) -> None:
-    """Make one request, whose header tells the cluster's ID: the first watch is answered with it."""
+async def _check_cluster(view: ProxyView, log: Logger) -> None:
+    """Report a bad endpoint at startup. The response also provides the cluster ID for MemberList."""
     try:
         await view.probe_read(serializable=True)
     except ApiError as error:
-        log.warning("the cluster cannot be read from yet", error=error.message)
+        log.warning("the cluster is not reachable yet", error=error.message)

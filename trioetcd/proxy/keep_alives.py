@@ -1,56 +1,92 @@
-"""Keep-alives: however many clients keep a lease alive, the cluster is asked once for all that ask at the same time."""
+"""Coalesces lease keep-alives.
+
+Each pair of lease and credentials has at most one renewal in flight. Requests that arrive meanwhile share the next
+renewal. A response therefore always proves that the lease existed, and the client was authorized, after the request.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any, Final
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
-from trioetcd.api.services import Rpc
 from trioetcd.node.calls import CallContext
-from trioetcd.proxy.upstream import Upstream
+from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
 
-SHARED_SECONDS: Final = 0.5
-"""The age up to which an answer serves others too. The shortest leases live for two seconds, and are kept alive every
-third."""
+_IN_FLIGHT_MAX: Final = 1024
+"""The proxy stops reading a stream that has this many unanswered requests."""
+
+_Key = tuple[int, CallContext]
 
 
 class _Renewal:
+    result: m.LeaseKeepAliveResponse | ApiError
+
     def __init__(self) -> None:
         self.done = trio.Event()
-        self.response: m.LeaseKeepAliveResponse | None = None
-        self.error: ApiError | None = None
+
+    async def wait(self) -> m.LeaseKeepAliveResponse:
+        await self.done.wait()
+        if isinstance(self.result, ApiError):
+            raise ApiError(self.result.code, self.result.message)
+        return self.result
 
 
 class KeepAlives:
-    """Renews leases; the work is done in `nursery`, so that a client who leaves takes no answer from others."""
+    """Serves LeaseKeepAlive. Renewals run in `nursery`, so a client that disconnects does not cancel a shared one."""
 
-    def __init__(self, *, upstream: Upstream, rpc: Rpc, nursery: trio.Nursery) -> None:
+    def __init__(self, *, upstream: Upstream, nursery: trio.Nursery) -> None:
         self._upstream = upstream
-        self._rpc = rpc
         self._nursery = nursery
-        self._renewals: dict[tuple[str | None, int], _Renewal] = {}
+        self._unsent: dict[_Key, _Renewal] = {}
+        self._running: set[_Key] = set()
 
-    async def keep_alive(self, request: m.LeaseKeepAliveRequest, context: CallContext) -> m.LeaseKeepAliveResponse:
-        """Renew a lease, or take part in a renewal; raises `ApiError`."""
-        renewal = self._renewals.get((context.token, request.ID))
-        if renewal is None:
-            renewal = self._renewals[context.token, request.ID] = _Renewal()
-            self._nursery.start_soon(self._renew, renewal, request, context)
-        await renewal.done.wait()
-        if renewal.response is None:
-            assert renewal.error is not None, "it has ended in one of the two"
-            raise ApiError(renewal.error.code, renewal.error.message)
-        return renewal.response
+    async def __call__(self, request: m.LeaseKeepAliveRequest, context: CallContext) -> m.LeaseKeepAliveResponse:
+        """Renew one lease. Raises `ApiError`."""
+        return await self._start(request.ID, context).wait()
 
-    async def _renew(self, renewal: _Renewal, request: m.LeaseKeepAliveRequest, context: CallContext) -> None:
-        try:
-            renewal.response = await self._upstream.call(self._rpc, request, context)
-        except ApiError as error:
-            renewal.error = error
-        renewal.done.set()
-        if renewal.error is None:
-            await trio.sleep(SHARED_SECONDS)
-        del self._renewals[context.token, request.ID]
+    @asynccontextmanager
+    async def open_call(self, context: CallContext) -> AsyncIterator[_KeepAliveCall]:
+        """Open a stream that forwards its requests concurrently and responds in order."""
+        yield _KeepAliveCall(lambda lease_id: self._start(lease_id, context))
+
+    def _start(self, lease_id: int, context: CallContext) -> _Renewal:
+        key = lease_id, CallContext(context.token, context.require_leader)
+        if key not in self._running:
+            self._running.add(key)
+            self._nursery.start_soon(self._renew, key)
+        return self._unsent.setdefault(key, _Renewal())
+
+    async def _renew(self, key: _Key) -> None:
+        lease_id, context = key
+        request = m.LeaseKeepAliveRequest(ID=lease_id)
+        while (renewal := self._unsent.pop(key, None)) is not None:
+            try:
+                renewal.result = await self._upstream.call(RPC_BY_NAME["LeaseKeepAlive"], request, context)
+            except ApiError as error:
+                renewal.result = error
+            renewal.done.set()
+        self._running.remove(key)
+
+
+class _KeepAliveCall:
+    def __init__(self, start: Callable[[int], _Renewal]) -> None:
+        self._start = start
+        self._sender, self._receiver = trio.open_memory_channel[_Renewal](_IN_FLIGHT_MAX)
+
+    def allow_inline(self, _: Callable[[Any], bool]) -> None:
+        """Do nothing: every response is sent by the stream's task."""
+
+    async def handle(self, request: m.LeaseKeepAliveRequest) -> None:
+        await self._sender.send(self._start(request.ID))
+
+    def finish_requests(self) -> None:
+        self._sender.close()
+
+    async def next_answer(self) -> m.LeaseKeepAliveResponse | None:
+        renewal = await anext(self._receiver, None)
+        return None if renewal is None else await renewal.wait()

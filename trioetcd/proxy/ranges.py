@@ -1,6 +1,6 @@
-"""Serializable reads, kept for a moment: who asks for them takes an answer that is a little old.
+"""A cache for serializable reads, which are allowed to be slightly stale.
 
-An answer is kept for a second, and not over a write of its keys that goes through this proxy.
+An entry expires after one second, or as soon as a request through this proxy may have changed its keys or permissions.
 """
 
 from __future__ import annotations
@@ -12,61 +12,63 @@ from typing import Final, NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import encode
 
-KEPT_SECONDS: Final = 1.0
-_ANSWERS_MAX: Final = 2048  # etcd's
+_TTL_SECONDS: Final = 1.0
+_ENTRIES_MAX: Final = 2048  # as in etcd
 
 
-class _Kept(NamedTuple):
+class _Entry(NamedTuple):
     request: m.RangeRequest
     response: m.RangeResponse
-    until: float
+    expires: float
 
 
 class RangeCache:
-    """Answers by user and request. `clock` is in seconds."""
+    """Caches responses by token and request. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._kept: OrderedDict[tuple[str, bytes], _Kept] = OrderedDict()
+        self._entries: OrderedDict[tuple[str, bytes], _Entry] = OrderedDict()  # in order of expiry
         self.hits = 0
         self.misses = 0
-        self.writes = 0
-        """Counts writes: an answer that was asked for before one is not kept after it."""
+        self.generation = 0
+        """Counts invalidations, so that a read that raced with a write is not cached."""
 
-    def find(self, token: str, request: m.RangeRequest) -> m.RangeResponse | None:
-        """An answer that is still good."""
-        kept = self._kept.get((token, encode(request)))
-        if kept is None or kept.until <= self._clock():
+    def get(self, token: str, request: m.RangeRequest) -> m.RangeResponse | None:
+        now = self._clock()
+        while self._entries and next(iter(self._entries.values())).expires <= now:
+            self._entries.popitem(last=False)
+        entry = self._entries.get((token, encode(request)))
+        if entry is None:
             self.misses += 1
             return None
         self.hits += 1
-        return kept.response
+        return entry.response
 
-    def keep(self, token: str, request: m.RangeRequest, response: m.RangeResponse, *, writes: int) -> None:
-        """Keep an answer; `writes` is what was counted when it was asked for."""
-        if writes != self.writes:
+    def put(self, token: str, request: m.RangeRequest, response: m.RangeResponse, *, generation: int) -> None:
+        """Cache a response. `generation` is the value from before the request was sent."""
+        if generation != self.generation:
             return
         key = token, encode(request)
-        self._kept[key] = _Kept(request, response, self._clock() + KEPT_SECONDS)
-        self._kept.move_to_end(key)
-        if len(self._kept) > _ANSWERS_MAX:
-            self._kept.popitem(last=False)
+        self._entries[key] = _Entry(request, response, self._clock() + _TTL_SECONDS)
+        self._entries.move_to_end(key)
+        if len(self._entries) > _ENTRIES_MAX:
+            self._entries.popitem(last=False)
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
-    def written(self, request: object) -> None:
-        """A write was answered: drop what it may have changed."""
-        self.writes += 1
+    def invalidate(self, request: object) -> None:
+        """Drop the entries that a write may have affected."""
+        self.generation += 1
         if not isinstance(request, m.PutRequest):
-            self._kept.clear()
+            self._entries.clear()
             return
-        for name, kept in list(self._kept.items()):
-            if _has(kept.request, request.key):
-                del self._kept[name]
+        for key, entry in list(self._entries.items()):
+            if _contains(entry.request, request.key):
+                del self._entries[key]
 
 
-def _has(request: m.RangeRequest, key: bytes) -> bool:
+def _contains(request: m.RangeRequest, key: bytes) -> bool:
     if not request.range_end:
         return key == request.key
     return request.key <= key and (request.range_end == b"\0" or key < request.range_end)

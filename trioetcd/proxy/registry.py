@@ -1,6 +1,6 @@
-r"""The proxies that there are. Clients that ask for the members are told of them, so that they stay with proxies.
+r"""Proxy registration. MemberList returns proxies, so that clients that sync their endpoints do not bypass them.
 
-Without a prefix there is this one alone. With one, each has a key on a lease of its own, as etcd's proxies write it:
+Without a prefix, only this proxy is listed. With one, each proxy maintains a leased key in etcd's format:
 
     PREFIX/ADDRESS    {"Op": 0, "Addr": ADDRESS, "Metadata": "{\"name\": HOST}"}
 """
@@ -16,21 +16,21 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.log import Logger
-from trioetcd.node.calls import ANYONE, CallContext
+from trioetcd.node.calls import CallContext
 from trioetcd.proxy.upstream import Upstream
 
 _RETRY_SECONDS: Final = 1.0
 
 
 class Place(NamedTuple):
-    """The host of a proxy, and where its clients reach it."""
+    """A proxy's host name and advertised address."""
 
     host: str
     address: str
 
 
 class Registry:
-    """Registers one proxy, and knows the others. `lease_seconds` is how long one that is gone is still told of."""
+    """Registers this proxy and lists all of them. A dead proxy stays listed for up to `lease_seconds`."""
 
     def __init__(self, *, upstream: Upstream, own: Place, prefix: str, lease_seconds: int, log: Logger) -> None:
         self._upstream = upstream
@@ -40,7 +40,7 @@ class Registry:
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Be registered until cancelled, if there is a prefix."""
+        """Maintain the registration until cancelled. Without a prefix, return immediately."""
         task_status.started()
         if not self._prefix:
             return
@@ -49,33 +49,33 @@ class Registry:
         value = json.dumps({"Op": 0, "Addr": self._own.address, "Metadata": metadata})
         while True:
             try:
-                async with self._upstream.client(ANYONE).register(key, value, ttl=self._lease_seconds):
+                async with self._upstream.client.register(key, value, ttl=self._lease_seconds):
                     self._log.info("registered this proxy", key=key, lease_seconds=self._lease_seconds)
                     await trio.sleep_forever()
-            except EtcdError as error:  # its clients are served all the same
+            except EtcdError as error:  # not fatal: the proxy can still serve clients
                 self._log.warning("cannot register this proxy", key=key, error=error.message)
             await trio.sleep(_RETRY_SECONDS)
 
     async def list_members(self, _: m.MemberListRequest, __: CallContext) -> m.MemberListResponse:
-        """Answer with the proxies, this one if none is registered."""
+        """List the registered proxies, or only this one if none are registered."""
         places = await self._registered() if self._prefix else ()
         members = [m.Member(name=host, clientURLs=[address]) for host, address in places or (self._own,)]
         return m.MemberListResponse(header=self._upstream.header, members=members)
 
     async def _registered(self) -> Sequence[Place]:
         try:
-            found = await self._upstream.client(ANYONE).get(f"{self._prefix}/", prefix=True)
+            found = await self._upstream.client.get(f"{self._prefix}/", prefix=True)
         except EtcdError as error:
-            self._log.warning("the other proxies are not known", error=error.message)
+            self._log.warning("cannot list the registered proxies", error=error.message)
             return ()
         return [place for pair in found.kvs if (place := _place_of(pair.value)) is not None]
 
 
 def _place_of(value: bytes) -> Place | None:
-    """Read the value of a key; None for one that no proxy has written."""
+    """Parse a registration; return None if it is malformed."""
     try:
-        said: Any = json.loads(value)
-        metadata = json.loads(said.get("Metadata") or "{}")
-        return Place(str(metadata.get("name", "")), str(said["Addr"]))
+        record: Any = json.loads(value)
+        metadata = json.loads(record.get("Metadata") or "{}")
+        return Place(str(metadata.get("name", "")), str(record["Addr"]))
     except (ValueError, KeyError, TypeError, AttributeError):
         return None

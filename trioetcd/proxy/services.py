@@ -1,4 +1,4 @@
-"""The services that the gRPC proxy shows to its front end: those of the cluster, some of them shared."""
+"""Maps each RPC to its handler in the gRPC proxy. Most are forwarded unchanged."""
 
 from __future__ import annotations
 
@@ -11,109 +11,93 @@ from typing import Any, Final
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.services import RPCS, Rpc
-from trioetcd.client import EtcdError
-from trioetcd.client.transport import BROKEN
+from trioetcd.api.services import Rpc
+from trioetcd.client.methods import METHODS
+from trioetcd.frontend.refusals import message_bytes_max
 from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.proxy.keep_alives import KeepAlives
 from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
-from trioetcd.proxy.upstream import Upstream, refusal
+from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
 from trioetcd.proxy.watches import Watches
 
-_RPCS: Final = {rpc.grpc_path: rpc for rpc in RPCS}
-RANGE: Final = _RPCS["/etcdserverpb.KV/Range"]
-_WRITES: Final = frozenset({"Put", "DeleteRange", "Txn", "LeaseRevoke"})
+RANGE: Final = RPC_BY_NAME["Range"]
 
 
 class _Leases:
-    """The members end streams that have no leader, and the proxy passes that on."""
-
     def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Do nothing: the members end such streams."""
+        """Do nothing: require-leader is forwarded, and the member enforces it."""
         return nullcontext()
 
 
 class ProxyServices:
-    """The `Services` of a front end.
+    """Implements the front end's `Services`.
 
-    With a `registry` clients are told of proxies in place of members. If `is_ordered`, no serializable read is answered
-    with an older state than any answer before it.
+    With a `registry`, MemberList returns proxies instead of members. With `is_ordered`, a serializable read never
+    returns an older revision than an earlier response did.
     """
 
     def __init__(
-        self, *, upstream: Upstream, nursery: trio.Nursery, registry: Registry | None = None, is_ordered: bool = False
+        self,
+        *,
+        upstream: Upstream,
+        nursery: trio.Nursery,
+        registry: Registry | None = None,
+        is_ordered: bool = False,
+        max_request_bytes: int = 1_572_864,
     ) -> None:
         self._upstream = upstream
         self._is_ordered = is_ordered
         self.lease = _Leases()
-        self.watches = Watches(upstream=upstream, nursery=nursery)
+        self.watches = Watches(
+            upstream=upstream, nursery=nursery, fragment_bytes_max=message_bytes_max(max_request_bytes)
+        )
         self.cache = RangeCache(trio.current_time)
-        keep_alive = _RPCS["/etcdserverpb.Lease/LeaseKeepAlive"]
         self._methods: dict[str, Callable[..., Any]] = {
             "Watch": self.watches.open,
-            "LeaseKeepAlive": KeepAlives(upstream=upstream, rpc=keep_alive, nursery=nursery).keep_alive,
+            "LeaseKeepAlive": KeepAlives(upstream=upstream, nursery=nursery),
             "Range": self.range,
             "RangeStream": self._range_stream,
-            "Snapshot": self._snapshot,
-            "Observe": self._observe,
         }
         if registry is not None:
             self._methods["MemberList"] = registry.list_members
 
     def method(self, rpc: Rpc) -> Callable[..., Any]:
-        """The function that serves an RPC."""
-        return self._methods.get(rpc.name) or partial(self._pass_on, rpc)
+        forward: Callable[..., Any] = self._upstream.stream if rpc.server_streaming else self._forward
+        return self._methods.get(rpc.name) or partial(forward, rpc)
 
     def two_steps(self, _: Rpc) -> TwoSteps | None:
-        """Every call takes a trip to the cluster."""
+        """Return None: forwarded calls always need a task."""
         return None
 
-    async def _pass_on(self, rpc: Rpc, request: object, context: CallContext) -> object:
+    async def _forward(self, rpc: Rpc, request: object, context: CallContext) -> object:
         try:
             return await self._upstream.call(rpc, request, context)
         finally:
-            if rpc.name in _WRITES:  # also where it is not known whether it has happened
-                self.cache.written(request)
+            # A failed or cancelled write may still have been applied.
+            if not METHODS[rpc.request].repeatable and rpc.name != "LeaseGrant":
+                self.cache.invalidate(request)
 
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
-        """Read a range; a serializable read may be answered with what another one found a moment ago."""
+        """Read a range. Serializable reads may be served from the cache."""
         if not request.serializable:
             response: m.RangeResponse = await self._upstream.call(RANGE, request, context)
             return response
-        token, writes = context.token or "", self.cache.writes
+        token, generation = context.token or "", self.cache.generation
         newest = self._upstream.header.revision if self._is_ordered else 0
-        found = self.cache.find(token, request)
+        found = self.cache.get(token, request)
         if found is None or _revision_of(found) < newest:
             found = await self._upstream.call(RANGE, request, context)
-            if _revision_of(found) < newest:  # that member is behind
+            if _revision_of(found) < newest:  # the member is lagging
                 found = await self._upstream.call(RANGE, replace(request, serializable=False), context)
-            self.cache.keep(token, request, found, writes=writes)
+            self.cache.put(token, request, found, generation=generation)
         return found
 
     async def _range_stream(
         self, request: m.RangeRequest, context: CallContext
     ) -> AsyncGenerator[m.RangeStreamResponse, None]:
+        """Use Range, which members older than etcd 3.7 also serve."""
         yield m.RangeStreamResponse(await self.range(request, context))
-
-    async def _snapshot(self, request: m.SnapshotRequest, context: CallContext) -> AsyncGenerator[object, None]:
-        try:
-            async with self._upstream.caller(context).stream(request) as messages:
-                while (message := await messages.receive()) is not None:
-                    yield message
-        except EtcdError as error:
-            raise refusal(error) from error
-        except BROKEN as error:
-            raise ApiError.of(ErrorKind.STOPPED) from error
-
-    async def _observe(self, request: m.LeaderRequest, context: CallContext) -> AsyncGenerator[m.LeaderResponse, None]:
-        try:
-            async with self._upstream.client(context).election(request.name).observe() as leaders:
-                async for kv in leaders:
-                    yield m.LeaderResponse(header=self._upstream.header, kv=kv)
-        except EtcdError as error:
-            raise refusal(error) from error
 
 
 def _revision_of(response: m.RangeResponse) -> int:

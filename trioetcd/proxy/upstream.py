@@ -1,68 +1,137 @@
-"""The cluster behind the proxy: calls to whichever member answers, with the caller's own token."""
+"""The cluster behind the proxy. Calls are forwarded with the client's own token and require-leader flag."""
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, aclosing
+from http import HTTPStatus
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.services import Rpc
+from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.channel import Caller, Channel
+from trioetcd.client.endpoints import OpenStream
+from trioetcd.client.grpc_watches import OpenMessages
+from trioetcd.client.link import CannotConnect, reason_of
+from trioetcd.client.methods import METHODS
 from trioetcd.client.namespace import Namespace
+from trioetcd.client.transport import BROKEN, Untouched
+from trioetcd.http11 import ClientConnection, HttpError
 from trioetcd.log import Logger
 from trioetcd.node.calls import CallContext
 
-_SYNC_SECONDS_MAX: Final = 5.0
+RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
+STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
+
+_TIMEOUT_SECONDS: Final = 5.0
+_TOKEN_BYTES_MAX: Final = 8192  # a JWT signed with RSA-4096 has about 1 KB
 
 
 class Upstream:
-    """Passes calls on. `namespace` is put before all keys, and taken off those of answers."""
+    """Forwards calls over `channel`, which must use gRPC. `open_http` opens HTTP/1.1 connections to the same members.
 
-    def __init__(self, channel: Channel, *, namespace: bytes, random: Random) -> None:
+    `namespace` is added to the keys of requests and removed from the keys of responses.
+    """
+
+    def __init__(self, channel: Channel, *, open_http: OpenStream, namespace: bytes, random: Random) -> None:
         self._channel = channel
-        self._namespace = namespace
+        self._open_http = open_http
+        self._prefix = namespace
+        self.namespace = Namespace(channel, namespace) if namespace else None
         self.random = random
+        self.client = Client(channel=self.namespace or channel, random=random)
+        """The client for the proxy's own requests. It has no credentials."""
         self.header = m.ResponseHeader()
-        """The header of the newest answer that came by: all that it tells of had happened."""
+        """The header with the highest revision seen. It is ahead of a cluster that was restored from a backup."""
 
-    def caller(self, context: CallContext) -> Caller:
-        """The function that sends the requests of a client."""
-        channel = self._channel.with_token(context.token or "")
-        return Namespace(channel, self._namespace) if self._namespace else channel
-
-    def client(self, context: CallContext) -> Client:
-        """The library, for a client."""
-        return Client(channel=self.caller(context), random=self.random)
+    @property
+    def urls(self) -> list[str]:
+        """The members' URLs, starting with the preferred one."""
+        return [endpoint.url for endpoint in self._channel.endpoints]
 
     async def call(self, rpc: Rpc, request: object, context: CallContext) -> Any:
-        """One unary call; raises `ApiError`."""
+        """Forward a unary call. Raises `ApiError`."""
         try:
-            response: Any = await self.caller(context).call(request, rpc.response)
+            response: Any = await self._caller(rpc, context).call(request, rpc.response)
         except EtcdError as error:
-            raise refusal(error) from error
-        self.note(response.header)
+            raise to_api_error(error) from error
+        self.observe(response.header)
         return response
 
+    async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
+        """Forward a server-streaming call. Raises `ApiError`."""
+        try:
+            async with self._caller(rpc, context).stream(request) as messages:
+                while (message := await messages.receive()) is not None:
+                    yield message
+        except STREAM_ERRORS as error:
+            failure = to_api_error(error)
+            if failure.code is Code.UNAVAILABLE:
+                self._channel.prefer_next()
+            raise failure from error
+
+    def open_watch(self, url: str, context: CallContext) -> AbstractAsyncContextManager[OpenMessages]:
+        """Open a watch stream to one member. The caller applies `namespace` and handles `STREAM_ERRORS`."""
+        channel = _forwarding(self._channel.at(url), RPC_BY_NAME["Watch"], context)
+        return cast("AbstractAsyncContextManager[OpenMessages]", channel.stream(m.WatchRequest()))
+
+    def _caller(self, rpc: Rpc, context: CallContext) -> Caller:
+        channel = _forwarding(self._channel, rpc, context)
+        return Namespace(channel, self._prefix) if self._prefix else channel
+
+    async def fetch_metrics(self) -> bytes:
+        """Return `/metrics` of the first member that serves it. Raises `ApiError`."""
+        failures = []
+        for endpoint in self._channel.endpoints:
+            try:
+                with trio.fail_after(_TIMEOUT_SECONDS):
+                    stream = await self._open_http(endpoint)
+                    async with aclosing(ClientConnection(stream, host=endpoint.authority)) as connection:
+                        response = await connection.request("GET", "/metrics")
+            except (OSError, HttpError, trio.BrokenResourceError, trio.TooSlowError) as error:
+                failures.append(f"{endpoint.url}: {reason_of(error)}")
+                continue
+            if response.status == HTTPStatus.OK:
+                return response.body
+            failures.append(f"{endpoint.url}: HTTP {response.status}")
+        raise ApiError(Code.UNAVAILABLE, f"cannot fetch metrics from any member: {'; '.join(failures)}")
+
     async def follow_members(self, *, interval_seconds: float, log: Logger) -> None:
-        """Ask the cluster for its members again and again, and go on with those."""
+        """Refresh the endpoints from the member list periodically, until cancelled."""
         while True:
             await trio.sleep(interval_seconds)
             try:
-                with trio.fail_after(_SYNC_SECONDS_MAX):
+                with trio.fail_after(_TIMEOUT_SECONDS):
                     await self._channel.sync_endpoints()
             except (EtcdError, trio.TooSlowError) as error:
-                log.warning("the members could not be asked for", error=str(error) or "it took too long")
+                log.warning("failed to sync endpoints", error=str(error) or "timed out")
 
-    def note(self, header: m.ResponseHeader | None) -> None:
-        """Learn how far the cluster is."""
+    def observe(self, header: m.ResponseHeader | None) -> None:
+        """Record a header that is about to be sent to a client."""
         if header is not None and header.revision >= self.header.revision:
             self.header = header
 
 
-def refusal(error: EtcdError) -> ApiError:
-    """An error of the cluster, for the client."""
-    return ApiError(Code(error.code), error.message)
+def _forwarding(channel: Channel, rpc: Rpc, context: CallContext) -> Channel:
+    method = METHODS[rpc.request]._replace(
+        grpc_path=rpc.grpc_path, requires_leader=context.require_leader, shares_stream=False
+    )
+    token = context.token or ""
+    if len(token) > _TOKEN_BYTES_MAX or not (token.isascii() and token.isprintable()):
+        # A malformed header could make the member close the connection that all clients share. The member still
+        # decides the call, because it ignores tokens while auth is disabled.
+        token = "invalid"  # noqa: S105 # not a credential
+    return channel.forwarding(token, method, rpc.request)
+
+
+def to_api_error(error: Exception) -> ApiError:
+    """Translate an upstream failure. A member's message is kept verbatim, because clients match on it."""
+    if not isinstance(error, EtcdError):
+        return ApiError(Code.UNAVAILABLE, f"grpc-proxy: lost the connection to the member: {error}")
+    original = error.__cause__ if isinstance(error.__cause__, EtcdError) else error
+    return ApiError(Code(original.code), original.message)

@@ -1,1 +1,1 @@
-"""Commands that pass requests on to a cluster: the TCP gateway and the gRPC proxy."""
+"""The `gateway` and `grpc-proxy` commands."""

@@ -1,4 +1,4 @@
-"""`trioetcd gateway start`: from options to a `Gateway` that runs until a signal."""
+"""Builds and runs the gateway for `trioetcd gateway start`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from trioetcd.proxy.gateway import Endpoint, Gateway
 
 @dataclass(frozen=True, kw_only=True)
 class GatewayOptions:
-    """The options of the command, by their names."""
+    """The parsed command-line options."""
 
     endpoints: str
     listen_addr: str
@@ -36,7 +36,7 @@ class GatewayOptions:
 
 
 def run_gateway(options: GatewayOptions) -> int:
-    """Run it to its end; return the exit code. What is wrong with its start is one line on stderr."""
+    """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
     log = make_logger(LogConfig(), sink=open_sink(["stderr"]))
     try:
         trio.run(partial(_run, options, log=log))
@@ -58,7 +58,7 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
         endpoints=endpoints,
         dial=connect,
         retry_seconds=options.retry_delay,
-        random=random.Random(),  # noqa: S311 # it spreads load
+        random=random.Random(),  # noqa: S311 # only for load balancing
         log=log,
     )
     listeners = await TcpNetwork().listen([Url("http", listen.host, listen.port)])
@@ -69,7 +69,7 @@ async def _run(options: GatewayOptions, *, log: Logger) -> None:
 
 
 def _address(text: str, option: str) -> Endpoint:
-    """HOST:PORT; a scheme before it is passed over, as etcd does."""
+    """Parse HOST:PORT. A URL scheme is ignored, as in etcd."""
     host, colon, port = text.rpartition("://")[2].rstrip("/").rpartition(":")
     if not colon or not port.isdigit() or int(port) > 65_535:
         raise ConfigError(f"{option}={text}: expected HOST:PORT")
@@ -77,7 +77,7 @@ def _address(text: str, option: str) -> Endpoint:
 
 
 async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpoint]:
-    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # few need it
+    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
 
     ca_file = options.trusted_ca_file
     records = await discover_endpoints(

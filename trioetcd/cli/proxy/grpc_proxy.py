@@ -1,4 +1,4 @@
-"""`trioetcd grpc-proxy start`: from options to a proxy that runs until a signal."""
+"""Builds and runs the proxy for `trioetcd grpc-proxy start`."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from trioetcd.cli.production.certificates import CertificateMaker
 from trioetcd.cli.production.profiler import Profiler
 from trioetcd.cli.production.tcp import TcpNetwork
 from trioetcd.client.client import open_channel
+from trioetcd.client.endpoints import network as client_network
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
@@ -32,12 +33,13 @@ from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.tls.server import TlsServer
 
+_ENABLE_TLS: Final = "add --cert-file and --key-file, or --auto-tls"
 _RETRY_SECONDS: Final = 5.0
-"""Members that are away are tried again for so long, before a client hears of it."""
+"""How long a call retries unreachable members before it fails."""
 
 
 def run_grpc_proxy(options: Mapping[str, Any]) -> int:
-    """Run it to its end; return the exit code. What is wrong with its start is one line on stderr."""
+    """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
     logs_calls = options["debug"] or options["experimental_enable_grpc_logging"]
     log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"]))
     settings = ProxySettings(
@@ -66,19 +68,25 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     tls = _client_tls(options, listen, log)
     if tls is not None:
         listen = listen._replace(scheme="https")
-    urls = [listen, *(parse_urls(options["metrics_addr"]) if options["metrics_addr"] else ())]
-    # At the second one is served the same, which includes the two pages.
+    metrics_urls = _metrics_urls(options["metrics_addr"], has_tls=tls is not None)
     members = tls_of(
         options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"]
     )
     if options["cert"]:
-        _refuse_user(Path(options["cert"]))
-    chance = random.Random()  # noqa: S311 # it spreads waits
+        _reject_common_name(Path(options["cert"]))
+    jitter = random.Random()  # noqa: S311 # only for backoff jitter
     network = TcpNetwork(tls=None if tls is None else TlsServer(tls, endpoint="client", log=log))
     stop = trio.Event()
     endpoints = await _endpoints(options, log)
-    async with open_channel(endpoints, tls=members, random=chance, retry_seconds=_RETRY_SECONDS) as channel:
-        upstream = Upstream(channel, namespace=options["namespace"].encode(), random=chance)
+    async with open_channel(
+        endpoints, tls=members, random=jitter, retry_seconds=_RETRY_SECONDS, transport="grpc"
+    ) as channel:
+        upstream = Upstream(
+            channel,
+            open_http=client_network(members, has_grpc=False),
+            namespace=options["namespace"].encode(),
+            random=jitter,
+        )
         registry = Registry(
             upstream=upstream,
             own=Place(socket.gethostname(), options["advertise_client_url"] or address),
@@ -86,7 +94,8 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
             lease_seconds=options["resolver_ttl"],
             log=log,
         )
-        listeners = await network.listen(urls)
+        listeners = await network.listen([listen])
+        metrics_listeners = await network.listen(metrics_urls)
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(stop_on_signals, stop.set, log=log))
             if interval_seconds := options["endpoints_auto_sync_interval"]:
@@ -96,6 +105,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
                 await run_proxy(
                     upstream,
                     listeners=listeners,
+                    metrics_listeners=metrics_listeners,
                     settings=settings,
                     registry=registry,
                     sample_stacks=Profiler().sample if options["enable_pprof"] else None,
@@ -109,11 +119,17 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
             ServiceManager(os.environ, log=log).notify("READY=1")
 
 
+def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
+    urls = parse_urls(text) if text else ()
+    if not has_tls and any(url.is_secure for url in urls):
+        raise ConfigError(f"--metrics-addr={text} requires TLS; {_ENABLE_TLS}")
+    return urls
+
+
 async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
-    """The members, as the options or the records of a domain name them."""
     if not options["discovery_srv"]:
         return [one.strip() for one in options["endpoints"].split(",") if one.strip()]
-    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # few need it
+    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
 
     records = await discover_endpoints(
         SrvDiscovery(options["discovery_srv"].rstrip("."), options["discovery_srv_name"]),
@@ -124,29 +140,32 @@ async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
     return [str(one.url) for one in records]
 
 
-def _refuse_user(certificate: Path) -> None:
-    """Refuse a certificate with a common name, as etcd does: whoever uses the proxy would be the user of that name."""
-    from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 # it takes 50 ms
+def _reject_common_name(certificate: Path) -> None:
+    """Reject a certificate with a common name, as etcd does: every client would act as that user."""
+    from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 # the import takes 50 ms
     from cryptography.x509.oid import NameOID  # noqa: PLC0415
 
     subject = load_pem_x509_certificate(certificate.read_bytes()).subject
     if names := subject.get_attributes_for_oid(NameOID.COMMON_NAME):
         raise ConfigError(
-            f"--cert {certificate} has the common name {names[0].value!r}: with auth on, all its clients would be "
-            "that user. Give a certificate without a common name"
+            f"--cert {certificate} has the common name {names[0].value!r}: with auth enabled, all clients would be "
+            "that user. Use a certificate without a common name"
         )
 
 
 def _client_tls(options: Mapping[str, Any], listen: Url, log: Logger) -> TlsConfig | None:
-    """The TLS that clients are served with; None is clear text."""
+    """Build the TLS configuration of the listeners; None means plaintext."""
     files = {
         name: NamedFile(f"--{name}", Path(text)) if (text := options[name.replace("-", "_")]) else None
         for name in ("cert-file", "key-file", "trusted-ca-file", "client-crl-file")
     }
     certificate, key = files["cert-file"], files["key-file"]
     if (certificate is None) != (key is None):
-        raise ConfigError("--cert-file and --key-file go together; add the other one")
+        raise ConfigError("--cert-file and --key-file must be used together")
     if certificate is None and not options["auto_tls"]:
+        for name in ("trusted-ca-file", "client-crl-file"):
+            if files[name] is not None:
+                raise ConfigError(f"--{name} requires TLS; {_ENABLE_TLS}")
         return None
     tls = TlsConfig(
         own=None if certificate is None or key is None else KeyPair(certificate, key),

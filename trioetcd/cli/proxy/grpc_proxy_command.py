@@ -1,4 +1,4 @@
-"""`trioetcd grpc-proxy start`: its options, which are etcd's, and its help."""
+"""Options and help of `trioetcd grpc-proxy start`. The flags match etcd's."""
 
 from __future__ import annotations
 
@@ -12,58 +12,54 @@ from trioetcd.cli.leading import FlagsAnywhere
 from trioetcd.config.tls import TLS_VERSIONS
 
 _TEXTS: Final = (
-    ("endpoints", "127.0.0.1:2379", "The members: HOST:PORT or URL, separated by commas."),
-    ("listen-addr", "127.0.0.1:23790", "Where to serve clients."),
-    (
-        "advertise-client-url",
-        "",
-        "Where clients reach the proxy, if not at --listen-addr: they are told of no members.",
-    ),
-    ("resolver-prefix", "", "Register the proxy under these keys; clients are told of all proxies that are there."),
-    ("namespace", "", "Put this before all keys, and show no others."),
-    ("discovery-srv", "", "The domain whose SRV records name the members."),
-    ("discovery-srv-name", "", "A suffix of the service's name in those records."),
-    ("cacert", "", "Verify the members by this CA bundle."),
-    ("cert", "", "Show the members this certificate."),
-    ("key", "", "The key of --cert."),
-    ("cert-file", "", "Show clients this certificate, and serve them over TLS."),
-    ("key-file", "", "The key of --cert-file."),
-    ("trusted-ca-file", "", "Who signs clients' certificates; given, each client must have one."),
-    ("client-crl-file", "", "Clients' certificates that were revoked."),
-    ("listen-cipher-suites", "", "What TLS 1.2 may use, by Go's names, separated by commas."),
-    ("data-dir", "default.proxy", "Where --auto-tls keeps its certificate."),
-    ("metrics-addr", "", "Serve /metrics and /health at this URL too."),
+    ("endpoints", "127.0.0.1:2379", "Comma-separated member addresses (HOST:PORT or URL)."),
+    ("listen-addr", "127.0.0.1:23790", "Address to listen on for clients."),
+    ("advertise-client-url", "", "Address to return in member lists. Defaults to --listen-addr."),
+    ("resolver-prefix", "", "Register under this key prefix, and return all registered proxies in member lists."),
+    ("namespace", "", "Prefix to add to all keys."),
+    ("discovery-srv", "", "Discover members from the SRV records of this domain."),
+    ("discovery-srv-name", "", "Suffix of the SRV service name."),
+    ("cacert", "", "CA bundle for verifying the members' certificates."),
+    ("cert", "", "Client certificate to present to the members. It must not have a common name."),
+    ("key", "", "Private key for --cert."),
+    ("cert-file", "", "Server certificate. Enables TLS for clients."),
+    ("key-file", "", "Private key for --cert-file."),
+    ("trusted-ca-file", "", "Require client certificates signed by this CA bundle."),
+    ("client-crl-file", "", "Revocation list for client certificates."),
+    ("listen-cipher-suites", "", "Comma-separated TLS 1.2 cipher suites, by their Go names."),
+    ("data-dir", "default.proxy", "Directory for the --auto-tls certificate."),
+    ("metrics-addr", "", "Additional URL that serves only metrics and health checks."),
 )
 _SWITCHES: Final = (
-    ("auto-tls", "Without a --cert-file, make a certificate, and serve clients over TLS."),
-    ("insecure-discovery", "Take members without TLS from SRV records too."),
+    ("auto-tls", "Enable TLS for clients with a self-signed certificate."),
+    ("insecure-discovery", "Accept SRV records of members that do not use TLS."),
     ("insecure-skip-tls-verify", "Do not verify the members' certificates."),
-    ("experimental-serializable-ordering", "Never answer a serializable read with less than was answered before."),
+    ("experimental-serializable-ordering", "Never let a serializable read go back to an older revision."),
     ("enable-pprof", "Serve CPU profiles for `go tool pprof` at /debug/pprof/."),
-    ("debug", "Log every call, and more."),
-    ("experimental-enable-grpc-logging", "The same."),
+    ("debug", "Enable debug logging, which includes every call."),
+    ("experimental-enable-grpc-logging", "Same as --debug."),
 )
 _NUMBERS: Final = (
-    ("resolver-ttl", 0, "Seconds after which a proxy that is gone is not told of any more."),
-    ("self-signed-cert-validity", 1, "Years that the certificate of --auto-tls is valid."),
-    ("max-send-bytes", 1_572_864, "The largest request, in bytes."),
-    ("max-concurrent-streams", 2**32 - 1, "Calls that a client's connection may have open."),
+    ("resolver-ttl", 0, "TTL of the --resolver-prefix registration, in seconds."),
+    ("self-signed-cert-validity", 1, "Validity of the --auto-tls certificate, in years."),
+    ("max-send-bytes", 1_572_864, "Maximum request size in bytes."),
+    ("max-concurrent-streams", 2**32 - 1, "Maximum concurrent streams per client connection."),
 )
 _DURATIONS: Final = (
-    ("endpoints-auto-sync-interval", "0s", "How often to ask the cluster who its members are; 0 is never."),
-    ("grpc-keepalive-min-time", "5s", "How often a client may ask whether the proxy is there."),
-    ("grpc-keepalive-interval", "2h", "How often idle clients are asked; 0 is never."),
-    ("grpc-keepalive-timeout", "20s", "How long they have to answer."),
+    ("endpoints-auto-sync-interval", "0s", "Interval for refreshing endpoints from the member list; 0 disables it."),
+    ("grpc-keepalive-min-time", "5s", "Minimum interval between pings from a client."),
+    ("grpc-keepalive-interval", "2h", "Interval for pinging idle clients; 0 disables it."),
+    ("grpc-keepalive-timeout", "20s", "Time to wait for a ping response."),
 )
-_PINGS: Final = "a member that is silent while calls wait for it is asked by itself"
+_PINGS: Final = "the proxy automatically pings members that stop responding"
 _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
     "dial-keepalive-time": _PINGS,
     "dial-keepalive-timeout": _PINGS,
     "permit-without-stream": _PINGS,
-    "max-recv-bytes": "answers may have any size",
+    "max-recv-bytes": "response size is not limited",
 }
 _REFUSED: Final[Mapping[str, str]] = {
-    "experimental-leasing-prefix": "linearizable reads always go to the members; serializable ones are shared",
+    "experimental-leasing-prefix": "linearizable reads always go to the members; serializable reads are cached",
 }
 
 
@@ -74,7 +70,7 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
         command = click.option(f"--{name}", default=default, type=Duration(), show_default=True, help=text)(command)
     for name, number, text in reversed(_NUMBERS):
         command = click.option(f"--{name}", default=number, type=int, show_default=bool(number), help=text)(command)
-    for name, text in reversed(_SWITCHES):  # Go also takes --auto-tls=true
+    for name, text in reversed(_SWITCHES):  # Go also accepts --auto-tls=true
         command = click.option(f"--{name}", is_flag=False, flag_value="true", default=False, type=bool, help=text)(
             command
         )
@@ -85,36 +81,36 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.group("grpc-proxy", cls=FlagsAnywhere)
 def grpc_proxy() -> None:
-    """Serve many clients with few requests to the members of a cluster."""
+    """Reduce the load of many clients on a cluster."""
 
 
 @grpc_proxy.command("start")
 @_options
-@click.option("--tls-min-version", default="TLS1.2", type=click.Choice(TLS_VERSIONS), help="The lowest version of TLS.")
-@click.option("--tls-max-version", default="", type=click.Choice(("", *TLS_VERSIONS)), help="The highest one.")
+@click.option("--tls-min-version", default="TLS1.2", type=click.Choice(TLS_VERSIONS), help="Minimum TLS version.")
+@click.option("--tls-max-version", default="", type=click.Choice(("", *TLS_VERSIONS)), help="Maximum TLS version.")
 @click.pass_context
 def start(context: click.Context, /, **options: Any) -> None:
-    """Start it. It runs until a signal.
+    """Run the gRPC proxy until it is interrupted.
 
-    Clients that watch the same keys share one watch, those that keep a lease alive one request; serializable reads
-    may be answered with what was read within the last second.
+    The proxy coalesces watches on the same keys and keep-alives for the same lease, and caches serializable reads for
+    up to one second.
     """
     _check(options)
-    from trioetcd.cli.proxy.grpc_proxy import run_grpc_proxy  # noqa: PLC0415 # help does not need it
+    from trioetcd.cli.proxy.grpc_proxy import run_grpc_proxy  # noqa: PLC0415 # keeps --help fast
 
     context.exit(run_grpc_proxy(options))
 
 
 def _check(options: dict[str, Any]) -> None:
     refused = [name for name in _REFUSED if options.pop(_attribute(name)) not in {"", "0", "0s"}]
-    problems = [f"--{name} is not served here: {_REFUSED[name]}" for name in refused]
+    problems = [f"--{name} is not supported: {_REFUSED[name]}" for name in refused]
     if bool(options["resolver_prefix"]) != (options["resolver_ttl"] > 0):
-        problems.append("--resolver-prefix and --resolver-ttl (1 or more) go together; add the other one")
+        problems.append("--resolver-prefix and --resolver-ttl (1 or more) must be used together")
     if problems:
         raise click.UsageError("\n".join(problems))
     for name, reason in _WITHOUT_EFFECT.items():
         if options.pop(_attribute(name)):
-            click.echo(f"Warning: --{name} has no effect here: {reason}", err=True)
+            click.echo(f"Warning: --{name} has no effect: {reason}", err=True)
 
 
 def _attribute(name: str) -> str:

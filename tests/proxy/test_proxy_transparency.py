@@ -1,0 +1,257 @@
+"""Clients of the gRPC proxy see what they would see if they were connected to a member."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.node.auth.auth_calls import ask, log_in, set_up
+from tests.proxy.rig import PROGRESS, PROXY_URL, create, drain, proxied, values, watchers
+from trioetcd.api import messages as m
+from trioetcd.client import EtcdError
+from trioetcd.http11 import ClientConnection, Response
+from trioetcd.testing.cluster import MemoryCluster
+
+NO_LEADER = "^etcdserver: no leader$"
+
+
+async def http(cluster: MemoryCluster, *request: object) -> Response:
+    connection = ClientConnection(await cluster.network.host("client").dial(PROXY_URL), host="proxy")
+    try:
+        return await connection.request(*request)
+    finally:
+        await connection.aclose()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [None, m.AuthUserDeleteRequest(name="alice"), m.AuthUserRevokeRoleRequest(name="alice", role="r")],
+    ids=["enable auth", "delete user", "revoke role"],
+)
+async def test_a_watch_that_could_be_shared_is_still_authorized(autojump_clock: MockClock, change: object) -> None:
+    async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
+        [member], token = cluster.members, None
+        if change is not None:
+            await set_up(member)
+            token = await log_in(member, "alice", "apw")
+        async with proxy.stream(create(), token) as first:
+            assert not (await first.receive()).canceled
+            await (set_up(member) if change is None else ask(member, change, await log_in(member, "root", "rpw")))
+            async with proxy.stream(create(), token) as second:
+                assert (await second.receive()).canceled
+                await ask(member, m.PutRequest(key=b"a", value=b"secret"), await log_in(member, "root", "rpw"))
+                assert await drain(second) == []
+
+
+async def test_a_keep_alive_is_never_answered_from_an_earlier_one(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
+        renew = m.LeaseKeepAliveRequest(ID=7)
+        assert (await proxy.call(renew)).TTL == 0
+        await cluster.client.call(m.LeaseGrantRequest(ID=7, TTL=60))
+        assert (await proxy.call(renew)).TTL == 60
+        await cluster.client.call(m.LeaseRevokeRequest(ID=7))
+        assert (await proxy.call(renew)).TTL == 0
+        await set_up(cluster.members[0])
+        with pytest.raises(EtcdError, match="user name is empty"):
+            await proxy.call(renew)
+
+
+async def test_an_auth_change_clears_the_read_cache(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
+        [member] = cluster.members
+        await set_up(member)
+        alice, root = await log_in(member, "alice", "apw"), await log_in(member, "root", "rpw")
+        read = m.RangeRequest(key=b"a", serializable=True)
+        await proxy.call(read, alice)
+        await proxy.call(m.AuthUserRevokeRoleRequest(name="alice", role="r"), root)
+        with pytest.raises(EtcdError, match="permission denied"):
+            await proxy.call(read, alice)
+
+
+async def test_new_watches_miss_nothing_after_a_restore_to_an_older_revision(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as old:
+        [member] = cluster.members
+        await old.receive()
+        for _ in range(21):
+            await proxy.call(m.PutRequest(key=b"a"))
+        await member.kill()
+        member.wipe()
+        await member.start()
+        await member.client.put("a", "restored")
+        async with proxy.stream(create()) as new:
+            assert (await new.receive()).header.revision == 2
+            new.send(create())
+            assert (await new.receive()).header.revision == 2
+            await member.client.put("a", "next")
+            assert values(await drain(new)) == [b"next", b"next"]
+            new.send(PROGRESS)
+            assert [response.header.revision for response in await drain(new)] == [3]
+
+
+async def test_the_leases_of_one_stream_are_renewed_concurrently(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.05) as proxy:
+        leases = range(1, 501)
+        for lease in leases:
+            await ask(cluster.members[0], m.LeaseGrantRequest(ID=lease, TTL=5))
+        async with proxy.stream(m.LeaseKeepAliveRequest(ID=1)) as stream:
+            for lease in leases[1:]:
+                stream.send(m.LeaseKeepAliveRequest(ID=lease))
+            assert [(one.ID, one.TTL) for one in await drain(stream)] == [(lease, 5) for lease in leases]
+
+
+async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
+        for _ in range(2999):
+            stream.send(create())
+        assert len(await drain(stream)) == 3000
+        assert watchers(cluster) == 1
+        await cluster.client.put("a", "1")
+        assert sorted(response.watch_id for response in await drain(stream)) == list(range(3000))
+
+
+async def test_a_slow_client_catches_up_and_delays_no_other(autojump_clock: MockClock) -> None:
+    async with (
+        MemoryCluster(1) as cluster,
+        proxied(cluster) as proxy,
+        proxy.stream(create()) as slow,
+        proxy.stream(create()) as fast,
+    ):
+        await drain(fast)
+        for number in range(30):
+            await ask(cluster.members[0], m.PutRequest(key=b"a", value=bytes([number]) * 500_000))
+            assert len((await fast.receive()).events) == 1
+        metrics = (await http(cluster, "GET", "/proxy/metrics")).body
+        assert b"\netcd_grpc_proxy_watchers_coalescing_total 0\n" in metrics, "the slow one is paused, not buffered"
+        slow.send(PROGRESS)
+        *events, progress = await drain(slow)
+        assert [value[0] for value in values(events)] == list(range(30))
+        assert (progress.watch_id, progress.header.revision) == (-1, 31)
+
+
+async def test_a_progress_request_gets_the_current_revision(autojump_clock: MockClock) -> None:
+    async with (
+        MemoryCluster(1) as cluster,
+        proxied(cluster) as proxy,
+        proxy.stream(create(b"z", start_revision=1000)),
+        proxy.stream(create()) as stream,
+    ):
+        await drain(stream)
+        await cluster.client.put("unwatched", "1")
+        stream.send(PROGRESS)
+        assert [(response.watch_id, response.header.revision) for response in await drain(stream)] == [(-1, 2)]
+
+
+async def test_progress_notifications_reach_watches_that_asked_and_were_idle(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
+        stream.send(create(progress_notify=True))
+        stream.send(create(progress_notify=True, filters=[int(m.FilterType.NOPUT)]))
+        stream.send(create(progress_notify=True, start_revision=1000))
+        await drain(stream)
+        await cluster.client.put("a", "1")
+        for notified in ([2], [1, 2]):
+            await drain(stream)
+            list(cluster.members[0].parts.machine.watch_hub.notify_progress())
+            assert sorted(response.watch_id for response in await drain(stream)) == notified
+
+
+async def test_large_responses_are_fragmented_on_request(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, max_request_bytes=300_000) as cluster, proxied(cluster) as proxy:
+        for number in range(5):
+            await ask(cluster.members[0], m.PutRequest(key=b"a%d" % number, value=bytes(250_000)))
+        async with proxy.stream(create(range_end=b"b", prev_kv=True, fragment=True)) as stream:
+            await stream.receive()
+            await cluster.client.delete("a", prefix=True)
+            assert [(len(one.events), one.fragment) for one in await drain(stream)] == [(3, True), (2, False)]
+
+
+async def test_require_leader_is_honored(autojump_clock: MockClock) -> None:
+    async with (
+        MemoryCluster(2) as cluster,
+        proxied(cluster) as proxy,
+        proxy.stream(create(), requires_leader=True) as strict,
+        proxy.stream(create()) as patient,
+        proxy.stream(
+            m.LeaderRequest(name=b"e"), requires_leader=True, grpc_path="/v3electionpb.Election/Observe"
+        ) as observer,
+    ):
+        await drain(strict)
+        cluster.partition([0], [1])
+        for stream in (strict, observer):
+            with pytest.raises(EtcdError, match=NO_LEADER):
+                await drain(stream, 15)
+        for request in (m.RangeRequest(key=b"a", serializable=True), m.PutRequest(key=b"a"), create()):
+            with pytest.raises(EtcdError, match=NO_LEADER), trio.fail_after(0.5):
+                await proxy.call(request, requires_leader=True)
+        patient.send(create())
+        assert [response.created for response in await drain(patient, 5)] == [True, True]
+        cluster.heal()
+        await (await cluster.wait_leader()).client.put("a", "1")
+        assert values(await drain(patient)) == [b"1", b"1"]
+
+
+@pytest.mark.parametrize("requires_leader", [False, True])
+async def test_watches_leave_a_partitioned_member(autojump_clock: MockClock, requires_leader: bool) -> None:
+    async with (
+        MemoryCluster(3) as cluster,
+        proxied(cluster) as proxy,
+        proxy.stream(create(), requires_leader=requires_leader) as stream,
+    ):
+        await stream.receive()
+        cluster.isolate(cluster.members[0])
+        await trio.sleep(10)
+        await cluster.members[1].client.put("a", "1")
+        assert values(await drain(stream)) == [b"1"]
+
+
+async def test_a_compaction_cancels_only_the_watches_that_it_overtook(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
+        await stream.receive()
+        for _ in range(5):
+            await cluster.client.put("unwatched", "")
+        await cluster.client.call(m.CompactionRequest(revision=5))
+        stream.send(create())
+        await stream.receive()
+        cluster.network.drop_connections("proxy", "m0")
+        await cluster.client.put("a", "1")
+        seen = [(one.watch_id, one.compact_revision, len(one.events)) for one in await drain(stream)]
+        assert seen == [(0, 5, 0), (1, 0, 1)]
+
+
+async def test_a_new_watch_fails_when_no_member_is_reachable(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as old:
+        [member] = cluster.members
+        await old.receive()
+        await member.kill()
+        with pytest.raises(EtcdError, match="cannot connect"), trio.fail_after(10):
+            await proxy.call(create())
+        await member.start()
+        await member.client.put("a", "1")
+        assert values(await drain(old, 3)) == [b"1"]
+
+
+async def test_an_oversized_token_does_not_break_the_shared_connection(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster):
+        await set_up(cluster.members[0])
+        response = await http(cluster, "POST", "/v3/kv/put", [(b"Authorization", b"\xff" * 60_000)], b'{"key":"YQ=="}')
+        assert b"invalid auth token" in response.body
+
+
+async def test_metrics_include_the_members(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster, proxied(cluster):
+        text = (await http(cluster, "GET", "/metrics")).body
+        families = [line.split()[2] for line in text.splitlines() if line.startswith(b"# TYPE")]
+        assert {b"etcd_server_has_leader", b"etcd_grpc_proxy_cache_hits_total"} <= set(families)
+        assert len(families) == len(set(families))
+        await cluster.members[0].kill()
+        assert (await http(cluster, "GET", "/metrics")).status == 503
+        assert (await http(cluster, "GET", "/proxy/metrics")).status == 200
+
+
+async def test_the_proxy_is_healthy_with_auth_enabled(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(2, bcrypt_cost=4) as cluster, proxied(cluster):
+        await set_up(cluster.members[0])
+        assert (await http(cluster, "GET", "/health")).status == 200
+        await cluster.members[1].kill()
+        await trio.sleep(5)
+        assert (await http(cluster, "GET", "/health")).status == 503

@@ -1,0 +1,302 @@
+"""The upstream half of watch coalescing: one stream to a member for all clients that have the same credentials.
+
+    WatchSession (a client's stream) --> Watcher --> Broadcast (a watch on the member) --> Broadcaster (its stream)
+
+Every new watcher starts with its own broadcast, so the member checks its permissions, validates it and chooses its
+starting revision. The proxy decides none of these. A broadcast then merges into another one for the same keys as soon
+as that cannot skip an event. Each watcher tracks its own next revision and drops duplicates.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.grpc_watches import OpenMessages
+from trioetcd.node.calls import CallContext
+from trioetcd.node.parking import Signal
+from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
+from trioetcd.storage.mvcc.watch_delivery import SharedEvent
+from trioetcd.storage.mvcc.watchers import INVALID_ID
+
+if TYPE_CHECKING:
+    from trioetcd.proxy.watches import WatchSession
+
+_ELECTION_SECONDS: Final = 2.0
+"""How long established watches look for a member with a leader. This lets them survive an ordinary election."""
+_UNREACHABLE_SECONDS: Final = 5.0
+"""How long new watches, and streams that require a leader, wait while no member is reachable."""
+_PROGRESS_RETRY_SECONDS: Final = 0.5
+"""etcd silently drops a progress request while any watch on the stream is catching up."""
+
+
+class Topic(NamedTuple):
+    """Watchers with equal topics can share a broadcast."""
+
+    key: bytes
+    range_end: bytes
+    filters: frozenset[int]
+
+
+class Watcher:
+    """One watch of one client."""
+
+    def __init__(self, session: WatchSession, request: m.WatchCreateRequest) -> None:
+        self.session = session
+        self.request = request
+        # Members notify only idle watches of progress, so in that case they must apply the filters themselves.
+        self.topic = Topic(
+            request.key, request.range_end, frozenset(request.filters if request.progress_notify else ())
+        )
+        self.is_created = False
+        self.id = INVALID_ID
+        self.next_revision = request.start_revision  # all earlier events are queued; 0 until the member has chosen
+        self.broadcast: Broadcast | None = None  # None while paused
+
+
+class Broadcast:
+    """One watch on the member."""
+
+    def __init__(self, topic: Topic, next_revision: int) -> None:
+        self.topic = topic
+        self.next_revision = next_revision  # never above that of any of its watchers
+        self.id: int | None = None  # set when the member confirms it on the current stream
+        self.by_session: dict[WatchSession, dict[Watcher, None]] = {}
+
+    def add(self, watchers: Sequence[Watcher]) -> None:
+        for watcher in watchers:
+            watcher.broadcast = self
+            self.by_session.setdefault(watcher.session, {})[watcher] = None
+
+    @property
+    def watchers(self) -> list[Watcher]:
+        return [watcher for watchers in self.by_session.values() for watcher in watchers]
+
+    @property
+    def coalesced(self) -> int:
+        """The number of watches that this broadcast saves the member."""
+        return sum(map(len, self.by_session.values())) - 1
+
+
+class Broadcaster:
+    """Maintains the broadcasts of `sessions` on one stream, and resumes them on another member if it breaks."""
+
+    def __init__(self, upstream: Upstream, context: CallContext) -> None:
+        self._upstream = upstream
+        self._context = context
+        self.scope = trio.CancelScope()
+        self.sessions: dict[WatchSession, None] = {}
+        self.broadcasts: dict[Broadcast, None] = {}  # in creation order, which is the order of the responses
+        self.header = m.ResponseHeader()  # of the latest response
+        self.responses_coalesced = 0
+        self._stream: OpenMessages | None = None
+        self._responses = 0
+        self._unconfirmed: deque[Broadcast] = deque()
+        self._confirmed: dict[int, Broadcast] = {}
+        self._merge_targets: dict[Topic, Broadcast] = {}
+        self._progress_unsent: dict[WatchSession, None] = {}
+        self._progress_sent: dict[WatchSession, None] = {}
+        self._progress_requested = Signal()
+        self._progress_received = Signal()
+
+    # -- requests from sessions
+
+    def subscribe(self, watchers: Sequence[Watcher], start_revision: int = 0) -> None:
+        """Start a broadcast for watchers of one topic, by default at the lowest revision that they need."""
+        broadcast = Broadcast(watchers[0].topic, start_revision or min(one.next_revision for one in watchers))
+        broadcast.add(watchers)
+        self.broadcasts[broadcast] = None
+        self._create(broadcast)
+
+    def unsubscribe(self, watcher: Watcher) -> None:
+        broadcast, watcher.broadcast = watcher.broadcast, None
+        if broadcast is None:
+            return
+        siblings = broadcast.by_session[watcher.session]
+        del siblings[watcher]
+        if not siblings:
+            del broadcast.by_session[watcher.session]
+        if not broadcast.by_session:
+            self._close(broadcast)
+
+    def request_progress(self, session: WatchSession) -> None:
+        self._progress_unsent[session] = None
+        self._progress_requested.set()
+
+    def remove(self, session: WatchSession) -> None:
+        for sessions in (self.sessions, self._progress_unsent, self._progress_sent):
+            sessions.pop(session, None)
+
+    # -- the stream
+
+    async def run(self) -> None:
+        """Keep a stream open until `scope` is cancelled."""
+        with self.scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._forward_progress_requests)
+                while True:
+                    await self._find_member_and_follow()
+
+    async def _find_member_and_follow(self) -> None:
+        """Try the members in turn; return when a stream that worked has ended."""
+        backoff, started, responses = Backoff(self._upstream.random), trio.current_time(), self._responses
+        requires_leader = True  # preferred for all clients, because a partitioned member would just stay silent
+        while True:
+            errors: dict[str, ApiError] = {}
+            while (url := next((one for one in self._upstream.urls if one not in errors), None)) is not None:
+                error = errors[url] = await self._follow(url, requires_leader=requires_leader)
+                if self._responses > responses:
+                    await trio.sleep(Backoff(self._upstream.random).next_seconds())
+                    return
+            waited, no_leader = trio.current_time() - started, ApiError.of(ErrorKind.NO_LEADER)
+            if no_leader in errors.values():
+                if waited >= _ELECTION_SECONDS or not responses:
+                    requires_leader = self._context.require_leader
+                    for session in list(self.sessions) if requires_leader else ():
+                        session.fail(no_leader)
+            elif waited >= _UNREACHABLE_SECONDS:
+                for session in list(self.sessions):
+                    if self._context.require_leader or session.has_pending_requests:
+                        session.fail(error)
+            await trio.sleep(backoff.next_seconds())
+
+    async def _follow(self, url: str, *, requires_leader: bool) -> ApiError:
+        """Dispatch one member's responses, and return the error that ended its stream."""
+        context = self._context._replace(require_leader=requires_leader)
+        try:
+            async with self._upstream.open_watch(url, context) as self._stream:
+                for broadcast in self.broadcasts:
+                    self._create(broadcast)
+                while (response := await self._stream.receive()) is not None:
+                    self._responses += 1
+                    self._dispatch(response)
+            error = ApiError.of(ErrorKind.STOPPED)
+        except STREAM_ERRORS as failure:
+            error = to_api_error(failure)
+        self._stream = None
+        if error.code is Code.RESOURCE_EXHAUSTED and self._unconfirmed:
+            # A request exceeded the member's size limit. Resending it would break the stream for every client again.
+            largest = max(self._unconfirmed, key=lambda one: sum(map(len, one.topic)))
+            for session in list(largest.by_session):
+                session.fail(error)
+        for broadcast in self.broadcasts:
+            broadcast.id = None
+        self._unconfirmed.clear()
+        self._confirmed.clear()
+        self._merge_targets.clear()
+        return error
+
+    async def _forward_progress_requests(self) -> None:
+        """Keep one request in flight at a time, so that no session gets a revision from before its own request."""
+        while True:
+            with trio.move_on_after(_PROGRESS_RETRY_SECONDS if self._progress_sent else float("inf")):
+                await self._progress_requested.wait()
+            self._progress_sent |= self._progress_unsent
+            self._progress_unsent.clear()
+            if self._progress_sent:
+                self._progress_received.clear()
+                self._send(m.WatchRequest(progress_request=m.WatchProgressRequest()))
+                with trio.move_on_after(_PROGRESS_RETRY_SECONDS):
+                    await self._progress_received.wait()
+
+    def _send(self, request: m.WatchRequest) -> None:
+        if self._stream is not None:
+            namespace = self._upstream.namespace
+            self._stream.send(request if namespace is None else namespace.enter(request))
+
+    def _create(self, broadcast: Broadcast) -> None:
+        if self._stream is None:
+            return
+        request = m.WatchCreateRequest(
+            key=broadcast.topic.key,
+            range_end=broadcast.topic.range_end,
+            filters=sorted(broadcast.topic.filters),
+            start_revision=broadcast.next_revision,
+            progress_notify=True,
+            prev_kv=True,
+        )
+        self._unconfirmed.append(broadcast)
+        self._send(m.WatchRequest(create_request=request))
+
+    def _close(self, broadcast: Broadcast) -> list[Watcher]:
+        """Cancel a broadcast and return its watchers, unsubscribed."""
+        watchers = broadcast.watchers
+        for watcher in watchers:
+            watcher.broadcast = None
+        broadcast.by_session.clear()
+        self.broadcasts.pop(broadcast, None)
+        if self._merge_targets.get(broadcast.topic) is broadcast:
+            del self._merge_targets[broadcast.topic]
+        if broadcast.id is not None and self._confirmed.pop(broadcast.id, None) is not None:
+            self._send(m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=broadcast.id)))
+        return watchers
+
+    # -- responses from the member
+
+    def _dispatch(self, response: m.WatchResponse) -> None:
+        header = response.header or m.ResponseHeader()
+        if header.revision:
+            self.header = header
+            self._upstream.observe(header)
+        if response.created:
+            broadcast = self._unconfirmed.popleft()
+            if response.canceled:
+                self._handle_canceled(broadcast, header, response)
+            else:
+                self._handle_created(broadcast, header, response.watch_id)
+        elif response.watch_id == INVALID_ID:
+            self._progress_sent = {one: None for one in self._progress_sent if not one.maybe_report_progress(header)}
+            self._progress_received.set()
+        elif response.watch_id in self._confirmed:
+            handle = self._handle_canceled if response.canceled else self._handle_events
+            handle(self._confirmed[response.watch_id], header, response)
+
+    def _handle_created(self, broadcast: Broadcast, header: m.ResponseHeader, watch_id: int) -> None:
+        present = header.revision + 1
+        broadcast.id = watch_id
+        broadcast.next_revision = broadcast.next_revision or present
+        self._confirmed[watch_id] = broadcast
+        for watcher in broadcast.watchers:
+            if not watcher.is_created:
+                watcher.session.handle_created(watcher, header)
+        if not broadcast.by_session:
+            self._close(broadcast)
+        elif broadcast.next_revision > present:
+            # A watch that starts in the future would block progress requests for every client on the stream.
+            self.subscribe(self._close(broadcast), present)
+        elif broadcast.next_revision == present:  # an earlier revision may still turn out to be compacted
+            self._maybe_merge(broadcast)
+
+    def _handle_canceled(self, broadcast: Broadcast, header: m.ResponseHeader, response: m.WatchResponse) -> None:
+        unaffected = []
+        for watcher in self._close(broadcast):
+            if 0 < response.compact_revision <= watcher.next_revision:
+                unaffected.append(watcher)
+            elif watcher.session in self.sessions:
+                watcher.session.handle_canceled(watcher, header, response)
+        if unaffected:
+            self.subscribe(unaffected)
+
+    def _handle_events(self, broadcast: Broadcast, header: m.ResponseHeader, response: m.WatchResponse) -> None:
+        """Fan out events, or a progress notification if there are none."""
+        if self._upstream.namespace is not None:
+            self._upstream.namespace.strip(response)
+        events = tuple(SharedEvent(event.kv, event.prev_kv) for event in response.events if event.kv is not None)
+        size_bytes = sum(event.size_bytes for event in events)
+        broadcast.next_revision = (events[-1].mod_revision if events else header.revision) + 1
+        self.responses_coalesced += broadcast.coalesced if events else 0
+        for session, watchers in list(broadcast.by_session.items()):
+            session.handle_events(list(watchers), header, events, size_bytes)
+        if broadcast.by_session:
+            self._maybe_merge(broadcast)
+
+    def _maybe_merge(self, broadcast: Broadcast) -> None:
+        target = self._merge_targets.setdefault(broadcast.topic, broadcast)
+        if target is not broadcast and target.next_revision <= broadcast.next_revision:
+            target.add(self._close(broadcast))
