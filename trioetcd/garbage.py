@@ -1,27 +1,49 @@
-"""Settings of the cyclic garbage collector for a process that runs for a long time.
+"""Tunes the cyclic garbage collector for a long-running server.
 
-The objects that a member creates at its start live until it ends, so scanning them again finds nothing: with 90,000
-objects a scan took up to 87 milliseconds, and every request waited. And a burst of 64 requests holds more young objects
-than Python's first threshold of 700 at once, which caused 40 collections a second. Measured with puts and transactions
-at 64 connections: 4 % of the time went into collections before, 0.3 % now.
+Collection is disabled during startup, and the objects created by then are frozen, since they live until exit. The young
+generation is larger than Python's default, which one burst of requests would exceed. The middle generation is collected
+more often than by default, which limits a scan to 30,000 objects (3 to 18 ms).
 
-Every third collection includes the middle generation, instead of every twelfth by default. So it scans up to 30,000
-objects, in 3 to 18 milliseconds, where 120,000 took up to 59. A full collection looks at all that lives, which takes
-over a second with 10,000 watches, long enough to lose the leadership, and finds next to nothing, as connections leave
-no cycles behind. So it comes after some forty million new objects, instead of one. (Python 3.14, which collects in
-increments, ignores the last number.)
-
-While modules are imported and a member starts, nothing is collected: that took 60 of a start's 450 ms.
+A full collection scans every live object. With 10,000 watch streams that can take long enough to lose leadership, and
+it frees almost nothing, because connections leave no cycles behind. It is therefore due only after some 40 million new
+objects, and `FullCollections` defers it further while the heap is large and not growing.
 """
 
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 THRESHOLDS: Final = (10_000, 1, 2_000)
+_SMALL_HEAP_BLOCKS: Final = 500_000
+_GROWTH_MAX: Final = 1.5
+_CHECK_INTERVAL: Final = 100
+_DEFERRED_MAX: Final = 100 * THRESHOLDS[2]
+"""A few cycles can hold large buffers without a visible rise in the block count, so deferral is not unlimited."""
+
+
+class FullCollections:
+    """A `gc.callbacks` entry that defers a due full collection of a large heap until the heap has grown by half."""
+
+    def __init__(self) -> None:
+        self._baseline_blocks = sys.maxsize  # the smallest heap seen since the collection became due
+
+    def __call__(self, phase: str, info: dict[str, int]) -> None:
+        if phase != "stop":
+            return
+        if info["generation"] == 2:
+            self._baseline_blocks = sys.maxsize
+            gc.set_threshold(*THRESHOLDS)
+            return
+        young, middle, full = gc.get_threshold()
+        if 0 < gc.get_count()[2] == full < _DEFERRED_MAX:  # Python collects once the count exceeds the threshold
+            blocks = sys.getallocatedblocks()
+            self._baseline_blocks = min(self._baseline_blocks, blocks)
+            if _SMALL_HEAP_BLOCKS < blocks < self._baseline_blocks * _GROWTH_MAX:
+                gc.set_threshold(young, middle, full + _CHECK_INTERVAL)
 
 
 @contextmanager
@@ -37,10 +59,9 @@ def paused() -> Iterator[None]:
 
 
 def settle() -> None:
-    """Exclude all present objects from further collections, and make these rarer. Call it once, when the member is up.
-
-    Of 55,726 objects 99 were garbage.
-    """
+    """Freeze all existing objects and apply the settings above. Call this once, after startup."""
     gc.freeze()
+    if not any(isinstance(callback, FullCollections) for callback in gc.callbacks):
+        gc.callbacks.append(FullCollections())
     gc.set_threshold(*THRESHOLDS)
     gc.enable()

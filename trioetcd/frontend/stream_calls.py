@@ -62,7 +62,7 @@ _ManyAnswersMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
     """Find the function that opens calls of a streaming RPC; None when no service serves it."""
-    method = services.method(rpc)
+    method: Any = services.method(rpc)
     if method is None:
         return None
     if isinstance(method, OpensCalls):

@@ -41,7 +41,7 @@ class Responses:
         self.streams: Final[dict[int, Stream]] = {}
         self.unsent_bytes = 0  # of all streams, which wait for windows
         self.outgoing_bytes = 0  # of large answers, which `take_output` will hand over
-        self.output: list[bytes] = []  # which `take_output` will hand over
+        self.output: list[bytes | memoryview] = []  # which `take_output` will hand over
         self._sent_frames = 1  # of headers and data
         self._pings = b""  # answers to PINGs that are held back
         self._looks_at_pings = 0  # for which they were
@@ -56,7 +56,7 @@ class Responses:
     def take_output(self) -> bytes:
         """Take the bytes to be sent now."""
         output = self.output
-        data = output[0] if len(output) == 1 else b"".join(output)
+        data = b"".join(output)
         output.clear()
         self.outgoing_bytes = 0
         return data
@@ -228,7 +228,7 @@ class Responses:
                 if self._window <= 0:
                     self._starved[stream] = None
                 return
-            self.output.append(b"".join((size.to_bytes(3), b"\0\0", name, piece[:size])))
+            self.output += (size.to_bytes(3), _DATA_HEAD, name, piece[:size])
             self._sent_frames += 1
             self._window -= size
             stream.credit -= size

@@ -36,14 +36,15 @@ class AnswerEncoder:
     """Encodes answers as gRPC's messages. The one that many watchers are sent in a row is encoded once."""
 
     def __init__(self) -> None:
-        self._last: tuple[object, ...] = ()
+        self._last: WatchMessage | None = None
         self._encoded = b""
 
     def encode(self, answer: object) -> bytes:
         """One answer, with its prefix."""
         if not isinstance(answer, WatchMessage) or not answer.delivery.events:
             return frame_message(protobuf(answer))
-        if answer == self._last:
+        last = self._last
+        if last is not None and answer.delivery == last.delivery and answer.header.raft_term == last.header.raft_term:
             return self._encoded
         encoded = frame_message(protobuf(answer))
         if len(encoded) <= _KEPT_BYTES_MAX:

@@ -1,0 +1,37 @@
+"""Full garbage collections are deferred while a large heap is stable."""
+
+from __future__ import annotations
+
+import gc
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import gc, sys
+from trioetcd import garbage
+
+def full_collections_during(leak):
+    before, recent = gc.get_stats()[2]["collections"], []
+    for _ in range(1000):
+        recent = [[] for _ in range(1000)]
+        if leak:
+            recent.append(recent)
+    return gc.get_stats()[2]["collections"] - before
+
+live = [[] for _ in range(int(sys.argv[1]))]
+garbage.THRESHOLDS = (100, 1, 200)
+garbage.settle()
+gc.collect()
+print(full_collections_during(leak=False) > 0, full_collections_during(leak=True) > 0)
+"""
+
+
+@pytest.mark.skipif(not gc.get_threshold()[2], reason="this Python collects incrementally")
+@pytest.mark.parametrize(("live_objects", "expected"), [(0, "True True"), (600_000, "False True")])
+def test_a_large_heap_is_collected_only_when_it_grows(live_objects: int, expected: str) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, str(live_objects)], capture_output=True, text=True, check=True
+    )
+    assert (done.stdout.strip(), done.stderr) == (expected, "")
