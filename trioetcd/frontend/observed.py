@@ -12,7 +12,7 @@ from trioetcd.frontend.unary_calls import InlineCall
 class ObservedCall(InlineCall):
     """Stands before a wire's own class of inline calls, and tells the monitor how each call ended."""
 
-    _started = 0.0
+    _started = (0.0, "")
 
     def find_traceparent(self) -> bytes | None:
         """The trace that the client says its call is a part of."""
@@ -21,7 +21,7 @@ class ObservedCall(InlineCall):
     def begin(self) -> bool:
         """Start the call, and the clock. The monitor reads the fields of the response, so it must not be encoded."""
         self._context = self._context._replace(encoding=None)
-        self._started = self._rpc.now()
+        self._started = self._rpc.start_observing(self._context)
         return super().begin()
 
     def answer(self, response: object) -> None:

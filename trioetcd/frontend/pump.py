@@ -91,7 +91,7 @@ class StreamRpc:
         calls, monitor = self._calls, self._calls.monitor
         if monitor is None or not monitor.observes(self._rpc):
             return calls.handled
-        started = monitor.clock()
+        started = monitor.start(context)
 
         def end(code: int) -> None:
             calls.handled(code)

@@ -17,6 +17,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.refusals import deadline_exceeded, unimplemented
 from trioetcd.metrics import CallMonitor, RpcCalls
+from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Later, WouldBlock
 
 _OK: Final = int(Code.OK)
@@ -45,13 +46,13 @@ class UnaryRpc:
         """True if every call is looked at (`frontend/observed.py`)."""
         return self._monitor is not None and self._monitor.observes(self._rpc)
 
-    def now(self) -> float:
-        """The monitor's time."""
+    def start_observing(self, context: CallContext) -> CallStart:
+        """Return the `started` argument for reporting the call."""
         assert self._monitor is not None, "only what is observed is timed"
-        return self._monitor.clock()
+        return self._monitor.start(context)
 
     def tell(
-        self, message: object, context: CallContext, *, started: float, code: int, response: object = None
+        self, message: object, context: CallContext, *, started: CallStart, code: int, response: object = None
     ) -> None:
         """Tell the monitor how a call ended."""
         assert self._monitor is not None, "only what is observed is told of"
@@ -77,7 +78,7 @@ class UnaryRpc:
         self, monitor: CallMonitor, call: Awaitable[object], message: object, context: CallContext
     ) -> object:
         """Await a call, and tell the monitor of it."""
-        started = monitor.clock()
+        started = monitor.start(context)
         code, response = int(Code.CANCELED), None
         try:
             response = await call

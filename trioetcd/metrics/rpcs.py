@@ -8,7 +8,7 @@ it: a fraction of a millisecond a scrape, where families of Prometheus' client t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain
 from typing import Any, Final, Protocol
 
@@ -42,12 +42,15 @@ _HELP: Final = {
 }
 
 
+CallStart = tuple[float, str]
+"""The time at which a call started, and its user at that time."""
+
+
 class CallMonitor(Protocol):
     """Looks at single calls."""
 
-    @property
-    def clock(self) -> Callable[[], float]:
-        """The clock that calls are timed with."""
+    def start(self, context: Any) -> CallStart:
+        """Capture the state that `ended` and `stream_ended` need, before the call can change it."""
         ...
 
     def observes(self, rpc: Rpc) -> bool:
@@ -55,12 +58,12 @@ class CallMonitor(Protocol):
         ...
 
     def ended(
-        self, rpc: Rpc, message: Any, context: Any, *, started: float, code: int, response: object = None
+        self, rpc: Rpc, message: Any, context: Any, *, started: CallStart, code: int, response: object = None
     ) -> None:
         """A call has ended."""
         ...
 
-    def stream_ended(self, rpc: Rpc, context: Any, *, started: float, code: int) -> None:
+    def stream_ended(self, rpc: Rpc, context: Any, *, started: CallStart, code: int) -> None:
         """A stream has ended, which may last for any time."""
         ...
 

@@ -132,7 +132,7 @@ async def test_the_audit_log_has_what_comes_over_the_v2_api(autojump_clock: Mock
         await connection.aclose()
         lines = [json.loads(line) for line in member.audit]
     assert [(line["method"], line["user"], line["request"], line["code"]) for line in lines] == [
-        ("PUT /v2", "ann", {"path": "/v2/keys/a"}, "201"),
+        ("PUT /v2", "", {"path": "/v2/keys/a"}, "201"),
         ("DELETE /v2", "", {"path": "/v2/keys/b"}, "404"),
     ]
     assert "hidden" not in json.dumps(lines)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 from trioetcd.api.json_encode import quote
 from trioetcd.frontend.heads import JSON, TEXT, Cors
@@ -12,6 +13,7 @@ from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import Caller
 from trioetcd.storage.v2.errors import V2Error
 
+READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 BODY_BYTES_MAX = 10 << 20
 """Go's limit for forms."""
 
@@ -19,14 +21,21 @@ BODY_BYTES_MAX = 10 << 20
 class Answerer:
     """Sends whole answers. `cluster` is the field that most of them have.
 
-    `statuses` are those of requests that are audited, until their handler takes them out.
+    `statuses` and `users` hold the status and verified user of each audited request until it has been recorded.
     """
 
     def __init__(self, *, cors: Cors, cluster_id: int, is_audited: bool = False) -> None:
         self._cors = cors
         self.cluster: HeaderList = ((b"X-Etcd-Cluster-Id", b"%x" % cluster_id),)
         self.statuses: dict[Request, int] = {}
+        self.users: dict[Request, str] = {}
         self._is_audited = is_audited
+
+    def caller_of(self, request: Request, context: CallContext) -> Caller:
+        """Return the unverified credentials of a request."""
+        is_recorded = self._is_audited and request.method not in READ_METHODS
+        on_verified = partial(self.users.__setitem__, request) if is_recorded else None
+        return Caller(request.headers.get(b"authorization", b""), context.http_certificate_user, on_verified)
 
     def head(self, request: Request, status: int, fields: HeaderList) -> bytes:
         """An encoded head."""
@@ -36,7 +45,7 @@ class Answerer:
         self, connection: ServerConnection, request: Request, status: int, fields: HeaderList, body: bytes
     ) -> None:
         """Answer."""
-        if self._is_audited:
+        if self._is_audited and request.method not in READ_METHODS:
             self.statuses[request] = status
         await connection.respond_prepared(self.head(request, status, fields), body)
 
@@ -59,11 +68,6 @@ class Answerer:
         """Answer 405; `allow` names the methods that there are."""
         fields = ((b"Allow", allow.encode()), *TEXT) if allow else TEXT
         await self.send(connection, request, 405, fields, b"Method Not Allowed\n")
-
-
-def caller_of(request: Request, context: CallContext) -> Caller:
-    """Identify the caller of a request, as far as the v2 API asks."""
-    return Caller(request.headers.get(b"authorization", b""), context.http_certificate_user)
 
 
 async def read_body(connection: ServerConnection) -> bytes:

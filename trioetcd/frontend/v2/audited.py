@@ -2,40 +2,45 @@
 
 from __future__ import annotations
 
-from typing import Final
+from http import HTTPStatus
 
 from trioetcd.frontend.limited import Handler
-from trioetcd.frontend.v2.answers import Answerer, caller_of
+from trioetcd.frontend.v2.answers import READ_METHODS, Answerer
 from trioetcd.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.audit import AuditLog
+from trioetcd.node.monitoring.subjects import truncate
 from trioetcd.node.v2.auth import basic_credentials
-
-_READS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
 class AuditedHandler:
-    """A handler, and a record of what was answered."""
+    """Wraps a handler and writes an audit record for each request that may write."""
 
     def __init__(self, handler: Handler, *, answerer: Answerer, audit: AuditLog) -> None:
         self.is_stream = handler.is_stream
         self._handler = handler
-        self._statuses = answerer.statuses
+        self._answerer = answerer
         self._audit = audit
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        """Answer, and record it. One whose client is gone has no status, and may have had its effect."""
+        """Serve a request and record it. If the client disconnects, there is no status, but the write may apply."""
         try:
             await self._handler.handle(connection, request, context)
         finally:
-            status = self._statuses.pop(request, None)
-            if request.method not in _READS:
-                authorization, certificate_user = caller_of(request, context)
-                credentials = basic_credentials(authorization)
-                self._audit.record(
-                    method=f"{request.method} /v2",
-                    user=credentials[0] if credentials is not None else certificate_user or "",
-                    remote=context.remote,
-                    request={"path": request.path},
-                    outcome="no answer" if status is None else str(status),
-                )
+            if request.method not in READ_METHODS:
+                self._record(request, context)
+
+    def _record(self, request: Request, context: CallContext) -> None:
+        status = self._answerer.statuses.pop(request, None)
+        user = self._answerer.users.pop(request, "")
+        credentials = basic_credentials(request.headers.get(b"authorization", b""))
+        claimed = context.http_certificate_user if credentials is None else credentials.name
+        is_trusted = user or (status is not None and status < HTTPStatus.BAD_REQUEST)
+        self._audit.record(
+            method=f"{truncate(request.method)} /v2",
+            user=user,
+            remote=context.remote,
+            request={"path": request.path if is_trusted else truncate(request.path)},
+            outcome="no answer" if status is None else str(status),
+            **({"claimed_user": truncate(claimed)} if claimed and not user else {}),
+        )

@@ -8,7 +8,7 @@ from typing import Final
 from trioetcd.api.json_encode import quote
 from trioetcd.frontend.heads import JSON
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, caller_of, read_body
+from trioetcd.frontend.v2.answers import Answerer, read_body
 from trioetcd.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import V2Auth
@@ -42,7 +42,7 @@ class AuthHandler:
             await answerer.refuse_method(connection, request, methods)
             return
         is_open = kind == "enable" and request.method == "GET"
-        if not (is_open or await self._auth.is_root(caller_of(request, context))):
+        if not (is_open or await self._auth.is_root(self._answerer.caller_of(request, context))):
             await answerer.refuse(connection, request, 401, "Insufficient credentials")
             return
         try:

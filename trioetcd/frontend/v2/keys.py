@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.frontend.heads import JSON
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, caller_of, read_body
+from trioetcd.frontend.v2.answers import Answerer, read_body
 from trioetcd.frontend.v2.encoding import NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
 from trioetcd.http11 import HeaderList, Request, ServerConnection
@@ -103,7 +103,7 @@ class KeysHandler:
             except ValueError as error:
                 raise V2Error(V2ErrorKind.INVALID_FORM, str(error).encode()) from error
             asked = parse(request, body, now=self._keys.now())
-            await self._check_access(caller_of(request, context), asked.change)
+            await self._check_access(self._answerer.caller_of(request, context), asked.change)
             if request.method in {"GET", "HEAD"}:
                 await self._read(connection, request, asked)
                 return

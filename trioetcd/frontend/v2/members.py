@@ -16,7 +16,7 @@ from trioetcd.api.go_url import BadPeerUrls, normalise_peer_urls
 from trioetcd.api.json_encode import quote
 from trioetcd.frontend.heads import TEXT
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, caller_of, read_body
+from trioetcd.frontend.v2.answers import Answerer, read_body
 from trioetcd.http11 import Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.v2.services import V2Services
@@ -55,7 +55,9 @@ class MembersHandler:
         if request.method not in _METHODS.split(","):
             await answerer.refuse_method(connection, request, _METHODS)
             return
-        if request.method != "GET" and not await self._services.auth.is_root(caller_of(request, context)):
+        if request.method != "GET" and not await self._services.auth.is_root(
+            self._answerer.caller_of(request, context)
+        ):
             await answerer.refuse(connection, request, 401, "Insufficient credentials")
             return
         rest = decode_path(request.path).removeprefix(PREFIX).removeprefix("/")

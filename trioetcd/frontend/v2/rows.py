@@ -42,7 +42,10 @@ def v2_rows(services: V2Services, *, cors: Cors, audit: AuditLog | None = None) 
     if audit is None:
         return rows
     return {
-        path: row._replace(handler=AuditedHandler(row.handler, answerer=answerer, audit=audit))
+        path: row._replace(
+            handler=AuditedHandler(row.handler, answerer=answerer, audit=audit),
+            waiting=row.waiting and AuditedHandler(row.waiting, answerer=answerer, audit=audit),
+        )
         for path, row in rows.items()
     }
 

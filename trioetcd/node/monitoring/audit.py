@@ -3,11 +3,13 @@
     {"ts":"...","method":"/etcdserverpb.KV/Put","user":"app","remote":"10.0.0.7:50514","request":{"key":"config/a",
      "value_bytes":7},"code":"OK","revision":42}
 
-Values and passwords are not in it. Calls that only read are not, either.
+Values, passwords and read-only calls are not logged. A call that may have taken effect is recorded in full. A rejected
+call is abbreviated, so that an anonymous client cannot write long lines.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -15,6 +17,7 @@ from typing import Any, Final
 import orjson
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.api.services import Rpc
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import CODE_NAMES
@@ -28,6 +31,7 @@ _READS: Final = frozenset(
         *("Status", "Hash", "HashKV", "AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList", "Leader", "Observe"),
     }
 )
+_OUTCOME_UNKNOWN: Final = frozenset({Code.CANCELED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.UNKNOWN})
 
 
 class AuditLog:
@@ -39,10 +43,12 @@ class AuditLog:
         write: Callable[[bytes], None],
         wall_seconds: Callable[[], float],
         clock: Callable[[], float],
+        is_auth_enabled: Callable[[], bool],
         log: Logger,
     ) -> None:
         self._write = write
         self._wall_seconds = wall_seconds
+        self._is_auth_enabled = is_auth_enabled
         self._log = log
         self._throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=clock)
 
@@ -52,7 +58,7 @@ class AuditLog:
         return rpc.name not in _READS
 
     def tell(self, call: EndedCall) -> None:
-        """Write the line of a call, unless it only reads."""
+        """Record a call unless it is read-only."""
         if not self.wants(call.rpc) or (isinstance(call.message, m.TxnRequest) and _only_reads(call.message)):
             return
         more: dict[str, Any] = {}
@@ -64,20 +70,25 @@ class AuditLog:
             method=call.rpc.grpc_path,
             user=call.user,
             remote=call.context.remote,
-            request=subject_of(call.message),
+            request=subject_of(call.message, complete=self._may_have_applied(call)),
             outcome=CODE_NAMES[call.code],
             **more,
         )
 
+    def _may_have_applied(self, call: EndedCall) -> bool:
+        if call.code in _OUTCOME_UNKNOWN and call.rpc.name != "Authenticate":
+            return bool(call.user) or not self._is_auth_enabled()
+        return call.code is Code.OK
+
     def record(
         self, *, method: str, user: str, remote: str, request: dict[str, Any], outcome: str, **more: Any
     ) -> None:
-        """Write a line. One that cannot be written is lost, which the log tells."""
+        """Write a record. If that fails, the record is dropped and the error is logged."""
         now = datetime.fromtimestamp(self._wall_seconds(), UTC).isoformat(timespec="milliseconds")
         line = {"ts": now.replace("+00:00", "Z"), "method": method, "user": user, "remote": remote, "request": request}
         line |= {"code": outcome, **more}
         try:
-            self._write(orjson.dumps(line, default=_text, option=orjson.OPT_APPEND_NEWLINE))
+            self._write(_encode(line))
         except OSError as error:
             if (held_back := self._throttle.admit("lost")) is not None:
                 self._log.error("a line of the audit log is lost", error=str(error), held_back=held_back)
@@ -91,6 +102,13 @@ def _only_reads(request: m.TxnRequest) -> bool:
     )
 
 
+def _encode(line: dict[str, Any]) -> bytes:
+    try:
+        return orjson.dumps(line, default=_text, option=orjson.OPT_APPEND_NEWLINE)
+    except orjson.JSONEncodeError:  # orjson rejects deep nesting and lone surrogates
+        return json.dumps(line, default=_text, separators=(",", ":")).encode() + b"\n"
+
+
 def _text(value: object) -> str:
-    """Keys are bytes: what is no text in them is escaped."""
+    """Decode a key, escaping bytes that are not valid UTF-8."""
     return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)

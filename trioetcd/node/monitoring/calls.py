@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
 from trioetcd.log import Logger, Throttle
+from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.slow_work import LOG_INTERVAL_SECONDS, SlowWork
 from trioetcd.node.monitoring.subjects import subject_of
@@ -85,19 +86,30 @@ class CallMonitor:
         """True if every call of this RPC has to come here."""
         return any(observer.wants(rpc) for observer in self._observers)
 
+    def start(self, context: CallContext) -> CallStart:
+        """Identify the user now, because a call such as AuthDisable revokes its own token.
+
+        If the token was issued so recently that this member does not know it yet, the lookup is repeated at the end.
+        """
+        return self.clock(), self.find_user(context) if self._observers else ""
+
     def ended(
-        self, rpc: Rpc, message: object, context: CallContext, *, started: float, code: int, response: object = None
+        self, rpc: Rpc, message: object, context: CallContext, *, started: CallStart, code: int, response: object = None
     ) -> None:
-        """A call has ended. `started` is of `clock`."""
-        seconds = self.clock() - started
+        """Report a finished unary call."""
+        start_time, user = started
+        seconds = self.clock() - start_time
         if seconds > self._slow_seconds and rpc.name not in _WAITING:
             self.note_slow(rpc, message, context, seconds)
         if self._observers:
-            self._tell(EndedCall(rpc, message, context, self.find_user(context), seconds, Code(code), response))
+            self._tell(EndedCall(rpc, message, context, user or self.find_user(context), seconds, Code(code), response))
 
-    def stream_ended(self, rpc: Rpc, context: CallContext, *, started: float, code: int) -> None:
-        """A stream has ended. It is slow at no age."""
-        self._tell(EndedCall(rpc, None, context, self.find_user(context), self.clock() - started, Code(code), None))
+    def stream_ended(self, rpc: Rpc, context: CallContext, *, started: CallStart, code: int) -> None:
+        """Report a finished stream. Streams are never logged as slow."""
+        start_time, user = started
+        self._tell(
+            EndedCall(rpc, None, context, user or self.find_user(context), self.clock() - start_time, Code(code), None)
+        )
 
     def _tell(self, call: EndedCall) -> None:
         for observer in self._observers:

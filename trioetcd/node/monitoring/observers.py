@@ -17,7 +17,13 @@ class Observers:
     def __init__(self, *, config: MemberConfig, environment: Environment, parts: Parts, metrics: Metrics) -> None:
         log, clock = environment.log, environment.stopwatch
         write = environment.write_audit
-        self.audit = write and AuditLog(write=write, wall_seconds=environment.wall_seconds, clock=clock, log=log)
+        self.audit = write and AuditLog(
+            write=write,
+            wall_seconds=environment.wall_seconds,
+            clock=clock,
+            is_auth_enabled=parts.authenticator.is_on,
+            log=log,
+        )
         self.tracer = config.tracing and Tracer(
             config=config.tracing, random=environment.random, wall_seconds=environment.wall_seconds
         )

@@ -19,6 +19,7 @@ from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
+from trioetcd.node.monitoring.subjects import truncate
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.store import AuthStore
@@ -83,7 +84,7 @@ class AuthService:
                 raise
             hashed = b""
         if not await self._passwords.matches(request.password, hashed):
-            self._log.warning("invalid authentication was requested", user=request.name)
+            self._log.warning("invalid authentication was requested", user=truncate(request.name))
             raise refusal
 
     # -- auth itself

@@ -10,6 +10,7 @@ etcd reads a user, changes it and writes it back; what another member wrote mean
 from __future__ import annotations
 
 from base64 import b64decode
+from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -45,6 +46,8 @@ class Caller(NamedTuple):
 
     authorization: bytes = b""
     certificate_user: str | None = None
+    on_verified: Callable[[str], None] | None = None
+    """Called with the user's name once the credentials have been verified."""
 
 
 def basic_credentials(authorization: bytes) -> Credentials | None:
@@ -96,6 +99,12 @@ class V2Auth:
         return user is not None and ROOT in (user.roles or ())
 
     async def _authenticated(self, caller: Caller) -> User | None:
+        user = await self._verify(caller)
+        if user is not None and caller.on_verified is not None:
+            caller.on_verified(user.name)
+        return user
+
+    async def _verify(self, caller: Caller) -> User | None:
         if not caller.authorization:
             return self._user(caller.certificate_user) if caller.certificate_user else None
         given = basic_credentials(caller.authorization)
