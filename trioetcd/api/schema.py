@@ -158,9 +158,18 @@ def _represent(one: Any) -> str:
     return f"{one.__class__.__qualname__}({shown})"
 
 
-def _initialize(self: Any, *args: Any, **values: Any) -> None:
-    """Make the `__init__` of a class for its first message: most processes use few of the classes."""
-    cls = type(self)
+class _LazyInit:
+    """Compiles `__init__` on first access, by a call or by `inspect.signature`. Most processes use few messages."""
+
+    def __init__(self, cls: Any) -> None:
+        self._cls = cls
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        compiled = self._cls.__init__ = _compile_init(self._cls)
+        return compiled.__get__(instance, owner)
+
+
+def _compile_init(cls: Any) -> Any:
     parameters, lines = ["self"], []
     for each in fields(cls):
         is_list = each.default is MISSING
@@ -170,8 +179,10 @@ def _initialize(self: Any, *args: Any, **values: Any) -> None:
     source = "\n".join((f"def __init__({', '.join(parameters)}):", *(lines or ["    pass"])))
     namespace: dict[str, Any] = {"MISSING": MISSING}
     exec(compile(source, f"<{cls.__name__}>", "exec"), namespace)  # noqa: S102 # our own source
-    cls.__init__ = namespace["__init__"]
-    cls.__init__(self, *args, **values)
+    init = namespace["__init__"]
+    init.__qualname__ = f"{cls.__qualname__}.__init__"
+    init.__annotations__ = {each.name: each.type for each in fields(cls)}
+    return init
 
 
 _PROTO_NAMES: Final[dict[type, str]] = {}
@@ -185,8 +196,8 @@ def message(proto_name: str) -> Callable[[type[T]], type[T]]:
     def declare(cls: type[T]) -> type[T]:
         # `dataclass` compiles each method that it makes, for 116 classes: that took three quarters of the time.
         cls.__eq__, cls.__hash__, cls.__repr__ = _equal, None, _represent  # type: ignore[method-assign,assignment]
-        cls.__init__ = _initialize  # type: ignore[method-assign]
         declared = dataclass(slots=True, init=False, eq=False, repr=False)(cls)
+        declared.__init__ = _LazyInit(declared)  # type: ignore[method-assign,assignment]
         _PROTO_NAMES[declared] = proto_name
         return declared
 
