@@ -7,7 +7,7 @@ from typing import Any
 from trioetcd.api import messages as m
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.mvcc.reader import StoredKvs
-from trioetcd.storage.mvcc.slices import Unfinished, run_whole
+from trioetcd.storage.mvcc.slices import complete
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 
 
@@ -27,7 +27,7 @@ def do(machine: StateMachine, *ops: object, term: int = 1) -> list[Any]:
 
 def finish(result: Any) -> Any:
     """Complete a result, and load the key-value pairs that would be read while it is sent."""
-    response = run_whole(result.steps) if isinstance(result, Unfinished) else result
+    response = complete(result)
     match response:
         case m.RangeResponse():
             response.kvs = list(response.kvs)

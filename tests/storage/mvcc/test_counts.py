@@ -8,7 +8,6 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.slices import run_whole
 from trioetcd.storage.mvcc.txn import read_txn
 
 
@@ -68,9 +67,9 @@ def test_a_request_counts_as_in_etcd(machine: StateMachine, op: object, expected
 
 
 def test_guards_and_ranges_of_a_transaction_that_reads_are_one(machine: StateMachine) -> None:
-    run_whole(read_txn(machine.store, txn(get(), guards=1)))
+    read_txn(machine.store, txn(get(), guards=1))
     assert counted(machine) == (2, 1, 0, 1, 4)
-    run_whole(read_txn(machine.store, txn(get())))
+    read_txn(machine.store, txn(get()))
     assert counted(machine) == (3, 1, 0, 1, 4)
 
 

@@ -18,7 +18,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs
 from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, first_step, run_whole
+from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, complete, first_step, run_whole
 from trioetcd.storage.mvcc.txn import read_txn
 
 
@@ -105,18 +105,14 @@ def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypat
     for _ in range(120):
         request = random_range(machine, random)
         expected = model(machine, request)
-        encoded = replace(run_whole(read_range(machine.store, request, Encoding.PROTOBUF)), header=None)
+        encoded = replace(complete(read_range(machine.store, request, Encoding.PROTOBUF)), header=None)
         assert protobuf(encoded) == proto_codec.encode(expected)
-        encoded = replace(run_whole(read_range(machine.store, request, Encoding.JSON)), header=None)
+        encoded = replace(complete(read_range(machine.store, request, Encoding.JSON)), header=None)
         assert b"".join(json_slices(encoded)) == json_codec.encode(expected)
-        reading = read_range(machine.store, request)
-        while True:
-            try:
-                next(reading)
-            except StopIteration as end:
-                answer = end.value
-                break
+        answer = read_range(machine.store, request)
+        while isinstance(answer, Unfinished):
             change(machine, random)
+            answer = first_step(answer.steps)
             steps += 1
         kvs = answer.kvs
         if isinstance(answer.kvs, StoredKvs):
@@ -138,10 +134,9 @@ def test_compaction_goes_on_after_a_read_that_was_given_up() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
     do(machine, *(m.PutRequest(key=b"%d" % (number % 4)) for number in range(20)))
     reading = read_range(machine.store, m.RangeRequest(key=b"\0", range_end=b"\0"))
-    next(reading)
     do(machine, m.CompactionRequest(revision=machine.store.revision))
     assert all(machine.store.compaction.step() for _ in range(10))
-    reading.close()
+    reading.steps.close()
     while machine.store.compaction.step():
         continue
     assert machine.store.compaction.finished_revision == machine.store.revision
@@ -151,13 +146,13 @@ def test_a_range_is_answered_at_once_or_known_to_take_longer() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))
-    assert len(first_step(read_range(machine.store, everything)).kvs) == 20
+    assert len(read_range(machine.store, everything).kvs) == 20
     do(machine, m.PutRequest(key=b"99"))
-    assert isinstance(first_step(read_range(machine.store, everything)), Unfinished)
+    assert isinstance(read_range(machine.store, everything), Unfinished)
     few = m.RangeRequest(key=b"\0", range_end=b"\0", limit=3)
-    assert first_step(read_range(machine.store, few)).count == 21
+    assert read_range(machine.store, few).count == 21
     do(machine, m.DeleteRangeRequest(key=b"99"), m.PutRequest(key=b"00", value=b"x" * 2000))
-    assert isinstance(first_step(read_range(machine.store, everything)), Unfinished)
+    assert isinstance(read_range(machine.store, everything), Unfinished)
 
 
 def test_revisions_that_cannot_be_read() -> None:
@@ -165,7 +160,7 @@ def test_revisions_that_cannot_be_read() -> None:
     do(machine, *(m.PutRequest(key=b"k") for _ in range(9)), m.CompactionRequest(revision=5))
     for revision, kind in ((4, ErrorKind.COMPACTED), (11, ErrorKind.FUTURE_REV)):
         with pytest.raises(ApiError) as caught:
-            next(read_range(machine.store, m.RangeRequest(key=b"k", range_end=b"\0", revision=revision)))
+            read_range(machine.store, m.RangeRequest(key=b"k", range_end=b"\0", revision=revision))
         assert caught.value == ApiError.of(kind)
 
 
@@ -175,7 +170,7 @@ def test_a_page_at_an_older_revision_costs_the_same_however_many_keys_remain(key
     do(machine, *(m.PutRequest(b"k%04d" % number) for number in range(keys)))
     request = m.RangeRequest(b"k", b"l", limit=10, revision=machine.store.revision)
     do(machine, m.DeleteRangeRequest(b"k0003"), m.DeleteRangeRequest(b"k0080", b"k0090"), m.PutRequest(b"k9"))
-    page = first_step(read_range(machine.store, request))
+    page = read_range(machine.store, request)
     assert replace(page, header=None) == model(machine, request)
     assert page.count == keys
 
@@ -204,4 +199,4 @@ def test_a_response_that_would_hold_too_much_memory_is_refused(monkeypatch: pyte
     with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
         machine.store.range(replace(everything, sort_target=m.SortTarget.VALUE))
     with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
-        run_whole(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(everything)] * 7)))
+        complete(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(everything)] * 7)))

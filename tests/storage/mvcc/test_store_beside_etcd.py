@@ -109,7 +109,7 @@ class Ours:
             case m.TxnRequest():
                 check_txn(request)
                 if is_read_only(request):
-                    return run_whole(read_txn(self.machine.store, request))
+                    return read_txn(self.machine.store, request)
         (result,) = do(self.machine, request)
         return result.message if isinstance(result, ApiError) else result
 

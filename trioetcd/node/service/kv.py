@@ -29,7 +29,7 @@ from trioetcd.storage.mvcc.checks import (
     check_work,
 )
 from trioetcd.storage.mvcc.reader import read_range
-from trioetcd.storage.mvcc.slices import Steps, Unfinished, first_step
+from trioetcd.storage.mvcc.slices import Steps, Unfinished
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
 
@@ -81,26 +81,21 @@ class KvService:
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
         """The second step of `range`."""
         self._authenticator.check_read(context, request)
-        response = first_step(read_range(self._machine.store, request, context.encoding))
+        response = read_range(self._machine.store, request, context.encoding)
         if isinstance(response, Unfinished):
-            return Later(partial(self._continue_read, response.steps, read_range, request, context))
+            return Later(partial(self._continue_read, response, read_range, request, context))
         self._headers.complete(response.header)
         return response
 
     async def _continue_read(
-        self, steps: Steps[Any], read: Callable[[MvccStore, Any], Steps[Any]], request: object, context: CallContext
+        self, response: Any, read: Callable[[MvccStore, Any], object], request: object, context: CallContext
     ) -> object:
         """Finish a large read, restarting it if a snapshot replaces the store meanwhile."""
-
-        def restart() -> Steps[Any]:
-            return (yield from read(self._machine.store, request))
-
-        while True:
+        while isinstance(response, Unfinished):
             try:
-                response = await run_slices(steps)
-                break
+                response = await run_slices(response.steps)
             except EngineClosed:
-                steps = restart()
+                response = read(self._machine.store, request)
         self._authenticator.check_read(context, request)
         self._headers.complete(response.header)
         return response
@@ -219,9 +214,9 @@ class KvService:
         if applied is not None:
             return self._finish_write(applied)
         self._authenticator.check_read(context, request)
-        response = first_step(read_txn(self._machine.store, request))
+        response = read_txn(self._machine.store, request)
         if isinstance(response, Unfinished):
-            return Later(partial(self._continue_read, response.steps, read_txn, request, context))
+            return Later(partial(self._continue_read, response, read_txn, request, context))
         self._headers.complete(response.header)
         return response
 

@@ -19,11 +19,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter, itemgetter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.encodings import ENCODERS
 from trioetcd.storage.mvcc.records import decode_record, decode_without_value, read_head
 from trioetcd.storage.mvcc.revision import main_of, position_after
@@ -31,6 +32,8 @@ from trioetcd.storage.mvcc.slices import Allowance, Steps, Unfinished, first_ste
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.mvcc.untracked import untracked
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
+
+T = TypeVar("T")
 
 HELD_BYTES_MAX: Final = 256 << 20
 """The most that one response may hold in memory: a pointer per key, plus the values if it is sorted by value."""
@@ -54,15 +57,38 @@ _SORT_FIELDS: Final[dict[int, Callable[[m.KeyValue], Any]]] = {
 """Sort targets that need the record. The index alone gives the order by key and by mod revision."""
 
 
-def read_range(store: Versions, request: m.RangeRequest, encoding: Encoding | None = None) -> Steps[m.RangeResponse]:
-    """Read a range that has passed `check_range`. Take the first step before the store changes.
+def read_range(
+    store: Versions, request: m.RangeRequest, encoding: Encoding | None = None
+) -> m.RangeResponse | Unfinished[m.RangeResponse]:
+    """Read a range that has passed `check_range`.
 
     Raises COMPACTED and FUTURE_REV. With an `encoding`, the response may hold `EncodedKv` in place of `KeyValue`.
     """
     store.counts.ranges += 1  # etcd counts refused ranges too
     if request.revision > 0:
         store.check_revision(request.revision)
-    return Reader(store, Allowance(store.slice_size)).range(request, store.position, encoding)
+    return start_read(store, Reader(store, Allowance(store.slice_size)).range(request, store.position, encoding))
+
+
+def start_read(store: Versions, steps: Steps[T]) -> T | Unfinished[T]:
+    """Take the first step of a read. If more remain, delay compaction until they are taken or dropped."""
+    try:
+        next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    return first_step(_holding_history(store.compaction, steps))
+
+
+def _holding_history(compaction: Compaction, steps: Steps[T]) -> Steps[T]:
+    oldest_revision = compaction.revision
+    with compaction.held():
+        while True:
+            yield
+            if compaction.kept_revision > oldest_revision:  # the client stalled until the hold expired
+                raise ApiError.of(ErrorKind.COMPACTED)
+            if not isinstance(result := first_step(steps), Unfinished):
+                return result
 
 
 def has_filters(request: m.RangeRequest) -> bool:
@@ -75,7 +101,7 @@ def has_filters(request: m.RangeRequest) -> bool:
 
 
 class Reader:
-    """Reads the contents of one response. `allowance` limits the work of the first step."""
+    """Reads the contents of one response, under `start_read`. `allowance` limits the work of the first step."""
 
     __slots__ = ("_allowance", "_held_bytes", "_store", "_view")
 
@@ -126,8 +152,7 @@ class Reader:
 
     def _pause(self) -> Steps[None]:
         store = self._store
-        with store.compaction.held():
-            yield
+        yield
         self._allowance = Allowance(store.slice_size)
         if self._view is None:
             self._view = store.record_view()

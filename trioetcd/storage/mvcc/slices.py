@@ -74,3 +74,8 @@ def run_whole(steps: Generator[Any, None, T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
+
+
+def complete(result: T | Unfinished[T]) -> T:
+    """Take any remaining steps and return the result."""
+    return run_whole(result.steps) if isinstance(result, Unfinished) else result

@@ -7,7 +7,7 @@ from typing import Any
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.hash import CompactionHashes, HashKv, hash_kv
 from trioetcd.storage.mvcc.reader import read_range
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.mvcc.slices import complete
 from trioetcd.storage.mvcc.versions import Versions
 
 
@@ -26,7 +26,7 @@ class MvccStore(Versions):
 
     def range(self, request: m.RangeRequest) -> m.RangeResponse:
         """Read a whole range into memory in one step, without a header. Raises COMPACTED and FUTURE_REV."""
-        response = run_whole(read_range(self, request))
+        response = complete(read_range(self, request))
         return m.RangeResponse(None, list(response.kvs), response.more, response.count)
 
     def hash_kv(self, revision: int = 0) -> HashKv:

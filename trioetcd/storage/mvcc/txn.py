@@ -24,9 +24,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.checks import KeySpans
-from trioetcd.storage.mvcc.reader import Reader
+from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
-from trioetcd.storage.mvcc.slices import UNLIMITED, Allowance, Steps, Unfinished, first_step, run_whole
+from trioetcd.storage.mvcc.slices import UNLIMITED, Allowance, Steps, Unfinished, run_whole
 from trioetcd.storage.mvcc.versions import Versions, end_of
 
 _OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
@@ -77,7 +77,9 @@ def apply_txn(
     revision = store.commit()
     if allowance is None:
         return None
-    return first_step(_txn_response(Reader(store, allowance), request, revision, iter(decisions), pairwise(positions)))
+    return start_read(
+        store, _txn_response(Reader(store, allowance), request, revision, iter(decisions), pairwise(positions))
+    )
 
 
 def apply_put(
@@ -93,7 +95,9 @@ def apply_put(
     before = store.position
     _put(store, request)
     store.commit()
-    return None if allowance is None else first_step(_put_response(Reader(store, allowance), request, before))
+    if allowance is None:
+        return None
+    return start_read(store, _put_response(Reader(store, allowance), request, before))
 
 
 def apply_delete_range(
@@ -106,11 +110,17 @@ def apply_delete_range(
     _delete_range(store, request)
     after = store.position
     store.commit()
-    return None if allowance is None else first_step(_delete_response(Reader(store, allowance), request, before, after))
+    if allowance is None:
+        return None
+    return start_read(store, _delete_response(Reader(store, allowance), request, before, after))
 
 
-def read_txn(store: Versions, request: m.TxnRequest) -> Steps[m.TxnResponse]:
+def read_txn(store: Versions, request: m.TxnRequest) -> m.TxnResponse | Unfinished[m.TxnResponse]:
     """Run a transaction that `is_read_only`, without going through the log. Raises COMPACTED and FUTURE_REV."""
+    return start_read(store, _read_txn(store, request))
+
+
+def _read_txn(store: Versions, request: m.TxnRequest) -> Steps[m.TxnResponse]:
     reader = Reader(store, Allowance(store.slice_size))
     revision, position = store.revision, store.position
     succeeded, ranges = True, 0
