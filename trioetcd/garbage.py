@@ -14,7 +14,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 THRESHOLDS: Final = (10_000, 1, 2_000)
@@ -56,6 +56,11 @@ def paused() -> Iterator[None]:
     finally:
         if was_enabled:
             gc.enable()
+
+
+def paused_if_settled() -> AbstractContextManager[None]:
+    """Like `paused`, but only after `settle`. An embedded member leaves the host's collector alone."""
+    return paused() if gc.get_threshold()[:2] == THRESHOLDS[:2] else nullcontext()
 
 
 def settle() -> None:

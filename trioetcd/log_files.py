@@ -75,6 +75,9 @@ class LogFile:
         self._open()
         os.close(old)
 
+    def close(self) -> None:
+        os.close(self._descriptor)
+
     def _rotate(self) -> None:
         assert self._rotation is not None
         now = self._now().astimezone() if self._rotation.localtime else self._now()

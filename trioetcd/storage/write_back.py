@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import sys
 from collections.abc import Callable
 from typing import Final
 
@@ -26,7 +27,7 @@ def _find_hint() -> Callable[[int, int, int, int], int] | None:
     return function
 
 
-_HINT: Final = _find_hint()
+_HINT: Final = _find_hint() if sys.platform == "linux" else None
 
 
 def begin_writing(descriptor: int, offset: int, size_bytes: int) -> None:

@@ -12,7 +12,8 @@ _MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 def is_processor_scarce() -> bool:
     """True if there is one processor alone, or a quota, as containers with a limit have."""
-    return len(os.sched_getaffinity(0)) == 1 or has_quota()
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    return count == 1 or has_quota()
 
 
 def has_quota(*, membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> bool:

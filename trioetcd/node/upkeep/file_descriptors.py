@@ -7,7 +7,7 @@ and says early when they grow few. The numbers are etcd's (server/embed/etcd.go,
 from __future__ import annotations
 
 import os
-import resource
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,10 +17,15 @@ import trio
 
 from trioetcd.log import Logger
 
+if sys.platform != "win32":  # where only in-memory members run
+    import resource
+
 RESERVED_FOR_MEMBER: Final = 150
 """Descriptors that clients leave to the log, the database and the peers; with fewer a member does not start."""
 
 CHECK_INTERVAL_SECONDS: Final = 600.0
+_NO_LIMIT: Final = 2**31
+_MACOS_OPEN_MAX: Final = 10_240
 _WARN_NUMERATOR, _WARN_DENOMINATOR = 4, 5
 
 
@@ -39,19 +44,27 @@ class DescriptorStatus:
 
 def descriptor_limit() -> int:
     """Return how many descriptors this process may have open; a huge number where there is no limit."""
+    if sys.platform == "win32":
+        return _NO_LIMIT
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return 2**31 if soft == resource.RLIM_INFINITY else soft
+    return _NO_LIMIT if soft == resource.RLIM_INFINITY else soft
 
 
 def raise_descriptor_limit() -> None:
     """Make the soft limit the hard one, as Go programs do: the usual soft one is for select(2)."""
+    if sys.platform == "win32":
+        return
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # macOS names a hard limit that it does not grant
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    for limit in (hard, max(descriptor_limit(), _MACOS_OPEN_MAX)):
+        with suppress(ValueError, OSError):  # macOS reports a hard limit that it does not grant
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
 
 
 def read_descriptors() -> DescriptorStatus:
     """Count what is open now: one directory listing (of /dev/fd where there is no /proc), tens of microseconds."""
+    if sys.platform == "win32":
+        return DescriptorStatus(used=0, limit=_NO_LIMIT)
     return DescriptorStatus(used=len(os.listdir(_descriptor_directory())), limit=descriptor_limit())  # noqa: PTH208 # names alone
 
 
