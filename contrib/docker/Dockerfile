@@ -10,6 +10,7 @@ RUN python -m venv /opt/trioetcd && /opt/trioetcd/bin/pip install --no-cache-dir
 FROM python:3.12-slim
 COPY --from=build /opt/trioetcd /opt/trioetcd
 RUN useradd --uid 65532 --no-create-home trioetcd && install --directory --owner 65532 --mode 0700 /var/lib/trioetcd
+RUN for name in etcd etcdctl etcdutl; do ln -s /opt/trioetcd/bin/trioetcd /usr/local/bin/$name; done
 ENV PATH=/opt/trioetcd/bin:/usr/local/bin:/usr/bin:/bin
 # Defaults use the ETCD_ prefix, which has the lowest precedence, so that any setting of yours overrides them.
 ENV ETCD_DATA_DIR=/var/lib/trioetcd

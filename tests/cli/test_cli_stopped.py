@@ -12,6 +12,8 @@ from click.testing import CliRunner, Result
 
 from trioetcd.api import messages as m
 from trioetcd.cli import main
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import gather
 from trioetcd.raft.types import Entry, EntryType, HardState
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
@@ -97,6 +99,8 @@ def test_a_minority_is_told_what_is_lost(members: list[Path]) -> None:
     assert "1 of 3 are here, no majority" in result.output
     assert "acknowledged up to entry 5 is in it" in result.output
     assert f"trioetcd serve --data-dir {members[0]} --force-new-cluster" in result.output
+    line = result.output.splitlines()[-1].strip().encode()
+    assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
 
 
 def test_a_majority_loses_nothing(members: list[Path]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import sha256
@@ -293,3 +294,9 @@ def test_a_snapshot_reports_a_revision_that_no_key_has(tmp_path: Path, has_keys:
     assert utl("export", tmp_path / "db", tmp_path / "out", "--skip-hash-check").exit_code == 0
     assert run("status", tmp_path / "out").output.split(", ")[1:3] == ["109", str(int(has_keys))]
     assert utl("hashkv", tmp_path / "out").output == utl("hashkv", tmp_path / "db").output
+
+
+@pytest.mark.parametrize("file", ["etcd"], indirect=True)
+def test_the_progress_bar_ends_at_100_percent(file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    assert re.findall(r"\d+%", run("restore", file, "--data-dir", tmp_path / "new").stderr)[-1] == "100%"

@@ -88,7 +88,6 @@ def test_every_flag_reaches_its_field() -> None:
         ({"snapshot_count": "0"}, "--snapshot-count=0 is too small"),
         ({"max_wals": "-1"}, "--max-wals=-1 is too small"),
         ({"max_request_bytes": "30000001"}, "--max-request-bytes=30000001 is too large; expected 30000000 or less"),
-        ({"experimental_watch_progress_notify_interval": "10ms"}, "below the least one, 100ms"),
         ({"name": ""}, "--name is empty"),
         ({"name": "a=b"}, "--name='a=b'"),
         ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "needs one file in --log-outputs"),
@@ -149,7 +148,7 @@ def test_checkpoints_of_leases_are_an_option_that_persisting_needs() -> None:
     assert build(experimental_enable_lease_checkpoint="true").lease_checkpoint_interval_seconds == 300
     both = {"experimental_enable_lease_checkpoint": "true", "experimental_enable_lease_checkpoint_persist": "true"}
     assert build(**both).lease_checkpoint_interval_seconds == 300
-    with pytest.raises(ConfigError, match="persist requires experimental-enable-lease-checkpoint"):
+    with pytest.raises(ConfigError, match="persist requires --enable-lease-checkpoint"):
         build(experimental_enable_lease_checkpoint_persist="true")
 
 

@@ -43,8 +43,9 @@ async def test_the_page_is_made_of_its_own_files_alone(autojump_clock: MockClock
 
 async def test_there_is_no_page_unless_it_is_asked_for(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
-        assert (await get(cluster, cluster.members[0], "/ui/")).status == 404
-        assert (await get(cluster, cluster.members[0], "/ui/overview")).status == 404
+        for path in ("/ui", "/ui/", "/ui/overview"):
+            response = await get(cluster, cluster.members[0], path)
+            assert (response.status, b"--enable-ui" in response.body) == (404, True)
 
 
 async def test_one_member_tells_of_all(autojump_clock: MockClock) -> None:

@@ -168,3 +168,12 @@ def test_the_image_and_the_pod_agree() -> None:
     image = dockerfile()
     assert image["USER"] == [str(pod["securityContext"]["runAsUser"])]
     assert image["VOLUME"] == [pod["containers"][0]["volumeMounts"][0]["mountPath"]]
+
+
+def test_the_image_provides_etcds_programs(tmp_path: Path) -> None:
+    (link,) = (line for line in dockerfile()["RUN"] if "ln -s" in line)
+    places = {"/usr/local/bin": str(tmp_path), "/opt/trioetcd/bin": str(Path(sys.executable).parent)}
+    subprocess.run(placed(link, places), shell=True, check=True)
+    for name, argument in (("etcd", "--version"), ("etcdctl", "version"), ("etcdutl", "version")):
+        output = subprocess.check_output([tmp_path / name, argument], text=True)
+        assert output.lower().startswith(f"{name} version: 3.")

@@ -20,9 +20,21 @@ from trioetcd.cli.member.local_cluster import configure
 pytestmark = pytest.mark.process
 
 
-def test_a_cluster_until_it_is_interrupted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
+def test_a_cluster_until_it_is_interrupted(tmp_path: Path, stop: signal.Signals) -> None:
     folder = tmp_path / "a cluster"
-    command = [sys.executable, "-m", "trioetcd", "cluster", "2", "--folder", str(folder), "--max-txn-ops=7"]
+    command = [
+        "env",
+        "--default-signal=HUP",
+        sys.executable,
+        "-m",
+        "trioetcd",
+        "cluster",
+        "2",
+        "--folder",
+        str(folder),
+        "--max-txn-ops=7",
+    ]
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=REPOSITORY, env=environment)
     assert process.stdout is not None
@@ -40,7 +52,7 @@ def test_a_cluster_until_it_is_interrupted(tmp_path: Path) -> None:
             assert result.exit_code == 0, result.output
         assert result.output == "b\n"
     finally:
-        process.send_signal(signal.SIGINT)
+        process.send_signal(stop)
         rest = process.communicate(timeout=60)[0]
     assert (process.returncode, rest) == (0, "\nstopping\n")
     for pid in pids:
@@ -60,7 +72,7 @@ def test_clusters_that_start_at_once_choose_different_ports(tmp_path: Path) -> N
     ("arguments", "reason"),
     [
         (["3"], "has a cluster of 1: run `trioetcd cluster 1`, or give another --folder"),
-        (["1", "--max-wals=3"], "has a cluster with its own flags"),
+        (["1", "--max-wals=3"], "was not created with --max-wals=3"),
         (["1", "--name=a"], "--name differs between members"),
     ],
 )
@@ -73,4 +85,15 @@ def test_folders_and_flags_that_do_not_fit(tmp_path: Path, arguments: list[str],
 def test_a_flag_that_is_wrong_leaves_nothing_behind(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--max-wals=x"])
     assert (result.exit_code, "'x' is not a whole number" in result.output) == (1, True)
+    assert not (tmp_path / "new").exists()
+
+
+def test_the_same_command_can_be_repeated(tmp_path: Path) -> None:
+    flags = {"enable-ui": "true", "snapshot-catchup-entries": "7", "feature-gates": "LeaseCheckpoint=true"}
+    with ExitStack() as reserved:
+        assert configure(3, tmp_path, flags, reserved) == configure(3, tmp_path, flags, reserved)
+
+
+def test_contradictory_flags_leave_nothing_behind(tmp_path: Path) -> None:
+    assert CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--election-timeout=1"]).exit_code
     assert not (tmp_path / "new").exists()

@@ -6,8 +6,11 @@ A command's module is imported when that command is asked for: so each waits for
 from __future__ import annotations
 
 import os
+import sys
+from collections.abc import Sequence
 from difflib import get_close_matches
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import click
@@ -48,7 +51,7 @@ SECTIONS: Final[dict[str, dict[str, Place]]] = {
         "get": Place(f"{_CTL}.keys", "get", "Get a key, or a range of keys."),
         "put": Place(f"{_CTL}.keys", "put", "Write a key."),
         "del": Place(f"{_CTL}.keys", "delete", "Delete a key, or a range of keys."),
-        "txn": Place(f"{_CTL}.keys", "txn", "Do a transaction that standard input describes."),
+        "txn": Place(f"{_CTL}.txn_text", "txn", "Do a transaction that standard input describes."),
         "watch": Place(f"{_CTL}.watch", "watch", "Print events as they happen."),
         "lease": Place(f"{_CTL}.leases", "lease", "Leases: grant, revoke, look at, keep alive."),
         "compaction": Place(f"{_CTL}.keys", "compaction", "Drop old history."),
@@ -83,6 +86,18 @@ _ALIASES: Final = {"compact": "compaction"}
 class Commands(click.Group):
     """All commands. Options of those that talk to a cluster may stand before the command, as with etcdctl."""
 
+    def main(  # type: ignore[override] # click's overloads differ only in the return type
+        self, args: Sequence[str] | None = None, prog_name: str | None = None, **settings: Any
+    ) -> Any:
+        """Behave as `etcd` or `etcdutl` when invoked through a link with that name."""
+        args = sys.argv[1:] if args is None else args
+        name = {"etcd": "serve", "etcdutl": "utl"}.get(prog_name or Path(sys.argv[0]).name)
+        if name is None or (name == "serve" and args and args[0] in ("gateway", "grpc-proxy")):
+            return super().main(args, prog_name, **settings)
+        command = self.get_command(click.Context(self), name)
+        assert command is not None
+        return command.main(args, prog_name, **{**self.context_settings, **command.context_settings, **settings})
+
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Their names."""
         return [*_PLACES, *super().list_commands(ctx)]
@@ -102,7 +117,8 @@ class Commands(click.Group):
 
         So does nothing at all under systemd: etcd's unit has its settings in variables.
         """
-        if not args and "NOTIFY_SOCKET" in os.environ:
+        may_serve = ctx.info_name != "etcdctl"
+        if may_serve and not args and "NOTIFY_SOCKET" in os.environ:
             return super().parse_args(ctx, ["serve"])
         if args[:1] == ["help"]:
             args = [*args[1:], "--help"]
@@ -120,7 +136,7 @@ class Commands(click.Group):
                     raise
                 from trioetcd.config.flags import BY_NAME  # noqa: PLC0415 # only such lines need it
 
-                if error.option_name.lstrip("-") in BY_NAME:
+                if may_serve and error.option_name.lstrip("-") in BY_NAME:
                     return super().parse_args(ctx, ["serve", *args])
                 raise
         return super().parse_args(ctx, args)
@@ -163,6 +179,12 @@ class Commands(click.Group):
                 formatter.write_dl([(name, place.help) for name, place in section.items()])
         with formatter.section("Other"):
             formatter.write_dl([(name, command.get_short_help_str()) for name, command in self.commands.items()])
+
+
+def product_name() -> str:
+    """Return `etcd` if the program was invoked under one of etcd's names, otherwise `trioetcd`."""
+    context = click.get_current_context(silent=True)
+    return "etcd" if context is not None and context.find_root().info_name in ("etcd", "etcdutl") else "trioetcd"
 
 
 def is_ctl(name: str) -> bool:

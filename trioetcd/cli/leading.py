@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Any, Final
 
 import click
+
+from trioetcd.cli.tokens import is_boolean, scan
 
 _META: Final = "trioetcd.cli.leading"
 _OWN: Final = ("-h", "--help", "--version")
@@ -27,20 +29,17 @@ class LeadingOption(click.Option):
 def take_leading(ctx: click.Context, args: list[str], options: tuple[LeadingOption, ...]) -> list[str]:
     """Keep the options before a command for it; return the rest. Raises UsageError for an unknown option."""
     given = ctx.meta.setdefault(_META, {})
-    by_name = {name: option for option in options for name in option.opts}
-    while args and args[0].startswith("-") and args[0] not in _OWN:
-        name, equals, value = args[0].partition("=")
-        option = by_name.get(name)
-        if option is None:
-            raise click.NoSuchOption(name, ctx=ctx)
-        is_boolean = option.is_flag or option.type is click.BOOL  # these have a value behind = alone, as in Go
-        if not is_boolean and not equals:
-            if len(args) < 2:
-                raise click.BadOptionUsage(name, f"Option {name!r} requires an argument.", ctx=ctx)
-            value = args.pop(1)
-        given[option.name] = value if equals or not is_boolean else True
-        args = args[1:]
-    return args
+    end = 0
+    for token in scan(options, args):
+        if not token.flag or token.flag in _OWN:
+            break
+        if token.option is None:
+            raise click.NoSuchOption(token.flag, ctx=ctx)
+        if token.value is None and not is_boolean(token.option):
+            raise click.BadOptionUsage(token.flag, f"Option {token.flag!r} requires an argument.", ctx=ctx)
+        given[token.option.name] = True if token.value is None else token.value
+        end = token.end
+    return args[end:]
 
 
 class FlagsAnywhere(click.Group):
@@ -48,17 +47,13 @@ class FlagsAnywhere(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Put the command's name first."""
-        options = {name: option for option in _options_below(self) for name in option.opts}
-        rest = deque(args)
-        leading = []
-        while rest and (option := options.get(rest[0].partition("=")[0])) is not None:
-            leading.append(rest.popleft())
-            if "=" not in leading[-1] and not _needs_no_value(option) and rest:
-                leading.append(rest.popleft())
+        known = takewhile(lambda token: token.option is not None, scan(_options_below(self), args))
+        end = max((token.end for token in known), default=0)
+        leading, rest = args[:end], args[end:]
         if leading and not rest:
             args = []  # which prints the help
         elif leading and rest[0] in self.commands:
-            args = [rest.popleft(), *leading, *rest]
+            args = [rest[0], *leading, *rest[1:]]
         return super().parse_args(ctx, args)
 
 
@@ -69,7 +64,3 @@ def _options_below(command: click.Command) -> Iterator[click.Option]:
             yield from _options_below(one)
     else:
         yield from (param for param in command.params if isinstance(param, click.Option))
-
-
-def _needs_no_value(option: click.Option) -> bool:
-    return option.is_flag or isinstance(option.flag_value, str)

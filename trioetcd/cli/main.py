@@ -14,7 +14,7 @@ import click
 from click.shell_completion import add_completion_class, get_completion_class
 
 from trioetcd import __version__
-from trioetcd.cli.commands import Commands
+from trioetcd.cli.commands import Commands, product_name
 from trioetcd.cli.ctl.shells import Bash, Fish
 
 atexit.register(gc.freeze)  # the last collection looks for garbage in all modules, which takes 20 ms of each command
@@ -28,10 +28,10 @@ def version_lines() -> str:
 
     from trioetcd.config.version import API_VERSION, SERVER_VERSION  # noqa: PLC0415 # no command waits for them
 
+    own, etcd = f"trioetcd Version: {__version__}", f"etcd Version: {SERVER_VERSION}"
     return "\n".join(
         (
-            f"trioetcd Version: {__version__}",
-            f"etcd Version: {SERVER_VERSION}",
+            *((etcd, own) if product_name() == "etcd" else (own, etcd)),  # scripts parse the first line
             f"API Version: {API_VERSION}",
             f"Python Version: {platform.python_version()}",
             f"OS/Arch: {sys.platform}/{platform.machine()}",

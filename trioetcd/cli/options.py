@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
 import click
 
+from trioetcd.cli.tokens import is_boolean, scan
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.flag import Flag, Kind, Standing
 from trioetcd.config.flags import BY_NAME, FLAGS, SECTIONS
@@ -26,6 +26,7 @@ class FlagOption(click.Option):
             type=str,
             default=None,
             is_flag=False,
+            multiple=flag.name == "feature-gates",
             **bare,
             help=flag.help,
             hidden=flag.standing is not Standing.SERVED or name != flag.names[-1],
@@ -75,36 +76,23 @@ class ServeCommand(click.Command):
 
 
 def given_flags(parameters: dict[str, Any]) -> dict[str, str]:
-    """The flags that the command line gave, by the names it gave them, of what click hands to the command."""
-    return {name: text for name in BY_NAME if (text := parameters[_attribute(name)]) is not None}
+    """Extract the flags given on the command line from click's parameters, keyed by the names that were typed."""
+    values = {name: value for name in BY_NAME if (value := parameters[_attribute(name)]) not in (None, ())}
+    return {name: ",".join(value) if isinstance(value, tuple) else value for name, value in values.items()}
 
 
 def _unknown_flags(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[str]:
-    """Tell of each flag that is none; if there are some, also of what is wrong with the others."""
-    options = {name: param for param in params for name in param.opts}
+    """Report each unknown flag. If there are any, also report invalid values of the known flags."""
     given: dict[str, str] = {}
     is_misread = False
-    rest = deque(args)
-    while rest and rest[0] != "--":
-        name, equals, value = rest.popleft().partition("=")
-        if len(name) < 2 or not name.startswith("-"):
-            continue
-        if name in _HELP:
+    for _, _, flag, option, value in scan(params, args):
+        if flag in _HELP:
             return
-        option = options.get(name)
-        if option is None:
+        if flag and option is None:
             is_misread = True
-            yield f"there is no flag {name}{_meant(name)}"
-            continue
-        if not isinstance(option, FlagOption):
-            if isinstance(option, click.Option) and not option.is_flag and not equals and rest:
-                rest.popleft()
-            continue
-        if not equals and option.flag.kind is Kind.BOOLEAN and not (rest and rest[0][:1] != "-"):
-            value = "true"
-        elif not equals:
-            value = rest.popleft() if rest else ""
-        given[name.lstrip("-")] = value
+            yield f"there is no flag {flag}{_meant(flag)}"
+        elif isinstance(option, FlagOption):
+            given[flag.lstrip("-")] = "true" if value is None and is_boolean(option) else value or ""
     if is_misread:
         yield from _wrong_values(given)
 

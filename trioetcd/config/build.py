@@ -35,7 +35,9 @@ from trioetcd.config.url import Url, parse_urls
 from trioetcd.config.values import boolean, duration_seconds, expanded, integer
 
 
-def member_config(settings: Settings, *, has_log: Callable[[Path], bool] = lambda _: False) -> MemberConfig:
+def member_config(
+    settings: Settings, *, has_log: Callable[[Path], bool] = lambda _: False, data_dir_suffix: str = "trioetcd"
+) -> MemberConfig:
     """The configuration that the settings describe. Raises `ConfigError` with all that a member cannot start with.
 
     `has_log` tells whether a write-ahead log is in a directory: its member has started before, so that it does not
@@ -50,7 +52,7 @@ def member_config(settings: Settings, *, has_log: Callable[[Path], bool] = lambd
         with problems.gather():
             check(settings)
     text = settings.text
-    data_dir = Path(text("data-dir") or f"{text('name')}.trioetcd")
+    data_dir = Path(text("data-dir") or f"{text('name')}.{data_dir_suffix}")
     wal_dir = Path(text("wal-dir")) if text("wal-dir") else None
     with problems.gather():
         parts["initial_cluster"] = _initial_cluster(settings, wal_directory(data_dir, wal_dir), has_log)
@@ -116,7 +118,14 @@ def member_config(settings: Settings, *, has_log: Callable[[Path], bool] = lambd
 
 
 def _with_origins(problem: str, settings: Settings) -> str:
-    """The problem, and where the flags that it names were given, if not as flags."""
+    """Spell each flag in a problem as the user did, and name the source of those not given on the command line."""
+
+    def as_typed(match: re.Match[str]) -> str:
+        setting = settings.values.get(match[1])
+        if setting is None or "experimental" in setting.origin.lower():
+            return match[0]
+        return f"--{match[1].removeprefix('experimental-')}"
+
     origins = {
         f"--{name} is from {setting.origin}"
         for name in _FLAG.findall(problem)
@@ -125,7 +134,7 @@ def _with_origins(problem: str, settings: Settings) -> str:
         and not setting.origin.startswith("--")
         and setting.origin not in problem
     }
-    return f"{problem} ({', '.join(sorted(origins))})" if origins else problem
+    return _FLAG.sub(as_typed, f"{problem} ({', '.join(sorted(origins))})" if origins else problem)
 
 
 def _initial_cluster(settings: Settings, directory: Path, has_log: Callable[[Path], bool]) -> tuple[InitialMember, ...]:
@@ -184,8 +193,7 @@ def _require_lease_checkpoints(settings: Settings) -> None:
     enabled = boolean(settings.text("experimental-enable-lease-checkpoint"))
     if boolean(settings.text("experimental-enable-lease-checkpoint-persist")) and not enabled:
         raise ConfigError(
-            "setting experimental-enable-lease-checkpoint-persist requires experimental-enable-lease-checkpoint; "
-            "add --experimental-enable-lease-checkpoint"
+            "--experimental-enable-lease-checkpoint-persist requires --experimental-enable-lease-checkpoint"
         )
 
 

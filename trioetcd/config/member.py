@@ -12,6 +12,7 @@ from trioetcd.config.auto_compaction import AutoCompaction
 from trioetcd.config.discovery import Discovery
 from trioetcd.config.errors import Problems
 from trioetcd.config.log_rotation import Rotation
+from trioetcd.config.sources import PROGRESS_INTERVAL_SECONDS_MIN
 from trioetcd.config.tls import CLEAR_TEXT, CLEAR_TEXT_PEERS, TlsConfig
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.config.url import Url, parse_url, parse_urls
@@ -24,7 +25,6 @@ LogFormat = Literal["auto", "json", "console"]
 ELECTION_TIMEOUT_MS_MAX: Final = 50_000
 ELECTION_TICKS_MIN: Final = 5
 PROGRESS_INTERVAL_SECONDS_DEFAULT: Final = 600.0
-PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 LEASE_CHECKPOINT_INTERVAL_SECONDS: Final = 300.0
 BCRYPT_COST_MIN: Final = 4
 BCRYPT_COST_MAX: Final = 31
@@ -279,7 +279,7 @@ def _check_timing(config: MemberConfig) -> Iterator[str]:
         yield (f"--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_TIMEOUT_MS_MAX}ms")
     interval = config.watch_progress_notify_interval_seconds
     if interval < PROGRESS_INTERVAL_SECONDS_MIN:
-        yield f"--experimental-watch-progress-notify-interval={interval:g}s is below the least one, 100ms"
+        yield f"--experimental-watch-progress-notify-interval={interval:g}s is below the minimum of 100ms"
 
 
 def _check_bounds(config: MemberConfig) -> Iterator[str]:

@@ -17,9 +17,10 @@ from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
 from trioetcd.config.flag import Flag, Kind, Standing
 from trioetcd.config.flags import BY_NAME, FLAGS
-from trioetcd.config.values import as_typed, check, is_default
+from trioetcd.config.values import as_typed, check, duration_seconds, is_default
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
+PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 _DEFAULT: Final = "default"
 
 _OF_KUBERNETES: Final = re.compile(r"(SERVICE_HOST|SERVICE_PORT|PORT)(_[A-Z0-9_]+)?")
@@ -106,6 +107,7 @@ def look_up(
     values = _settled(checked, warnings)
     problems.found += _refused(values)
     warnings += _ignored(values)
+    _clamp_progress_interval(values, warnings)
     served = {name: values[name] for name, flag in FLAGS.items() if flag.standing is Standing.SERVED}
     return Settings(
         values=served,
@@ -180,6 +182,15 @@ def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> d
             warnings.append(f"{what[0]} wins over {what[1]}")
         values[flag.name] = setting
     return values
+
+
+def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) -> None:
+    """Raise an interval that is too short to the minimum, as etcd does."""
+    name, minimum = "experimental-watch-progress-notify-interval", f"{PROGRESS_INTERVAL_SECONDS_MIN * 1000:g}ms"
+    text, origin = values[name]
+    if 0 < duration_seconds(text) < PROGRESS_INTERVAL_SECONDS_MIN:
+        warnings.append(f"{origin}={text} is below the minimum; using {minimum}")
+        values[name] = Setting(minimum, origin)
 
 
 def _refused(values: Mapping[str, Setting]) -> Iterable[str]:

@@ -9,10 +9,10 @@ import trio
 
 from trioetcd.config import MemberConfig
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
-from trioetcd.frontend.heads import Cors
+from trioetcd.frontend.heads import TEXT, Cors
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.frontend.routes import Route, Routes, build_metrics_routes, build_routes
+from trioetcd.frontend.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
 from trioetcd.http11 import DateField, Engine
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
@@ -108,7 +108,8 @@ class ClientFrontEnd:
 
     def _ui_routes(self) -> Mapping[str, Route]:
         if not self._config.enable_ui:
-            return {}
+            disabled = Fixed(self._cors, 404, TEXT, b"404 page not found: start this member with --enable-ui\n")
+            return dict.fromkeys(("/ui", "/ui/"), Route(disabled, frozenset()))
         from trioetcd.frontend.ui import ui_routes  # noqa: PLC0415 # few members have it
 
         return ui_routes(overview=self._cluster.get)

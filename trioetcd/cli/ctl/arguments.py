@@ -15,6 +15,7 @@ from typing import Any
 import click
 
 from trioetcd.cli.ctl.exits import Exit, Refusal
+from trioetcd.cli.tokens import is_boolean, scan
 from trioetcd.go_values import TRUTHS
 
 
@@ -93,38 +94,26 @@ class CtlCommand(click.Command):
         return []
 
     def _with_plain_flags(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Give boolean flags the form that click reads, whether they have a value or not."""
-        options = {name: param for param in self.get_params(ctx) for name in param.opts if name.startswith("-")}
+        """Rewrite Go-style flags in the form that click parses."""
         plain: list[str] = []
-        is_value, arguments = False, 0
-        for place, arg in enumerate(args):
-            name, equals, value = arg.partition("=")
-            option, following = options.get(name), args[place + 1 : place + 2]
-            if is_value:
-                is_value = False
-                plain.append(arg)
-            elif arg == "--":
-                return plain + args[place:]
-            elif not isinstance(option, click.Option):
-                if not arg.startswith("-"):
-                    if arguments == self._before_command:
-                        return [*plain, "--", *args[place:]]
-                    arguments += 1
-                plain.append(arg)
-            elif not option.is_flag and (option.type is not click.BOOL or (not equals and TRUTHS.keys() & following)):
-                is_value = not equals
-                is_short = bool(equals) and not name.startswith("--")  # click reads `-w=json` as the value `=json`
-                plain += [name, value] if is_short else [arg]
-            else:
-                truth = TRUTHS.get(value) if equals else True
-                if truth is None:
-                    message = f'invalid argument "{value}" for "{name}" flag: expected true or false'
-                    raise Unreadable(message, Exit.ERROR, ctx)
-                if not option.is_flag:
-                    plain.append(f"{name}={truth}")
-                elif truth:
-                    plain.append(name)
-        return plain
+        arguments = end = 0
+        for start, end, flag, option, value in scan(self.get_params(ctx), args):
+            if not flag:
+                if arguments == self._before_command:
+                    return [*plain, "--", *args[start:]]
+                arguments += 1
+            if option is None:
+                plain += args[start:end]
+            elif not is_boolean(option):
+                plain += [flag] if value is None else [flag, value]  # click reads `-w=json` as the value `=json`
+            elif (truth := True if value is None else TRUTHS.get(value)) is None:
+                message = f'invalid argument "{value}" for "{flag}" flag: expected true or false'
+                raise Unreadable(message, Exit.ERROR, ctx)
+            elif not option.is_flag:
+                plain.append(f"{flag}={truth}")
+            elif truth:
+                plain.append(flag)
+        return plain + args[end:]
 
     def _refusal_of(self, error: click.UsageError, ctx: click.Context) -> Unreadable:
         match error:

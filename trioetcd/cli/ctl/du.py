@@ -1,7 +1,9 @@
-"""`du`: which keys fill the cluster."""
+"""`du`: space used by each key prefix."""
 
 from __future__ import annotations
 
+import base64
+import json
 import os
 from collections import Counter
 from typing import Final
@@ -16,7 +18,7 @@ _SEPARATOR: Final = b"/"
 
 
 def up_to_slash(key: bytes, start: int) -> bytes:
-    """A key up to the next slash behind its first bytes; one right behind them divides nothing."""
+    """Return the key up to and including the first slash after position `start`."""
     end = key.find(_SEPARATOR, start + 1)
     return key if end < 0 else key[: end + 1]
 
@@ -25,9 +27,9 @@ def up_to_slash(key: bytes, start: int) -> bytes:
 @click.argument("prefix", default="")
 @unbounded
 async def usage(call: Call, prefix: str) -> None:
-    """Print the size of what is below PREFIX, up to the next slash, the largest first: bytes, keys, prefix.
+    """Print the bytes and keys in each folder under PREFIX, largest first. Supports -w json.
 
-    Counted are keys and values as they are now; history takes more.
+    Only current keys and values are counted, not their history.
     """
     start = os.fsencode(prefix)
     sizes: Counter[bytes] = Counter()
@@ -36,6 +38,17 @@ async def usage(call: Call, prefix: str) -> None:
         group = up_to_slash(pair.key, len(start))
         sizes[group] += len(pair.key) + len(pair.value)
         counts[group] += 1
+    if call.settings.write_out == "json":
+        groups = [{**_prefix_field(group), "bytes": size, "keys": counts[group]} for group, size in sizes.most_common()]
+        click.echo(json.dumps({"bytes": sizes.total(), "keys": counts.total(), "prefixes": groups}))
+        return
     for group, size in sizes.most_common():
         click.echo(f"{size:>14,} {counts[group]:>10,}  {escape_line(os.fsdecode(group))}")
     click.echo(f"{sizes.total():>14,} {counts.total():>10,}  all")
+
+
+def _prefix_field(prefix: bytes) -> dict[str, str]:
+    try:
+        return {"prefix": prefix.decode()}
+    except UnicodeDecodeError:
+        return {"prefix_base64": base64.b64encode(prefix).decode()}

@@ -1,4 +1,4 @@
-"""`get`, `put`, `del`, `txn`, `compaction`."""
+"""`get`, `put`, `del`, `compaction`."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.go_text import quote
 from trioetcd.cli.ctl.arguments import OneOf, command
-from trioetcd.cli.ctl.command import Call, connected, unbounded
+from trioetcd.cli.ctl.command import Call, connected
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key, complete_value
-from trioetcd.cli.ctl.txn_text import read_compares, read_requests
 from trioetcd.client import FROM_KEY, prefix_end
 
 _EITHER: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
@@ -168,34 +167,6 @@ async def delete(call: Call, key: str, range_end: str | None, **options: Any) ->
         with call.aside():
             await trio.sleep(_WARNING_SECONDS)
     call.display.show(await call.client.call(request))
-
-
-@command(needs="txn command does not accept argument")
-@click.option("-i", "--interactive", is_flag=True, help="Say what is expected.")
-@unbounded
-async def txn(call: Call, *, interactive: bool) -> None:
-    """Read a transaction from standard input, and do it.
-
-    Three parts, each ended by an empty line: comparisons, what to do if all hold, what to do otherwise.
-
-        mod("key1") > "0"
-
-        put key1 "overwrote-key1"
-
-        put key1 "created-key1"
-    """
-
-    def prompt(text: str) -> None:
-        if interactive:
-            click.echo(text)
-
-    prompt("compares:")
-    compare = read_compares(sys.stdin)
-    prompt("success requests (get, put, del):")
-    success = read_requests(sys.stdin)
-    prompt("failure requests (get, put, del):")
-    failure = read_requests(sys.stdin)
-    call.display.show(await call.client.call(m.TxnRequest(compare=compare, success=success, failure=failure)))
 
 
 @command(needs="compaction command needs 1 argument")

@@ -1,10 +1,14 @@
-"""`top`: the members at work, anew every second."""
+"""`top`: a live table of every member's status and load."""
 
 from __future__ import annotations
 
+import json
+import math
+import shutil
 import sys
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
 import click
 import trio
@@ -12,29 +16,35 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Call, unbounded
-from trioetcd.cli.ctl.endpoints import asked
 from trioetcd.cli.ctl.member_metrics import UNREADABLE, Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.client import EtcdError
 
-_HEAD: Final = (
-    "MEMBER",
-    "ROLE",
-    "TERM",
-    "ENTRY",
-    "LAG",
-    "PUT/s",
-    "RANGE/s",
-    "TXN/s",
-    "WATCHERS",
-    "SYNC p99",
-    "SLOW/s",
-    "CPU",
-    "MEMORY",
-    "DATABASE",
-)
+_Row = dict[str, Any]
+"""One member's values, as `-w json` prints them. A member that is down has only an ID, name, role and errors."""
+
+_COLUMNS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
+    "MEMBER": ("name", escape_line),
+    "ROLE": ("role", str),
+    "TERM": ("term", str),
+    "ENTRY": ("raft_index", str),
+    "LAG": ("lag", str),
+    "PUT/s": ("puts_per_second", "{:.0f}".format),
+    "RANGE/s": ("ranges_per_second", "{:.0f}".format),
+    "TXN/s": ("txns_per_second", "{:.0f}".format),
+    "WATCHERS": ("watchers", str),
+    "SYNC p99": ("fsync_p99_seconds", lambda seconds: f"{seconds * 1000:.0f} ms"),
+    "SLOW/s": ("slow_per_second", "{:.1f}".format),
+    "CPU": ("cpu_cores", "{:.0%}".format),
+    "MEMORY": ("memory_bytes", human_bytes),
+    "DATABASE": ("db_in_use_bytes", human_bytes),
+    "QUOTA": ("quota_bytes", human_bytes),
+}
+_DROP_ORDER: Final = ("ENTRY", "TERM", "QUOTA", "SLOW/s", "WATCHERS", "MEMORY", "SYNC p99", "RANGE/s", "TXN/s")
+"""Columns are dropped in this order until the table fits the terminal."""
+
 _ALTERNATE_SCREEN, _FORMER_SCREEN, _HOME, _CLEAR_LINE, _CLEAR_BELOW = (
     "\x1b[?1049h\x1b[?25l",
     "\x1b[?25h\x1b[?1049l",
@@ -45,103 +55,111 @@ _ALTERNATE_SCREEN, _FORMER_SCREEN, _HOME, _CLEAR_LINE, _CLEAR_BELOW = (
 _BOLD, _GREEN, _RED, _PLAIN = "\x1b[1m", "\x1b[32m", "\x1b[31m", "\x1b[0m"
 
 
-class _Look(NamedTuple):
-    """One member's status; `error` if it does not answer."""
-
+class _Sample(NamedTuple):
     status: m.StatusResponse | None = None
     metrics: Reading | None = None
     error: str = ""
 
 
 @command("top")
-@click.option("--interval", type=Duration(), default="1s", show_default=True, help="How often to look.")
-@click.option("--once", is_flag=True, help="Print one table, and end. So it is where the output is no terminal.")
+@click.option("--interval", type=Duration(), default="1s", show_default=True, help="The time between samples.")
+@click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
 @unbounded
 async def top(call: Call, interval: float, *, once: bool) -> None:
-    """Show every member at work: role, lag, rates, watchers, slow requests, memory. Ends with Ctrl+C.
+    """Show each member's role, lag, request rates and resource use until Ctrl+C. Works without quorum.
 
-    The rates are of the time between two looks. SLOW counts entries that took long to apply and reads that waited long.
+    SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
     """
-    once = once or not sys.stdout.isatty()
-    members = (await call.client.member_list()).members
-    names = {url: escape_line(one.name) or f"{one.ID:x}" for one in members for url in one.clientURLs}
-    endpoints = await asked(call, cluster=True)
-    before = await _look(call, endpoints)
-    if not once:
-        sys.stdout.write(_ALTERNATE_SCREEN)
-    try:
-        while True:
-            await trio.sleep(interval)
-            after = await _look(call, endpoints)
-            lines = list(_lines({names[url]: (before[url], after[url]) for url in endpoints}, is_coloured=not once))
-            if once:
-                click.echo("\n".join(lines))
-                return
-            sys.stdout.write(_HOME + "".join(f"{line}{_CLEAR_LINE}\n" for line in lines) + _CLEAR_BELOW)
-            sys.stdout.flush()
-            before = after
-    finally:
-        if not once:
-            sys.stdout.write(_FORMER_SCREEN)
-            sys.stdout.flush()
+    members = (await call.client.member_list(linearizable=False)).members
+    members.sort(key=lambda member: (member.name, member.ID))
+    previous = await _sample(call, members)
 
+    async def next_rows() -> list[_Row]:
+        nonlocal previous
+        await trio.sleep(interval)
+        current = await _sample(call, members)
+        newest = max((one.status.raftIndex for one in current.values() if one.status is not None), default=0)
+        rows = [_row(member, previous[member.ID], current[member.ID], newest) for member in members]
+        previous = current
+        return rows
 
-async def _look(call: Call, endpoints: tuple[str, ...]) -> dict[str, _Look]:
-    found: dict[str, _Look] = {}
-
-    async def look(endpoint: str) -> None:
+    if call.settings.write_out == "json":
+        click.echo(json.dumps(await next_rows()))
+    elif once or not sys.stdout.isatty():
+        click.echo("\n".join(_lines(await next_rows(), is_colored=False)))
+    else:
+        click.echo(_ALTERNATE_SCREEN, nl=False)
         try:
-            metrics = await read_metrics(call.settings, endpoint)
-            async with call.at(endpoint) as client:
-                found[endpoint] = _Look(await client.status(), metrics)
-        except (*UNREADABLE, EtcdError) as error:
-            found[endpoint] = _Look(error=str(error) or "no answer in time")
+            while True:
+                lines = _lines(await next_rows(), is_colored=True)
+                click.echo(_HOME + "".join(f"{_CLEAR_LINE}{line}\n" for line in lines) + _CLEAR_BELOW, nl=False)
+        finally:
+            click.echo(_FORMER_SCREEN, nl=False)
+
+
+async def _sample(call: Call, members: Sequence[m.Member]) -> dict[int, _Sample]:
+    samples = {member.ID: _Sample(error="not started") for member in members}
+
+    async def poll(member: m.Member) -> None:
+        for endpoint in member.clientURLs:
+            try:
+                metrics = await read_metrics(call.settings, endpoint)
+                with trio.fail_after(call.settings.command_seconds or call.settings.COMMAND_SECONDS):
+                    async with call.at(endpoint) as client:
+                        samples[member.ID] = _Sample(await client.status(), metrics)
+                return
+            except (*UNREADABLE, EtcdError) as error:
+                samples[member.ID] = _Sample(error=str(error) or "timed out")
 
     async with trio.open_nursery() as nursery:
-        for endpoint in endpoints:
-            nursery.start_soon(look, endpoint)
-    return found
+        for member in members:
+            nursery.start_soon(poll, member)
+    return samples
 
 
-def _lines(members: dict[str, tuple[_Look, _Look]], *, is_coloured: bool) -> Iterator[str]:
-    """The table: the head, a row for each member, and what is wrong with those that do not answer."""
-    newest = max((one.status.raftIndex for _, one in members.values() if one.status is not None), default=0)
-    rows = [_row(name, before, after, newest) for name, (before, after) in sorted(members.items())]
-    widths = [max(map(len, column)) for column in zip(_HEAD, *rows, strict=True)]
-    bold, plain = (_BOLD, _PLAIN) if is_coloured else ("", "")
-    yield bold + "  ".join(map(str.rjust, _HEAD, widths)) + plain
-    for row in rows:
-        line = "  ".join(map(str.rjust, row, widths))
-        colour = {"leader": _GREEN, "away": _RED}.get(row[1], "") if is_coloured else ""
-        yield f"{colour}{line}{_PLAIN}" if colour else line
-    for name, (_, after) in sorted(members.items()):
-        if after.error:
-            yield f"{name}: {escape_line(after.error)}"
-        elif after.status is not None and after.status.errors:
-            yield f"{name}: {escape_line(', '.join(after.status.errors))}"
-
-
-def _row(name: str, before: _Look, after: _Look, newest: int) -> tuple[str, ...]:
+def _row(member: m.Member, before: _Sample, after: _Sample, newest_index: int) -> _Row:
+    identity = {"id": f"{member.ID:x}", "name": member.name or f"{member.ID:x}"}
     status, metrics = after.status, after.metrics
     if status is None or metrics is None:
-        return name, "away", *[""] * (len(_HEAD) - 2)
-    header = status.header or m.ResponseHeader()
-    role = "learner" if status.isLearner else "leader" if status.leader == header.member_id else "follower"
+        return {**identity, "role": "down", "errors": [after.error]}
     since = rates(before.metrics or metrics._replace(at=metrics.at - 1), metrics)
-    quota = f" of {human_bytes(status.dbSizeQuota)}" if status.dbSizeQuota > 0 else ""
-    return (
-        name,
-        role,
-        str(status.raftTerm),
-        str(status.raftIndex),
-        str(newest - status.raftAppliedIndex),
-        f"{since.puts:.0f}",
-        f"{since.ranges:.0f}",
-        f"{since.txns:.0f}",
-        f"{metrics.values.get('etcd_debugging_mvcc_watcher_total', 0):.0f}",
-        f"{since.sync_p99 * 1000:.0f} ms",
-        f"{since.slow:.1f}",
-        f"{since.cpu:.0%}",
-        human_bytes(int(metrics.values.get("process_resident_memory_bytes", 0))),
-        human_bytes(status.dbSize) + quota,
-    )
+    return {
+        **identity,
+        "role": "learner" if status.isLearner else "leader" if status.leader == member.ID else "follower",
+        "term": status.raftTerm,
+        "raft_index": status.raftIndex,
+        "lag": newest_index - status.raftAppliedIndex,
+        "puts_per_second": since.puts,
+        "ranges_per_second": since.ranges,
+        "txns_per_second": since.txns,
+        "watchers": int(metrics.values.get("etcd_debugging_mvcc_watcher_total", 0)),
+        # JSON has no infinity, so the overflow bucket is reported as the highest finite bound.
+        "fsync_p99_seconds": min(since.sync_p99, max(filter(math.isfinite, metrics.syncs), default=0.0)),
+        "slow_per_second": since.slow,
+        "cpu_cores": since.cpu,
+        "memory_bytes": int(metrics.values.get("process_resident_memory_bytes", 0)),
+        "db_bytes": status.dbSize,
+        "db_in_use_bytes": status.dbSizeInUse,
+        "quota_bytes": status.dbSizeQuota if status.dbSizeQuota > 0 else None,
+        "errors": list(status.errors),
+    }
+
+
+def _lines(rows: Sequence[_Row], *, is_colored: bool) -> Iterator[str]:
+    """Yield the table and then the members' errors, fitted to the terminal."""
+    limit = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+    cells = {
+        title: [title, *("" if row.get(field) is None else render(row[field]) for row in rows)]
+        for title, (field, render) in _COLUMNS.items()
+    }
+    widths = {title: max(map(len, column)) for title, column in cells.items()}
+    for title in _DROP_ORDER:
+        if sum(widths.values()) + 2 * (len(widths) - 1) > limit:
+            del widths[title]
+    styles = [_BOLD, *({"leader": _GREEN, "down": _RED}.get(row["role"], "") for row in rows)]
+    for number, style in enumerate(styles):
+        line = "  ".join(cells[title][number].rjust(width) for title, width in widths.items())[:limit]
+        yield f"{style}{line}{_PLAIN}" if is_colored else line
+    for row in rows:
+        if row["errors"]:
+            yield from textwrap.wrap(escape_line(f"{row['name']}: {', '.join(row['errors'])}"), limit)

@@ -1,4 +1,4 @@
-"""Transactions as people type them, in etcdctl's grammar.
+"""`txn`: reads a transaction in etcdctl's grammar and runs it.
 
     compare   TARGET("KEY") OPERATOR "VALUE"    TARGET: ver, version, c, create, m, mod, val, value, lease
                                                 OPERATOR: = != < >
@@ -10,13 +10,16 @@ Parts end with an empty line.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
 from typing import Any, Final, TextIO
 
 import click
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.arguments import Unreadable
+from trioetcd.cli.ctl import keys
+from trioetcd.cli.ctl.arguments import Unreadable, command
+from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 
 _COMPARE: Final = re.compile(r'(\w+)\(("(?:[^"\\]|\\.)*")\)\s*(=|!=|<|>)\s*("(?:[^"\\]|\\.)*")')
@@ -40,6 +43,34 @@ _TARGETS: Final = {
     "value": (m.CompareTarget.VALUE, "value"),
     "lease": (m.CompareTarget.LEASE, "lease"),
 }
+
+
+@command(needs="txn command does not accept argument")
+@click.option("-i", "--interactive", is_flag=True, help="Say what is expected.")
+@unbounded
+async def txn(call: Call, *, interactive: bool) -> None:
+    """Read a transaction from standard input, and do it.
+
+    Three parts, each ended by an empty line: comparisons, what to do if all hold, what to do otherwise.
+
+        mod("key1") > "0"
+
+        put key1 "overwrote-key1"
+
+        put key1 "created-key1"
+    """
+
+    def prompt(text: str) -> None:
+        if interactive:
+            click.echo(text)
+
+    prompt("compares:")
+    compare = read_compares(sys.stdin)
+    prompt("success requests (get, put, del):")
+    success = read_requests(sys.stdin)
+    prompt("failure requests (get, put, del):")
+    failure = read_requests(sys.stdin)
+    call.display.show(await call.client.call(m.TxnRequest(compare=compare, success=success, failure=failure)))
 
 
 def read_compares(source: TextIO) -> list[m.Compare]:
@@ -71,8 +102,6 @@ def parse_compare(line: str) -> m.Compare:
 
 def parse_request(line: str) -> m.RequestOp:
     """Read a request, by the command that it names."""
-    from trioetcd.cli.ctl import keys  # noqa: PLC0415 # these commands read transactions too
-
     name, *words = split(line)
     try:
         match name:

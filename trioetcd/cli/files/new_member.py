@@ -10,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from trioetcd.cli.commands import product_name
 from trioetcd.cli.production.names import resolve
 from trioetcd.config import MemberConfig
 from trioetcd.config.member import parse_initial_cluster
@@ -27,7 +28,7 @@ def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
     """The configuration of a member that is made from files. Raises `ConfigError` and `StartRefused`."""
     config = MemberConfig(
         name=flags["name"],
-        data_dir=Path(flags["data-dir"] or f"{flags['name']}.trioetcd"),
+        data_dir=Path(flags["data-dir"] or f"{flags['name']}.{product_name()}"),
         wal_dir=Path(flags["wal-dir"]) if flags["wal-dir"] else None,
         initial_cluster=parse_initial_cluster(flags["initial-cluster"]),
         initial_cluster_token=flags["initial-cluster-token"],

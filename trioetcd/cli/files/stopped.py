@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -106,9 +107,12 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
         f"acknowledged up to entry {best.log.contents.hard_state.commit} is in it. Of later writes, those that only "
         "the other members have are lost."
     )
-    yield "If those can be started again, do that instead. Else keep a copy, and let this one go on alone:"
-    yield f"  cp -a {best.data_dir} {best.data_dir}.copy"
-    yield f"  trioetcd serve --data-dir {best.data_dir} --force-new-cluster ...   # and its other flags"
+    directory = shlex.quote(str(best.data_dir))
+    yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
+    yield f"  cp -a {directory} {directory}.copy"
+    yield f"  trioetcd serve --data-dir {directory} --force-new-cluster ...   # and its other flags"
+    yield "With --config-file, flags are ignored. Add this line to the file instead, and remove it after the start:"
+    yield "  force-new-cluster: true"
 
 
 # -- wal dump

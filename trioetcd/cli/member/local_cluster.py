@@ -8,6 +8,7 @@ FOLDER/m1/          its data
 from __future__ import annotations
 
 import json
+import signal
 import socket
 import subprocess
 import sys
@@ -71,12 +72,16 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
         raise ConfigError(
             f"{folder} has a cluster of {len(found)}: run `trioetcd cluster {len(found)}`, or give another --folder"
         )
-    if found and flags:
-        raise ConfigError(
-            f"{folder} has a cluster with its own flags, in {found[0]} and its neighbours; change them there"
-        )
+    requested = gather(flags, {})
+    for file in found:
+        stored = gather({"config-file": str(file)}, {})
+        if changed := [name for name in requested.given() if requested.text(name) != stored.text(name)]:
+            raise ConfigError(
+                f"the cluster in {folder} was not created with --{changed[0]}={requested.given()[changed[0]]}: "
+                f"edit {file} and the other members' files, or use another --folder"
+            )
     if not found:
-        gather(flags, {})  # raises for those that are wrong before anything is written
+        member_config(requested)  # rejects invalid flags before anything is written
         folder.mkdir(parents=True, exist_ok=True)
         _write_files(dict(zip(names, files, strict=True)), folder.absolute(), flags, reserved)
     return [_read_member(file) for file in files]
@@ -138,18 +143,23 @@ def _hold(port: int, held: ExitStack, reserved: ExitStack) -> int:
 
 
 async def _run(members: Sequence[_Member]) -> int:
-    """Start all members, tell where they are, and stop them at the first signal; 1 when all have ended before."""
-    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
-        processes = {member.name: await _start(member) for member in members}
-        is_stopped = False
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_tell_when_ready, members, processes)
-            nursery.start_soon(_report_ends, members, processes, nursery.cancel_scope)
-            async for _ in signals:
-                is_stopped = True
-                nursery.cancel_scope.cancel()
-        if is_stopped:
-            click.echo("\nstopping")
+    """Run the members until a signal arrives. Return 1 if they all exit before that."""
+    hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)  # nohup ignores it
+    processes: dict[str, trio.Process] = {}
+    is_stopped = False
+    with trio.open_signal_receiver(*STOP_SIGNALS, *hangup) as signals:
+        try:
+            for member in members:
+                processes[member.name] = await _start(member)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_tell_when_ready, members, processes)
+                nursery.start_soon(_report_ends, members, processes, nursery.cancel_scope)
+                async for _ in signals:
+                    is_stopped = True
+                    nursery.cancel_scope.cancel()
+            if is_stopped:
+                click.echo("\nstopping")
+        finally:  # printing fails once the terminal is closed
             await _stop(processes, signals)
     return 0 if is_stopped else 1
 
@@ -169,8 +179,9 @@ async def _stop(processes: Mapping[str, trio.Process], signals: AsyncIterator[in
 
 
 async def _cancel_at_signal(signals: AsyncIterator[int], scope: trio.CancelScope) -> None:
-    async for _ in signals:
-        scope.cancel()
+    async for number in signals:
+        if number != signal.SIGHUP:  # the shell and the kernel may each send one
+            scope.cancel()
 
 
 async def _start(member: _Member) -> trio.Process:

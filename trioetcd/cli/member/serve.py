@@ -15,6 +15,7 @@ import click
 import trio
 
 from trioetcd import __version__
+from trioetcd.cli.commands import product_name
 from trioetcd.cli.process.log_upkeep import answer_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
@@ -65,7 +66,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     """Run a member to its end and return the exit code; what is wrong with its start is one line on stderr."""
     settings = look_up(flags, environment)
     try:
-        config = member_config(settings, has_log=has_log)
+        config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
         _require_descriptors(descriptor_limit())
         os.umask(UMASK)
         sink = open_sink(config.log.outputs, rotation=config.log.rotation)

@@ -1,0 +1,81 @@
+"""Command lines written for etcd, etcdctl and etcdutl."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from tests.harness.servers import REPOSITORY
+from trioetcd.cli import main
+from trioetcd.config import MemberConfig
+
+
+@pytest.fixture(autouse=True)
+def served(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[MemberConfig]:
+    """The configurations with which a member would have started."""
+    configs: list[MemberConfig] = []
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("os.umask", lambda _: 0)
+    monkeypatch.setattr("trioetcd.cli.member.serve._run_until_stopped", lambda config, *_: configs.append(config) or 0)
+    return configs
+
+
+def run(line: str, **variables: str) -> Result:
+    program, *args = line.split()
+    return CliRunner().invoke(main, args, prog_name=program, env=variables, catch_exceptions=False)
+
+
+def test_etcd_serves_with_only_variables(served: list[MemberConfig]) -> None:
+    assert run("etcd", ETCD_NAME="m1").exit_code == 0
+    assert [(config.name, config.data_dir) for config in served] == [("m1", Path("m1.etcd"))]
+    assert run("etcd --version").output.startswith("etcd Version: ")
+    assert "--listen-client-urls" in run("etcd --help").output
+    assert "Usage: etcd gateway start" in run("etcd gateway start --help").output
+
+
+def test_etcdctl_never_serves(served: list[MemberConfig]) -> None:
+    assert "Usage: etcdctl" in run("etcdctl", NOTIFY_SOCKET="notify").output
+    assert run("etcdctl --name=m1").exit_code
+    assert served == []
+
+
+def test_etcdutl_restores_to_the_directory_that_etcd_uses(file: Path) -> None:
+    assert run(f"etcdutl snapshot restore {file.name}").exit_code == 0
+    assert Path("default.etcd/member").is_dir()
+    assert "Usage: etcdutl snapshot" in run("etcdutl snapshot -h").output
+
+
+def test_the_package_does_not_shadow_an_installed_etcd() -> None:
+    assert list(tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["scripts"]) == ["trioetcd"]
+
+
+def test_repeated_feature_gates_accumulate(served: list[MemberConfig]) -> None:
+    gates = ("InitialCorruptCheck=true,CompactHashCheck=true", "LeaseCheckpoint=true", "CompactHashCheck=false")
+    run("trioetcd serve " + " ".join(f"--feature-gates={gate}" for gate in gates))
+    (config,) = served
+    assert config.initial_corrupt_check
+    assert config.lease_checkpoint_interval_seconds
+    assert config.compact_hash_check_interval_seconds is None
+
+
+def test_a_short_progress_interval_is_raised(served: list[MemberConfig]) -> None:
+    run("trioetcd serve --watch-progress-notify-interval=10ms --log-outputs=log")
+    assert served[0].watch_progress_notify_interval_seconds == 0.1
+    assert "--watch-progress-notify-interval=10ms is below the minimum" in Path("log").read_text()
+
+
+@pytest.mark.parametrize(
+    ("flag", "named"),
+    [
+        ("--snapshot-catchup-entries=0", "--snapshot-catchup-entries=0"),
+        ("--experimental-snapshot-catchup-entries=0", "--experimental-snapshot-catchup-entries=0"),
+        ("--feature-gates=LeaseCheckpointPersist=true", "LeaseCheckpointPersist of --feature-gates"),
+    ],
+)
+def test_errors_name_the_flag_as_it_was_typed(flag: str, named: str) -> None:
+    output = run(f"trioetcd serve {flag}").output
+    assert named in output
+    assert ("experimental" in output) == ("experimental" in flag)

@@ -1,0 +1,61 @@
+"""`top` and `du` as JSON, on a narrow terminal, and without quorum."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+from click.testing import CliRunner
+
+from tests.harness.servers import REPOSITORY, cluster_of, running
+from tests.process.client import put
+from trioetcd.cli import main
+from trioetcd.testing.server import MemoryServer
+
+
+@pytest.fixture(scope="module")
+def survivor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The endpoint of a member whose cluster has lost its quorum."""
+    servers = cluster_of("trioetcd", tmp_path_factory.mktemp("top"), count=2)
+    with running(*servers):
+        put(servers[0], "a", "1")
+        servers[1].kill()
+        yield f"--endpoints={servers[0].client_url}"
+
+
+@pytest.mark.process
+def test_top_as_json_without_quorum(survivor: str) -> None:
+    up, down = json.loads(CliRunner().invoke(main, ["top", survivor, "--interval=10ms", "-w=json"]).stdout)
+    assert (up["name"], down["name"], down["role"]) == ("m1", "m2", "down")
+    assert up["memory_bytes"] > 0
+    assert down["errors"]
+
+
+@pytest.mark.process
+def test_top_fits_80_columns(survivor: str) -> None:
+    screen, terminal = pty.openpty()
+    command = [sys.executable, "-m", "trioetcd", "top", survivor, "--interval=10ms", "--once"]
+    subprocess.run(command, stdout=terminal, cwd=REPOSITORY, env={**os.environ, "COLUMNS": "80"}, check=True)
+    lines = os.read(screen, 4096).decode().splitlines()
+    os.close(screen)
+    os.close(terminal)
+    assert max(map(len, lines)) <= 80
+    assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE"} <= set(lines[0].split())
+
+
+def test_du_as_json() -> None:
+    with MemoryServer() as server:
+        with server.connect() as client:
+            for key in (b"a/1", b"a/2", b"\xff"):
+                client.put(key, "12345")
+        result = CliRunner().invoke(main, ["du", "-w=json", f"--endpoints={server.endpoints[0]}"])
+    assert json.loads(result.stdout) == {
+        "bytes": 22,
+        "keys": 3,
+        "prefixes": [{"prefix": "a/", "bytes": 16, "keys": 2}, {"prefix_base64": "/w==", "bytes": 6, "keys": 1}],
+    }
