@@ -1,1 +1,1 @@
-"""Benchmarks that run trioetcd beside a real etcd: the same machine, the same requests, the same run."""
+"""Benchmarks that compare trioetcd with etcd on the same machine, with the same requests, in the same run."""

@@ -1,4 +1,4 @@
-"""One command: real etcd and trioetcd, in turn, on fresh directories, under the same load. See `--help`."""
+"""Entry point of `python -m bench`."""
 
 from __future__ import annotations
 
@@ -20,39 +20,38 @@ from tests.harness.tiers import Unavailable
 
 
 def main() -> int:
-    """Run the pieces, print, write."""
     options = parse_arguments([(piece.name, piece.what) for piece in PIECES])
     signal.signal(signal.SIGTERM, _end)
     print(machine(), flush=True)
-    failed, told = [], {}
+    failed, results = [], {}
     for name in options.pieces:
         try:
-            told[name] = run_piece(name, options)
+            results[name] = run_piece(name, options)
         except (BenchError, ServerError, Unavailable, OSError, subprocess.SubprocessError) as error:
             failed.append(name)
             print(f"FAILED: {name}: {error}", file=sys.stderr, flush=True)
     if options.json:
-        options.json.write_text(json.dumps(told, indent=1) + "\n")
+        options.json.write_text(json.dumps(results, indent=1) + "\n")
     if options.results:
         write_results(options.out, options.out / "report.md")
     return 1 if failed else os.EX_OK
 
 
 def run_piece(name: str, options: Options) -> dict[str, Any]:
-    """Measure one piece; print its table and write its figures."""
+    """Run one benchmark, print its table and save its results."""
     piece = piece_of(name)
     print(f"\n--- {name}: {piece.what}", flush=True)
     began = time.monotonic()
     versions = {"etcd": etcd_version()} if "etcd" in options.kinds else {}
-    told = {"machine": machine()} | versions | piece.measure(options)
-    told["took_seconds"] = round(time.monotonic() - began, 1)
-    print(f"\n{piece.page(told)}\n\n{name} took {told['took_seconds']:.0f} s", flush=True)
-    write_piece(options.out, name, told)
-    return told
+    results = {"machine": machine()} | versions | piece.measure(options)
+    results["took_seconds"] = round(time.monotonic() - began, 1)
+    print(f"\n{piece.page(results)}\n\n{name} took {results['took_seconds']:.0f} s", flush=True)
+    write_piece(options.out, name, results)
+    return results
 
 
 def _end(number: int, _frame: object) -> None:
-    """Leave by an exception, so that the servers are stopped on the way."""
+    """Exit by raising `SystemExit`, so that context managers stop the servers."""
     sys.exit(128 + number)
 
 

@@ -1,7 +1,6 @@
-"""One client library in a process of its own: so many callers, each sending its next call when the last was answered.
+"""Runs one client library in its own process, with concurrent callers in a closed loop.
 
-`python -m bench.callers CLIENT PORT CALL CALLERS SECONDS SERVER-PID` prints what it measured as JSON; `bench.clients`
-runs it.
+`bench.clients` runs `python -m bench.callers CLIENT PORT CALL CALLERS SECONDS SERVER-PID`, which prints JSON.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ WARM_UP_SECONDS = 0.5
 
 
 class Count:
-    """Calls that were answered between the end of the warm-up and the end."""
+    """Records the latency and CPU time of calls that complete after the warm-up."""
 
     def __init__(self, seconds: float, server_pid: int) -> None:
         self._seconds_asked = seconds
         self._server_pid = server_pid
-        self.begins = self.ends = 0.0  # until the first caller begins
+        self.begins = self.ends = 0.0  # Set when the first caller starts.
         self.seconds: list[float] = []
         self.cpu_seconds = 0.0
         self._cpu_before = 0.0
@@ -35,7 +34,7 @@ class Count:
         self._server_cpu_before = 0.0
 
     def answered(self, began: float) -> bool:
-        """Note one; False when the time is over."""
+        """Record a completed call. Return False when the measurement is over."""
         now = time.perf_counter()
         if not self.ends:
             self.begins = now + WARM_UP_SECONDS
@@ -51,16 +50,14 @@ class Count:
         return now < self.ends
 
 
-async def go_on(count: Count, call: Callable[[], Awaitable[Any]]) -> None:
-    """One caller of a loop."""
+async def call_repeatedly(count: Count, call: Callable[[], Awaitable[Any]]) -> None:
     began = time.perf_counter()
     while count.answered(began):
         began = time.perf_counter()
         await call()
 
 
-def go_on_in_thread(count: Count, call: Callable[[], Any]) -> None:
-    """One caller that is a thread."""
+def call_repeatedly_in_thread(count: Count, call: Callable[[], Any]) -> None:
     began = time.perf_counter()
     while count.answered(began):
         began = time.perf_counter()
@@ -68,7 +65,6 @@ def go_on_in_thread(count: Count, call: Callable[[], Any]) -> None:
 
 
 def trioetcd(port: int, call: str, callers: int, count: Count) -> None:
-    """Ours, on Trio."""
     import trio  # noqa: PLC0415 # only one client is loaded
 
     from trioetcd.client import connect  # noqa: PLC0415 # only one client is loaded
@@ -79,13 +75,12 @@ def trioetcd(port: int, call: str, callers: int, count: Count) -> None:
             calls = {"put": lambda: client.put(KEY, VALUE), "get": lambda: client.get(KEY)}
             async with trio.open_nursery() as nursery:
                 for _ in range(callers):
-                    nursery.start_soon(go_on, count, calls[call])
+                    nursery.start_soon(call_repeatedly, count, calls[call])
 
     trio.run(main)
 
 
 def aetcd(port: int, call: str, callers: int, count: Count) -> None:
-    """On asyncio, with grpcio."""
     import aetcd as library  # noqa: PLC0415 # only one client is loaded
 
     async def main() -> None:
@@ -93,13 +88,12 @@ def aetcd(port: int, call: str, callers: int, count: Count) -> None:
             key, value = KEY.encode(), VALUE.encode()
             await client.put(key, value)
             calls = {"put": lambda: client.put(key, value), "get": lambda: client.get(key)}
-            await asyncio.gather(*(go_on(count, calls[call]) for _ in range(callers)))
+            await asyncio.gather(*(call_repeatedly(count, calls[call]) for _ in range(callers)))
 
     asyncio.run(main())
 
 
 def etcd3(port: int, call: str, callers: int, count: Count) -> None:
-    """Threads, with grpcio."""
     import etcd3 as library  # noqa: PLC0415 # only one client is loaded
 
     client = library.client(host="127.0.0.1", port=port)
@@ -108,7 +102,6 @@ def etcd3(port: int, call: str, callers: int, count: Count) -> None:
 
 
 def etcd3gw(port: int, call: str, callers: int, count: Count) -> None:
-    """Threads, with requests, over JSON."""
     import etcd3gw as library  # noqa: PLC0415 # only one client is loaded
 
     client = library.client(host="127.0.0.1", port=port)
@@ -117,8 +110,7 @@ def etcd3gw(port: int, call: str, callers: int, count: Count) -> None:
 
 
 def in_threads(call: Callable[[], Any], callers: int, count: Count) -> None:
-    """All callers, to their end."""
-    threads = [threading.Thread(target=go_on_in_thread, args=(count, call)) for _ in range(callers)]
+    threads = [threading.Thread(target=call_repeatedly_in_thread, args=(count, call)) for _ in range(callers)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -129,7 +121,6 @@ CLIENTS = {"trioetcd": trioetcd, "aetcd": aetcd, "etcd3": etcd3, "etcd3gw": etcd
 
 
 def main() -> None:
-    """Measure what the command line says."""
     client, port, call, callers, seconds, server_pid = sys.argv[1:]
     count = Count(float(seconds), int(server_pid))
     CLIENTS[client](int(port), call, int(callers), count)

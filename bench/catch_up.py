@@ -1,7 +1,4 @@
-"""Three members, one of them away while the others are written to: how long it takes to catch up when it is back.
-
-Twice: with the log still there, and with a log so short that the leader has to send a snapshot.
-"""
+"""Measures how long a follower takes to catch up after downtime, from the log and from a snapshot."""
 
 from __future__ import annotations
 
@@ -22,9 +19,9 @@ from tests.harness.servers import Server
 from tests.harness.wire import Connection
 
 PUTS = 30_000
-# From 3.6 on etcd keeps 5,000 entries where no flag says more; 3.5 has no such flag, and compacts at 100,000.
+# Since 3.6, etcd retains only 5,000 entries by default. 3.5 lacks this flag and compacts at 100,000.
 LONG_LOG = {"newest-etcd": ("--snapshot-catchup-entries=100000",)}
-# An entry of trioetcd's log holds all puts that came meanwhile, so it has fewer.
+# trioetcd batches concurrent puts into one entry, so it needs lower thresholds.
 SHORT_LOG = {
     "etcd": ("--snapshot-count=5000",),
     "trioetcd": ("--snapshot-count=100", "--experimental-snapshot-catchup-entries=20"),
@@ -34,7 +31,6 @@ CATCH_UP_SECONDS_MAX = 60.0
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Both ways, on both servers."""
     puts = max(1, int(PUTS * options.scale))
     found = {}
     for kind in options.kinds:
@@ -42,25 +38,25 @@ def measure(options: Options) -> dict[str, Any]:
         found[kind] = {
             f"{way}_{name}": value
             for way, flags in ways.items()
-            for name, value in come_back(kind, puts, way, flags).items()
+            for name, value in measure_catch_up(kind, puts, way, flags).items()
         }
         print(f"{kind:8}  {found[kind]}", flush=True)
-    return {"settings": {"members": 3, "puts while away": puts}, "members": found}
+    return {"settings": {"members": 3, "puts while down": puts}, "members": found}
 
 
-def come_back(kind: str, puts: int, way: str, flags: Sequence[str]) -> dict[str, float]:
-    """Kill a follower, write, start it; seconds and CPU until it has applied all that was written that `way`."""
+def measure_catch_up(kind: str, puts: int, way: str, flags: Sequence[str]) -> dict[str, float]:
+    """Kill a follower, write, and measure its restart. `way` is the expected method: "log" or "snapshot"."""
     with cluster(kind, 3, extra=flags) as (leader, servers):
         follower = next(server for server in servers if server is not leader)
         follower.kill()
         start_seconds = time_start(follower, leader)
         follower.kill()
-        chance = random.Random(1)
-        generator.send_all(leader.address, (random_put(chance) for _ in range(puts)), connections=64)
+        rng = random.Random(1)
+        generator.send_all(leader.address, (random_put(rng) for _ in range(puts)), connections=64)
         seconds = time_start(follower, leader)
         used = Usage.of(follower.pid)
         if (way == "snapshot") != (snapshots_received(follower) > 0):
-            raise BenchError(f"{kind}: the follower caught up in another way than with the {way}")
+            raise BenchError(f"{kind}: the follower did not catch up from the {way}")
     return {
         "seconds": round(seconds, 3),
         "start_seconds": round(start_seconds, 3),
@@ -69,7 +65,7 @@ def come_back(kind: str, puts: int, way: str, flags: Sequence[str]) -> dict[str,
 
 
 def time_start(follower: Server, leader: Server) -> float:
-    """Start the follower; the seconds until it has applied what the leader has."""
+    """Start the follower and return the seconds until it reaches the leader's applied index."""
     target = int(status(leader)["raftAppliedIndex"])
     began = time.monotonic()
     follower.spawn()
@@ -79,7 +75,6 @@ def time_start(follower: Server, leader: Server) -> float:
 
 
 def snapshots_received(server: Server) -> float:
-    """Count the snapshots of its leader that the member has received since it started."""
     with Connection(server.address) as connection:
         return sum(float(count) for count in RECEIVED.findall(connection.request("GET", "/metrics").body))
 
@@ -89,14 +84,13 @@ def _has_applied(server: Server, index: int) -> bool | None:
 
 
 ROWS = (
-    ("a start when it has missed nothing, s", "log_start_seconds", "{:.2f}"),
-    ("from its start until it has all, with the log, s", "log_seconds", "{:.2f}"),
-    ("CPU seconds of the follower", "log_cpu", "{:.2f}"),
-    ("from its start until it has all, with a snapshot, s", "snapshot_seconds", "{:.2f}"),
-    ("CPU seconds of the follower", "snapshot_cpu", "{:.2f}"),
+    ("restart with no missed writes, s", "log_start_seconds", "{:.2f}"),
+    ("restart and catch up from the log, s", "log_seconds", "{:.2f}"),
+    ("follower CPU, s", "log_cpu", "{:.2f}"),
+    ("restart and catch up from a snapshot, s", "snapshot_seconds", "{:.2f}"),
+    ("follower CPU, s", "snapshot_cpu", "{:.2f}"),
 )
 
 
-def page(told: dict[str, Any]) -> str:
-    """The table."""
-    return f"{side_by_side(ROWS, told['members'])}\n\nThe start of the process is part of it."
+def page(results: dict[str, Any]) -> str:
+    return f"{side_by_side(ROWS, results['members'])}\n\nTimes include process startup."

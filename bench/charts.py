@@ -1,4 +1,4 @@
-"""Pictures of the figures, as SVG written by hand: bars for throughput, curves for latency against load."""
+"""SVG charts: bars for throughput, and curves for latency against load."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ Point = tuple[float, float]
 
 
 def bars(title: str, rows: Sequence[tuple[str, Mapping[str, float]]]) -> str:
-    """Horizontal bars, one for each server in every row, with its figure; each row has a scale of its own.
+    """Draw one horizontal bar per server in each row.
 
-    Rates of different workloads differ by orders of magnitude, so what can be compared are the bars of one row.
+    Each row has its own scale, because the rates of different workloads differ by orders of magnitude.
     """
     parts, y = [_legend(title)], float(TOP)
     room = WIDTH - LABEL - 110
@@ -36,9 +36,9 @@ def bars(title: str, rows: Sequence[tuple[str, Mapping[str, float]]]) -> str:
 
 
 def curves(title: str, lines: Mapping[str, Mapping[str, Sequence[Point]]]) -> str:
-    """Latency in ms against connections, both logarithmic; `lines` by server, then by percentile.
+    """Plot latency in ms against connections, on logarithmic axes.
 
-    The first percentile of a server is drawn solid, the others dashed.
+    `lines` is keyed by server, then by percentile. A server's first percentile is solid and the others are dashed.
     """
     points = [point for named in lines.values() for series in named.values() for point in series]
     ticks = sorted({x for x, _ in points})

@@ -1,10 +1,7 @@
-"""The piece `clients`: the library beside other Python clients, on the same server.
+"""Compares trioetcd's client library with other Python clients on the same server.
 
-Each client has a process of its own with 64 callers, which send their next call when the last was answered: tasks where
-the client has a loop, threads elsewhere. Clients take turns, so that the machine's speed is the same for all.
-
-Where Go is, etcd's own client takes part, all callers on one connection as in the others: it tells where a server is
-the limit.
+Each client runs in its own process with 64 closed-loop callers: tasks for async clients, threads for the others. If Go
+is installed, etcd's Go client also runs, on one connection, to show the server's limit.
 """
 
 from __future__ import annotations
@@ -25,11 +22,12 @@ from bench.options import Options
 from tests.harness.installs import python_etcd3
 from tests.harness.programs import program
 from tests.harness.servers import Server
+from tests.harness.tiers import Unavailable
 
 CALLERS: Final = 64
 CALLS: Final = {"get": "range of one key, linearizable", "put": "put, 256-byte value"}
 OURS: Final = "trioetcd"
-GO: Final = "etcd's in Go"
+GO: Final = "Go clientv3"
 GO_CALLS: Final = {
     "get": grpc.Workload(what=CALLS["get"], command=("range", KEY)),
     "put": grpc.Workload(
@@ -39,8 +37,7 @@ GO_CALLS: Final = {
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Every client and call on one member of each server."""
-    told: dict[str, Any] = {
+    results: dict[str, Any] = {
         "settings": {"seconds": options.seconds, "rounds": options.rounds, "callers": CALLERS},
         "servers": {},
     }
@@ -56,10 +53,10 @@ def measure(options: Options) -> dict[str, Any]:
                             if name == GO
                             else run(name, call, options.seconds, port=server.client_port, pid=server.pid)
                         )
-        told["servers"][kind] = {
+        results["servers"][kind] = {
             call: {name: _medians(runs) for name, runs in clients.items()} for call, clients in samples.items()
         }
-    return told
+    return results
 
 
 def _medians(runs: list[dict[str, float]]) -> dict[str, float]:
@@ -67,39 +64,38 @@ def _medians(runs: list[dict[str, float]]) -> dict[str, float]:
 
 
 def run(name: str, call: str, seconds: float, *, port: int, pid: int) -> dict[str, float]:
-    """One client for so many seconds, after a short warm-up; the server has this port and pid."""
+    """Measure one client after a short warm-up. `port` and `pid` identify the server."""
     environment = dict(os.environ)
-    if name == "etcd3":  # the code that it brings is older than protobuf 4, which runs it in Python alone
+    if name == "etcd3":  # Its generated code predates protobuf 4 and needs the pure-Python implementation.
         environment |= {"PYTHONPATH": str(python_etcd3()), "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-    asked = (name, port, call, CALLERS, seconds, pid)
-    command = [sys.executable, "-m", "bench.callers", *map(str, asked)]
+    arguments = (name, port, call, CALLERS, seconds, pid)
+    command = [sys.executable, "-m", "bench.callers", *map(str, arguments)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
     if done.returncode:
         raise BenchError(f"the client {name} failed:\n{done.stderr[-2000:]}")
-    told = json.loads(done.stdout)
-    answered = sorted(told["seconds"])
+    results = json.loads(done.stdout)
+    answered = sorted(results["seconds"])
     if not answered:
-        raise BenchError(f"the client {name} got no answer in {seconds} s")
+        raise BenchError(f"the client {name} got no response in {seconds} s")
     return {
         "rate": len(answered) / seconds,
         "p50_ms": percentile(answered, 0.5) * 1e3,
         "p99_ms": percentile(answered, 0.99) * 1e3,
-        "client_cores": told["cpu_seconds"] / seconds,
-        "server_cores": told["server_cpu_seconds"] / seconds,
+        "client_cores": results["cpu_seconds"] / seconds,
+        "server_cores": results["server_cpu_seconds"] / seconds,
     }
 
 
 def has_go() -> bool:
-    """Whether etcd's client can be built."""
     try:
         program("benchmark")
-    except FileNotFoundError:
+    except Unavailable:
         return False
     return True
 
 
 def run_go(server: Server, call: str, seconds: float) -> dict[str, float]:
-    """Run the client in Go, after a short warm-up that tells how many calls fill the time."""
+    """Measure the Go client. The warm-up estimates how many calls fit into `seconds`."""
     workload = GO_CALLS[call]
     warm = grpc.run(server, workload, clients=CALLERS, connections=1, total=5_000)
     total = int(warm.rate * seconds) + 1
@@ -113,11 +109,10 @@ def run_go(server: Server, call: str, seconds: float) -> dict[str, float]:
     }
 
 
-def page(told: dict[str, Any]) -> str:
-    """A row for each client on each server."""
-    columns = ("server", "call", "client", "calls/s", "p50/p99 ms", "cores of client + server", "ours is faster by")
+def page(results: dict[str, Any]) -> str:
+    columns = ("server", "call", "client", "calls/s", "p50/p99 ms", "cores of client + server", "trioetcd speedup")
     rows = []
-    for kind, calls in told["servers"].items():
+    for kind, calls in results["servers"].items():
         for call, clients in calls.items():
             for name, figures in clients.items():
                 times = "" if name == OURS else f"{clients[OURS]['rate'] / figures['rate']:.1f}"
@@ -126,5 +121,5 @@ def page(told: dict[str, Any]) -> str:
                 rows.append((kind, call, name, f"{figures['rate']:,.0f}", latency, cores, times))
     meanings = "; ".join(f"{call}: {what}" for call, what in CALLS.items())
     threads = "etcd3 and etcd3gw call from threads"
-    go = f"{GO} is no library of Python: it tells where the server is the limit"
+    go = f"{GO} is included to show the server's limit"
     return f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}."

@@ -1,4 +1,4 @@
-"""Fresh clusters of either kind, and what is asked of them between measurements."""
+"""Starts and populates temporary clusters of etcd or trioetcd."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 from bench import generator
 from bench.requests import fill
 from tests.harness.calls import call, status, wait_leader
+from tests.harness.certificates import Certificates
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, running
 from tests.harness.tiers import Unavailable
@@ -22,7 +23,7 @@ USER = "bench"
 
 @cache
 def server_of(kind: str) -> str:
-    """The server that a kind stands for: of etcd the newest, which Go builds; without Go the one from PyPI."""
+    """Map a server name to a harness kind. "etcd" is the newest etcd if Go can build it, and 3.5 otherwise."""
     if kind != "etcd":
         return kind
     try:
@@ -33,9 +34,8 @@ def server_of(kind: str) -> str:
 
 
 def etcd_version() -> str:
-    """The version of the etcd that is measured."""
-    told = subprocess.run([*command_of(server_of("etcd")), "--version"], capture_output=True, text=True, check=True)
-    return told.stdout.split()[2]
+    results = subprocess.run([*command_of(server_of("etcd")), "--version"], capture_output=True, text=True, check=True)
+    return results.stdout.split()[2]
 
 
 @contextlib.contextmanager
@@ -45,12 +45,16 @@ def cluster(
     *,
     extra: Sequence[str] = (),
     filled: bool = True,
-    secure: bool = False,
+    certificates: Certificates | None = None,
     has_auth: bool = False,
 ) -> Iterator[tuple[Server, list[Server]]]:
-    """A fresh cluster of one kind, the leader first; the keys and leases that workloads speak of are there."""
+    """Start a cluster and yield its leader and all members. `filled` writes the data of `requests.fill`."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
-        servers = cluster_of(server_of(kind), Path(directory), count=members, extra=extra, secure=secure)
+        servers = cluster_of(server_of(kind), Path(directory), count=members, extra=extra)
+        if certificates is not None:
+            certificates.secure(servers)
+            for server in servers:
+                server.separate_http_port()
         with running(*servers):
             leader = wait_leader(servers)
             if filled:
@@ -61,7 +65,7 @@ def cluster(
 
 
 def _enable_auth(server: Server) -> None:
-    """With a user who is not root, and may read and write all keys."""
+    """Enable authentication, with a non-root user who can read and write all keys."""
     everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
     for name in ("root", USER):
         call(server, "/v3/auth/user/add", {"name": name, "password": name})
@@ -72,10 +76,10 @@ def _enable_auth(server: Server) -> None:
 
 
 def log_in(server: Server) -> str:
-    """A token of that user."""
+    """Return a token for the non-root user."""
     return str(call(server, "/v3/auth/authenticate", {"name": USER, "password": USER})["token"])
 
 
 def leader_seen_by(server: Server) -> int:
-    """The ID of the leader that a member follows; 0 for none."""
+    """Return the leader ID that a member reports, or 0 if it has no leader."""
     return int(status(server).get("leader", 0))

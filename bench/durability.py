@@ -1,7 +1,7 @@
-"""Every write that trioetcd acknowledged under load is there after `kill -9`, and after the page cache is lost as well.
+"""Checks that every acknowledged write survives `kill -9`, with and without losing the page cache.
 
-Real processes, killed at a moment drawn from a seed while many connections put; with three members all are killed. For
-a lost page cache the members run under `bench.page_cache`. What is checked: each acknowledged key, with its value.
+All members are killed at a seeded random time while many connections write. `bench.page_cache` simulates the loss of
+the page cache.
 """
 
 from __future__ import annotations
@@ -31,20 +31,17 @@ from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 CONNECTIONS = 64
 PAGE_KEYS = 5_000
 KILL_AFTER_SECONDS = (0.5, 2.0)
-SYNCED = struct.Struct("<QQ")  # what LevelDB's log was synced up to: see trioetcd/storage/engine/leveldb_log.py
+SYNCED = struct.Struct("<QQ")  # The synced position in LevelDB's log; see trioetcd/storage/engine/leveldb_log.py.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Case:
-    """A number of members, how often all are killed, and whether the page cache is lost with them."""
-
     members: int
     kills: int
     lose_page_cache: bool
 
     @property
     def title(self) -> str:
-        """As it stands in the table."""
         return "kill -9 and a lost page cache" if self.lose_page_cache else "kill -9"
 
 
@@ -55,42 +52,39 @@ CASES = tuple(Case(members=members, kills=2, lose_page_cache=lost) for members i
 
 @dataclass
 class Writer:
-    """Puts new keys as fast as they are acknowledged. Key and value follow from the number, so numbers are kept."""
+    """Writes new keys in a closed loop. Keys and values derive from a sequence number, so only numbers are stored."""
 
     numbers: Iterator[int] = field(default_factory=itertools.count)
     sent: list[int] = field(default_factory=list)
     acknowledged: set[int] = field(default_factory=set)
     writes: threading.Event = field(default_factory=threading.Event)
-    """Set while something has been acknowledged since the writing began."""
+    """Set by the first acknowledgement after each start."""
 
     def write_until_killed(self, server: Server) -> None:
-        """Put until the server is gone."""
         self.sent.clear()
         with suppress(generator.ServerGone):
-            generator.Loop(self._requests(), self._on_answer).run(server.address, CONNECTIONS)
+            generator.Loop(self._requests(), self._on_response).run(server.address, CONNECTIONS)
 
     def _requests(self) -> Iterator[bytes]:
         for number in self.numbers:
             self.sent.append(number)
             yield request_of(number)
 
-    def _on_answer(self, position: int) -> None:
+    def _on_response(self, position: int) -> None:
         self.acknowledged.add(self.sent[position])
         self.writes.set()
 
 
 def key_of(number: int) -> bytes:
-    """The key of a write."""
     return b"d%09d" % number
 
 
 def value_of(number: int) -> bytes:
-    """Its value, which no other key has."""
     return (b"%d." % number).ljust(VALUE_BYTES, b"v")
 
 
 def request_of(number: int) -> bytes:
-    """A put of it: alone, or with every other number in a transaction."""
+    """Return a plain put for odd numbers and a transaction for even ones."""
     if number % 2:
         return put(key_of(number), value_of(number))
     operation = {"request_put": {"key": b64(key_of(number)), "value": b64(value_of(number))}}
@@ -98,7 +92,6 @@ def request_of(number: int) -> bytes:
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """All cases."""
     found = []
     for case in CASES:
         result = run_case(case)
@@ -110,8 +103,8 @@ def measure(options: Options) -> dict[str, Any]:
 def run_case(
     case: Case, *, flags: Sequence[str] = (), after: tuple[float, float] = KILL_AFTER_SECONDS, seed: int = 1
 ) -> dict[str, int]:
-    """Write and kill in turn; raises `BenchError` for a write that was acknowledged and is not there."""
-    chance, writer, lost = random.Random(seed), Writer(), 0
+    """Alternate between writing and killing. Raises `BenchError` if an acknowledged write is lost."""
+    rng, writer, lost = random.Random(seed), Writer(), 0
     with tempfile.TemporaryDirectory(prefix="bench-durability-") as directory:
         servers = cluster_of("trioetcd", Path(directory), count=case.members, extra=flags)
         if case.lose_page_cache:
@@ -121,7 +114,7 @@ def run_case(
                 check(wait_leader(servers), writer.acknowledged)
                 leader = wait_leader(servers)
                 writer.writes.clear()
-                killer = threading.Thread(target=_kill_later, args=(writer, chance.uniform(*after), servers))
+                killer = threading.Thread(target=_kill_later, args=(writer, rng.uniform(*after), servers))
                 killer.start()
                 writer.write_until_killed(leader)
                 killer.join()
@@ -134,19 +127,19 @@ def run_case(
 
 
 def check(server: Server, acknowledged: set[int]) -> None:
-    """See that each of these writes is there as it was written."""
+    """Raise `BenchError` if an acknowledged write is missing or any value is wrong."""
     found = dict(stored(server))
     missing = [number for number in acknowledged if number not in found]
     changed = [number for number, value in found.items() if value != value_of(number)]
     if missing or changed:
         raise BenchError(
-            f"{server.name}: of {len(acknowledged)} acknowledged writes {len(missing)} are missing "
-            f"(the first is {min(missing, default=None)}) and {len(changed)} have another value"
+            f"{server.name}: {len(missing)} of {len(acknowledged)} acknowledged writes are missing "
+            f"(the first is {min(missing, default=None)}) and {len(changed)} have the wrong value"
         )
 
 
 def stored(server: Server) -> Iterator[tuple[int, bytes]]:
-    """All writes that a linearizable read finds, in pages."""
+    """Yield all stored writes, using paged linearizable reads."""
     start, end = b"d", b"e"
     while True:
         answer = call(server, "/v3/kv/range", {"key": b64(start), "range_end": b64(end), "limit": str(PAGE_KEYS)})
@@ -158,7 +151,7 @@ def stored(server: Server) -> Iterator[tuple[int, bytes]]:
 
 
 def lose_database_tail(data_dir: Path) -> int:
-    """Cut LevelDB's log files to what was synced, as a lost page cache does; the bytes that were lost."""
+    """Truncate LevelDB's log files to their synced length, as a power loss would. Return the bytes lost."""
     folder, lost = data_dir / "member" / "db", 0
     synced = folder / "SYNCED"
     number, size = SYNCED.unpack_from(synced.read_bytes()) if synced.exists() else (0, 0)
@@ -177,7 +170,7 @@ def _under_page_cache(server: Server) -> Server:
 
 
 def _kill_later(writer: Writer, seconds: float, servers: Sequence[Server]) -> None:
-    """Kill some time after the first acknowledgement, however long a busy machine takes for that."""
+    """Start the delay at the first acknowledgement, which can be late on a busy machine."""
     writer.writes.wait(FIRST_WRITE_SECONDS_MAX)
     time.sleep(seconds)
     _kill(*servers)
@@ -185,20 +178,18 @@ def _kill_later(writer: Writer, seconds: float, servers: Sequence[Server]) -> No
 
 def _kill(*servers: Server) -> None:
     for server in servers:
-        assert server.process is not None, f"{server.name} does not run"
+        assert server.process is not None, f"{server.name} is not running"
         server.process.kill()
     for server in servers:
         server.kill()
 
 
-def page(told: dict[str, Any]) -> str:
-    """The table."""
+def page(results: dict[str, Any]) -> str:
     rows = [
         (case["title"], str(case["members"]), str(case["kills"]), f"{case['acknowledged']:,}", "0")
-        for case in told["cases"]
+        for case in results["cases"]
     ]
-    return table(("what happened", "members", "times", "acknowledged writes", "of them lost"), rows) + (
-        "\n\nAll members are killed at once while 64 connections write, half of it puts and half transactions. Under a"
-        "\nlost page cache, what was written and not synced is gone from every file. One write missing, or of another"
-        "\nvalue, would have failed the run."
+    return table(("fault", "members", "kills", "acknowledged writes", "lost"), rows) + (
+        "\n\nAll members are killed together while 64 connections send puts and transactions. Losing the page cache"
+        "\ndiscards all unsynced data. A missing or altered write fails the benchmark."
     )

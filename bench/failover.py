@@ -1,4 +1,4 @@
-"""Three members, and `kill -9` of the one that leads: how long there is no leader, and how long nobody can write."""
+"""Measures how long three members are leaderless and unable to write after `kill -9` of the leader."""
 
 from __future__ import annotations
 
@@ -14,26 +14,25 @@ from bench.requests import b64
 from tests.harness.calls import call, wait_for, wait_leader
 from tests.harness.servers import Server, ServerError
 
-KILLS_A_ROUND = 3
+KILLS_PER_ROUND = 3
 ELECTION_SECONDS_MAX = 15.0
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Kill the leader again and again, on both servers in alternation."""
     found: dict[str, list[dict[str, float]]] = {kind: [] for kind in options.kinds}
     for number in range(options.rounds):
         for kind in options.kinds if number % 2 == 0 else reversed(options.kinds):
             with cluster(kind, 3) as (_, servers):
-                for _ in range(KILLS_A_ROUND):
+                for _ in range(KILLS_PER_ROUND):
                     times = kill_leader(servers)
                     found[kind].append(times)
                     print(f"round {number + 1}  {kind:8}  {times}", flush=True)
-    settings = {"members": 3, "kills": options.rounds * KILLS_A_ROUND, "heartbeat ms": 100, "election ms": 1000}
+    settings = {"members": 3, "kills": options.rounds * KILLS_PER_ROUND, "heartbeat ms": 100, "election ms": 1000}
     return {"settings": settings, "kills": found}
 
 
 def kill_leader(servers: Sequence[Server]) -> dict[str, float]:
-    """Seconds from the kill until a survivor follows a new leader, and until a put is acknowledged; then mend it."""
+    """Kill the leader, time the election and the first successful put, and restart the killed member."""
     leader = wait_leader(servers)
     survivors = [server for server in servers if server is not leader]
     deposed = leader_seen_by(leader)
@@ -56,23 +55,22 @@ def _follows_another(survivors: Sequence[Server], deposed: int) -> bool | None:
 def _put(server: Server) -> bool | None:
     try:
         call(server, "/v3/kv/put", {"key": b64(b"after"), "value": b64(b"the kill")})
-    except (OSError, ServerError):  # it does not lead any more, or not yet: asked again
+    except (OSError, ServerError):  # Leadership is still changing. The caller retries.
         return None
     return True
 
 
-def page(told: dict[str, Any]) -> str:
-    """The table: medians and the extremes."""
+def page(results: dict[str, Any]) -> str:
     rows = []
     for what, name in (
-        ("until a survivor follows a new leader, s", "leader"),
+        ("until a new leader is elected, s", "leader"),
         ("until a put is acknowledged, s", "put"),
     ):
-        for kind, kills in told["kills"].items():
+        for kind, kills in results["kills"].items():
             values = [kill[name] for kill in kills]
             figures = (statistics.median(values), min(values), max(values))
             rows.append((what, kind, *(f"{figure:.2f}" for figure in figures)))
-    return table(("time from kill -9 of the leader", "server", "median", "least", "most"), rows) + (
-        "\n\netcd waits for an election timeout, drawn between one and two seconds, before a survivor stands. So does "
-        "trioetcd when a leader falls silent; one whose address refuses connections it does not wait for."
+    return table(("time from kill -9 of the leader", "server", "median", "min", "max"), rows) + (
+        "\n\netcd waits for a randomized election timeout of 1 to 2 s. trioetcd does the same when a leader goes"
+        "\nsilent, but campaigns early when the leader's address refuses connections."
     )

@@ -1,4 +1,4 @@
-"""The ratios that trioetcd has to reach beside etcd in one run, compared with those that it did reach."""
+"""Target ratios to etcd for the JSON, failover and memory benchmarks."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 
 from bench.lines import Line, table
 
-Told = dict[str, dict[str, Any]]
+Results = dict[str, dict[str, Any]]
 SETTINGS = {
     "three": ", three members",
     "auth": ", with auth",
     "neighbours": ", busy neighbours",
-    "quota": ", half a processor",
+    "quota": ", half a CPU",
 }
 
 
 @dataclass(frozen=True, kw_only=True)
 class Floor:
-    """A least ratio of a line of some piece; `p99` is at most etcd's instead."""
+    """The minimum throughput ratio of one line. With `p99`, the target is a p99 no higher than etcd's."""
 
     piece: str
     workload: str
@@ -30,13 +30,12 @@ class Floor:
 
     @property
     def what(self) -> str:
-        """As it stands in the table."""
         load = "" if self.connections is None else f", {self.connections} connections"
         return f"{self.workload}{SETTINGS.get(self.piece, '')}{load}{': p99' if self.p99 else ''}"
 
-    def row(self, told: Told) -> tuple[str, str, str, str] | None:
-        """Return description, floor, measured ratio, and whether it holds; None when it was not measured."""
-        lines = [Line.from_json(line) for line in told.get(self.piece, {}).get("lines", [])]
+    def row(self, results: Results) -> tuple[str, str, str, str] | None:
+        """Return the description, target, measured ratio and verdict, or None if the line was not measured."""
+        lines = [Line.from_json(line) for line in results.get(self.piece, {}).get("lines", [])]
         for line in lines:
             if (line.workload, line.connections) == (self.workload, self.connections) and all(line.samples.values()):
                 if not self.p99:
@@ -63,32 +62,31 @@ FLOORS = (
     *(Floor(piece="three", workload=name, connections=64, least=1, p99=True) for name in ("put", "range", "txn")),
 )
 CEILINGS = (
-    ("keys", "start with many keys, s", "start_seconds", 2),
-    ("keys", "memory with many keys, after a start", "started_mb", 2),
-    ("scale", "memory of a lease", "lease_bytes", 1),
-    ("scale", "memory of a key on a lease", "key_bytes", 1),
+    ("keys", "startup time with many keys", "start_seconds", 2),
+    ("keys", "memory with many keys, after a restart", "started_mb", 2),
+    ("scale", "memory per lease", "lease_bytes", 1),
+    ("scale", "memory per leased key", "key_bytes", 1),
 )
-"""Piece, description, name of the figure, and its greatest ratio."""
+"""Each entry has the benchmark, a description, the name of the figure and its maximum ratio."""
 
 
-def floors_table(told: Told) -> str:
-    """A row for each floor that was measured."""
-    rows = [row for floor in FLOORS if (row := floor.row(told))]
-    rows += [*_failover(told), *_ceilings(told)]
-    return table(("trioetcd / etcd", "floor", "measured", ""), rows) if rows else "Nothing of it was measured."
+def floors_table(results: Results) -> str:
+    rows = [row for floor in FLOORS if (row := floor.row(results))]
+    rows += [*_failover(results), *_ceilings(results)]
+    return table(("trioetcd / etcd", "target", "measured", ""), rows) if rows else "No benchmark with a target was run."
 
 
-def _failover(told: Told) -> list[tuple[str, str, str, str]]:
-    kills = told.get("failover", {}).get("kills", {})
+def _failover(results: Results) -> list[tuple[str, str, str, str]]:
+    kills = results.get("failover", {}).get("kills", {})
     if len(kills) < 2:
         return []
     medians = {kind: statistics.median(kill["leader"] for kill in each) for kind, each in kills.items()}
     return [_row("time without a leader after kill -9", medians["trioetcd"] / medians["etcd"], 1.0, at_most=True)]
 
 
-def _ceilings(told: Told) -> Iterator[tuple[str, str, str, str]]:
+def _ceilings(results: Results) -> Iterator[tuple[str, str, str, str]]:
     for piece, what, name, most in CEILINGS:
-        members = told.get(piece, {}).get("members", {})
+        members = results.get(piece, {}).get("members", {})
         if len(members) == 2:
             yield _row(what, members["trioetcd"][name] / members["etcd"][name], most, at_most=True)
 

@@ -1,6 +1,6 @@
-"""Requests without wrk: one process on an epoll loop, closed loop. Also sends finite lots, to fill a server.
+"""A closed-loop HTTP load generator on epoll. It populates servers, and replaces wrk when that is not installed.
 
-It runs as a process of its own (`python -m bench.generator ADDRESS FILE ...`), so that its CPU time is measured apart.
+Measurements run it as a subprocess (`python -m bench.generator ADDRESS FILE ...`) to separate its CPU time.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ class ServerGone(BenchError):
     """The server closed a connection."""
 
 
-def answer_end(data: bytes) -> int:
-    """Return the end of the first answer in `data`; 0 when it is not complete."""
+def response_end(data: bytes) -> int:
+    """Return the end offset of the first response in `data`, or 0 if it is incomplete."""
     head = data.find(b"\r\n\r\n")
     if head < 0:
         return 0
@@ -43,7 +43,7 @@ def answer_end(data: bytes) -> int:
 
 @dataclass
 class Client:
-    """One connection of the closed loop. `number` is that of the request that it waits for."""
+    """One connection. `number` identifies its outstanding request."""
 
     socket: socket.socket
     number: int = -1
@@ -53,15 +53,15 @@ class Client:
 
 @dataclass
 class Loop:
-    """All connections of one process. `on_answer` is called with the number of each request that was answered well."""
+    """Drives all connections. `on_response` receives the number of each successful request."""
 
     requests: Iterator[bytes]
-    on_answer: Callable[[int], None] | None = None
+    on_response: Callable[[int], None] | None = None
     sent: int = 0
     latencies: list[float] = field(default_factory=list)
 
     def run(self, address: tuple[str, int], connections: int, seconds: float = float("inf")) -> None:
-        """Keep all connections busy for so long, or until every request was answered."""
+        """Keep all connections busy until `seconds` have passed or all requests have completed."""
         poll = select.epoll()
         clients: dict[int, Client] = {}
         end = time.perf_counter() + seconds
@@ -84,14 +84,14 @@ class Loop:
         while waiting and time.perf_counter() < end:
             events = poll.poll(SILENCE_SECONDS_MAX)
             if not events:
-                raise BenchError(f"{waiting} requests were not answered within {SILENCE_SECONDS_MAX} s")
+                raise BenchError(f"{waiting} requests got no response within {SILENCE_SECONDS_MAX} s")
             for number, _ in events:
                 client = clients[number]
                 if self._receive(client) and not self._send_next(client):
                     waiting -= 1
 
     def _send_next(self, client: Client) -> bool:
-        """Send the next request on this connection; whether there was one."""
+        """Send the next request. Return False if none is left."""
         request = next(self.requests, None)
         if request is None:
             return False
@@ -102,31 +102,31 @@ class Loop:
         return True
 
     def _receive(self, client: Client) -> bool:
-        """Read what has come; whether the answer is complete."""
+        """Read the available data. Return True if the response is complete."""
         data = client.socket.recv(1 << 20)
         if not data:
             raise ServerGone("the server closed a connection")
         client.data += data
-        if not answer_end(client.data):
+        if not response_end(client.data):
             return False
         self.latencies.append(time.perf_counter() - client.sent_at)
         if not client.data.startswith(b"HTTP/1.1 200"):
-            raise BenchError(f"not every request was answered with 200: {client.data[:300]!r}")
-        if self.on_answer is not None:
-            self.on_answer(client.number)
+            raise BenchError(f"expected status 200, got {client.data[:300]!r}")
+        if self.on_response is not None:
+            self.on_response(client.number)
         return True
 
 
 def run(address: tuple[str, int], requests: Sequence[bytes], *, connections: int, seconds: float) -> Measurement:
-    """The same measurement as `wrk.run`, by this program."""
+    """Take the same measurement as `wrk.run`."""
     with tempfile.NamedTemporaryFile(suffix=".requests") as file:
         wrk.write_requests(requests, Path(file.name))
-        asked = (f"{address[0]}:{address[1]}", file.name, connections, seconds)
-        return run_own_generator("bench.generator", *asked, seconds_max=seconds + 60)
+        arguments = (f"{address[0]}:{address[1]}", file.name, connections, seconds)
+        return run_own_generator("bench.generator", *arguments, seconds_max=seconds + 60)
 
 
 def read_requests(path: Path) -> Iterator[bytes]:
-    """The records of a request file."""
+    """Read a file written by `wrk.write_requests`."""
     data, position = path.read_bytes(), 0
     while position < len(data):
         line_end = data.index(b"\n", position)
@@ -136,14 +136,13 @@ def read_requests(path: Path) -> Iterator[bytes]:
 
 
 def send_all(address: tuple[str, int], requests: Iterable[bytes], *, connections: int = 32) -> float:
-    """Send each request once, and see that each is answered with 200; the seconds that it took."""
+    """Send each request once and return the elapsed seconds. Raises `BenchError` for any status but 200."""
     start = time.perf_counter()
     Loop(iter(requests)).run(address, connections)
     return time.perf_counter() - start
 
 
 def main() -> None:
-    """The process that sends."""
     parser = argparse.ArgumentParser()
     parser.add_argument("address")
     parser.add_argument("file", type=Path)

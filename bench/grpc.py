@@ -1,35 +1,42 @@
-"""The piece `grpc`: etcd's own benchmark tool on etcd and on trioetcd.
+"""Runs etcd's own gRPC benchmark tool against both servers.
 
-Its clients are etcd's Go client, as most programs are, and cost more than the servers' work on a request; so a line
-says also what the generator used. A client is a goroutine that sends its next request when the last was answered.
+Each client is a goroutine in a closed loop. The tool can use more CPU per request than the server, so the table also
+shows the generator's CPU use.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
 from typing import Any, NamedTuple
 
 from bench.clusters import cluster
 from bench.lines import Line, lines_table, meanings
 from bench.measure import BenchError, Measurement, run_generator, with_servers
 from bench.options import Options
-from bench.requests import present_key
+from bench.requests import VALUE_BYTES, b64, present_key
 from bench.turns import Cluster, Turns
+from tests.harness.calls import call
+from tests.harness.certificates import Certificates
 from tests.harness.programs import program
 from tests.harness.servers import Server
 
 CLIENTS = (1, 100, 1000)
 CONNECTIONS_MAX = 100
 WATCHERS = 100
+REQUESTS_MIN = 200  # The tool reports no p99 for very short runs.
 _SUMMARY = re.compile(r"^\s+(Total|Slowest|Requests/sec|50%|90%|99%)(?: in)?:?\s+([0-9.e+-]+)", re.MULTILINE)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Workload:
-    """A command of the tool, the option that says how often, and the operations of one."""
+    """A subcommand of the tool. `total` is its flag for the request count; one request is `each` operations."""
 
     what: str
     command: tuple[str, ...]
@@ -45,7 +52,7 @@ WORKLOADS = {
     ),
     "range": Workload(what="range of one key, linearizable", command=("range", present_key(0).decode())),
     "watch": Workload(
-        what=f"deliveries of unpaced puts, {WATCHERS} watchers, each on a stream",
+        what=f"events from unthrottled puts, {WATCHERS} watchers, one per stream",
         command=("watch", f"--streams={WATCHERS}", "--watch-per-stream=1"),
         total="--put-total",
         each=WATCHERS,
@@ -55,7 +62,7 @@ WORKLOADS = {
 
 
 class Section(NamedTuple):
-    """A kind of cluster, and the heading of its table."""
+    """A cluster configuration and the heading of its table."""
 
     name: str
     title: str
@@ -66,14 +73,13 @@ class Section(NamedTuple):
 
 SECTIONS = (
     Section("members-1", "One member", has_watch=True),
-    Section("tls", "One member, over TLS", is_secure=True),
+    Section("tls", "One member, mutual TLS, separate gRPC port", is_secure=True),
     Section("members-3", "Three members, through the leader", members=3),
 )
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """All lines on one member, puts and ranges over TLS and on three."""
-    told: dict[str, Any] = {"settings": {"seconds": options.seconds, "rounds": options.rounds}}
+    results: dict[str, Any] = {"settings": {"seconds": options.seconds, "rounds": options.rounds}}
     for section in SECTIONS:
         names = tuple(WORKLOADS) if section.has_watch else ("put", "range")
         lines = [
@@ -82,16 +88,16 @@ def measure(options: Options) -> dict[str, Any]:
             if not options.workloads or name in options.workloads
             for clients in options.connections or WORKLOADS[name].clients
         ]
-        GrpcTurns(lines, section, options).run()
-        told[section.name] = [line.to_json() for line in lines]
-    return told
+        with tempfile.TemporaryDirectory() as folder:
+            GrpcTurns(lines, section, options, Path(folder)).run()
+        results[section.name] = [line.to_json() for line in lines]
+    return results
 
 
-def page(told: dict[str, Any]) -> str:
-    """A table for each size of cluster, and what the workloads are."""
+def page(results: dict[str, Any]) -> str:
     sections, measured = [], []
     for section in SECTIONS:
-        lines = [Line.from_json(line) for line in told.get(section.name, ())]  # older results may lack one
+        lines = [Line.from_json(line) for line in results[section.name]]
         if lines:
             sections.append(f"{section.title}:\n\n{lines_table(lines)}")
             measured += lines
@@ -99,60 +105,62 @@ def page(told: dict[str, Any]) -> str:
 
 
 class GrpcTurns(Turns):
-    """Measures lines over gRPC."""
-
-    def __init__(self, lines: list[Line], section: Section, options: Options) -> None:
+    def __init__(self, lines: list[Line], section: Section, options: Options, folder: Path) -> None:
         super().__init__([lines], options)
-        self._section = section
+        self._members = section.members
+        self._certificates = Certificates(folder) if section.is_secure else None
 
-    def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
-        """A fresh one, filled."""
-        section = self._section
-        return cluster(
-            kind,
-            section.members,
-            secure=section.is_secure,
-        )
+    @contextmanager
+    def cluster(self, kind: str) -> Iterator[Cluster]:
+        with cluster(kind, self._members, filled=False, certificates=self._certificates) as (leader, servers):
+            call(leader, "/v3/kv/put", {"key": b64(present_key(0)), "value": b64(Random(0).randbytes(VALUE_BYTES))})
+            yield leader, servers
 
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
-        """A short run, which warms up and tells how many requests fill the time; then the one that counts."""
+        """Measure after a warm-up that estimates how many requests fit into the configured time."""
         workload, clients = WORKLOADS[line.workload], line.connections or 1
-        warm = run(leader, workload, clients=clients, total=10 * clients + 500)
-        total = int(warm.rate * self._options.seconds / workload.each) + 1
+        send = partial(run, leader, workload, clients=clients, certificates=self._certificates)
+        warm = send(total=10 * clients + 500)
+        total = max(REQUESTS_MIN, int(warm.rate * self._options.seconds / workload.each))
         pids = [server.pid for server in servers]
-        return with_servers(pids, lambda: run(leader, workload, clients=clients, total=total))
+        return with_servers(pids, lambda: send(total=total))
 
 
-def run(server: Server, workload: Workload, *, clients: int, total: int, connections: int | None = None) -> Measurement:
-    """One run of the tool with so many requests (of a watch: puts), over TLS where the server has a port for it.
+def run(
+    server: Server,
+    workload: Workload,
+    *,
+    clients: int,
+    total: int,
+    connections: int | None = None,
+    certificates: Certificates | None = None,
+) -> Measurement:
+    """Run the tool once with `total` requests, or `total` puts for a watch workload.
 
-    Each client has a connection of its own, up to `CONNECTIONS_MAX`, unless `connections` says how many they share.
+    By default each client has its own connection, up to `CONNECTIONS_MAX`.
     """
-    host, port = server.address
-    command = [str(program("benchmark")), f"--endpoints={host}:{port}", "--precise"]
-    if server.secure_port is not None:
-        certificate = server.data_dir / "fixtures/client/cert.pem"
-        command[1:2] = [f"--endpoints=https://{host}:{server.secure_port}", f"--cacert={certificate}"]
-        command.append("--insecure-skip-tls-verify")  # it signed itself
+    command = [str(program("benchmark")), f"--endpoints={server.client_url}", "--precise"]
+    if certificates is not None:
+        command += [f"--cacert={certificates.ca}", f"--cert={certificates.certificate}", f"--key={certificates.key}"]
     command += [f"--clients={clients}", f"--conns={connections or min(clients, CONNECTIONS_MAX)}"]
     command += [*workload.command, f"{workload.total}={total}"]
     return parse(*run_generator(command, seconds_max=120))
 
 
 def parse(output: str, cpu_seconds: float) -> Measurement:
-    """The last summary that the tool prints; errors fail the run."""
+    """Parse the tool's last summary. Raises `BenchError` if any request failed."""
     if "Error distribution" in output:
-        raise BenchError(f"not every request was answered well:\n{output[-2000:]}")
-    told = {name: float(value) for name, value in _SUMMARY.findall(output)}
-    if "Requests/sec" not in told:
-        raise BenchError(f"the benchmark tool did not report:\n{output[-2000:]}")
-    microseconds = {name: told.get(name, 0.0) * 1e6 for name in ("50%", "90%", "99%", "Slowest")}
+        raise BenchError(f"requests failed:\n{output[-2000:]}")
+    results = {name: float(value) for name, value in _SUMMARY.findall(output)}
+    if "Requests/sec" not in results:
+        raise BenchError(f"the benchmark tool did not report a result:\n{output[-2000:]}")
+    microseconds = {name: results.get(name, 0.0) * 1e6 for name in ("50%", "90%", "99%", "Slowest")}
     return Measurement(
-        operations=round(told["Requests/sec"] * told["Total"]),
-        seconds=told["Total"],
+        operations=round(results["Requests/sec"] * results["Total"]),
+        seconds=results["Total"],
         p50=microseconds["50%"],
         p90=microseconds["90%"],
         p99=microseconds["99%"],
         worst=microseconds["Slowest"],
-        generator_cores=cpu_seconds / told["Total"],
+        generator_cores=cpu_seconds / results["Total"],
     )

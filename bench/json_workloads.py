@@ -1,4 +1,4 @@
-"""The table of workloads: each with its requests and the numbers of connections that send them."""
+"""Synthetic workloads for the JSON API."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 
 from bench import requests
 
-REQUESTS_MADE = 20_000  # replayed in a circle; some 10 MB, so that no cache of the CPU flatters anyone
+REQUESTS_MADE = 20_000  # Replayed in a loop. About 10 MB, so that CPU caches do not inflate the results.
 
 
 def _nothing() -> list[bytes]:
@@ -18,10 +18,9 @@ def _nothing() -> list[bytes]:
 
 @dataclass(frozen=True, kw_only=True)
 class RequestWorkload:
-    """Requests and answers, closed loop: a connection sends its next request when the last was answered.
+    """A closed-loop workload: each connection sends its next request when the previous one completes.
 
-    `connections` are the numbers at which it is measured unless others are asked for; `prepare` makes what has to be
-    sent once before it is measured.
+    `connections` lists the default connection counts. `prepare` returns requests to send once before measuring.
     """
 
     name: str
@@ -32,23 +31,23 @@ class RequestWorkload:
     prepare: Callable[[], list[bytes]] = field(default=_nothing)
 
     def requests(self, seed: int = 1) -> list[bytes]:
-        """The requests; the same for both servers."""
-        chance = random.Random(seed)
-        return [self.make(chance) for _ in range(self.made)]
+        """Generate the requests. The fixed seed gives both servers the same ones."""
+        rng = random.Random(seed)
+        return [self.make(rng) for _ in range(self.made)]
 
 
 @dataclass(frozen=True, kw_only=True)
 class WatchWorkload:
-    """Streams that wait for events, and puts that cause them. `puts_a_second` 0 is as fast as they are answered.
+    """Watch streams and the puts that trigger their events. A put rate of 0 means unthrottled.
 
-    All watchers watch one key, or (`keys_apart`) each one of its own.
+    All watchers share one key unless `keys_apart` is set.
     """
 
     name: str
     what: str
     watchers: int
-    puts_a_second: int = 0
-    streams: int = 0  # 0: one for each watcher
+    puts_per_second: int = 0
+    streams: int = 0  # 0 means one stream per watcher.
     keys_apart: bool = False
     writers: int = 4
 
@@ -72,11 +71,11 @@ WORKLOADS: tuple[Workload, ...] = (
         name="range-serializable", what="range of one key, serializable", make=requests.one_key_serializable
     ),
     RequestWorkload(name="range-100", what="range of 100 keys, linearizable", make=requests.hundred_keys, made=900),
-    RequestWorkload(name="mixed", what="nine ranges to one put", make=requests.mixed),
+    RequestWorkload(name="mixed", what="90% ranges, 10% puts", make=requests.mixed),
     RequestWorkload(name="txn", what="transaction: compare, put, range", make=requests.transaction),
-    RequestWorkload(name="delete", what="delete of keys that are mostly not there", make=requests.random_delete),
-    RequestWorkload(name="lease-grant", what="grant of a lease", make=requests.random_lease_grant, made=100),
-    RequestWorkload(name="lease-keep-alive", what="one keep-alive of one of 1,000 leases", make=requests.keep_alive),
+    RequestWorkload(name="delete", what="delete of mostly absent keys", make=requests.random_delete),
+    RequestWorkload(name="lease-grant", what="lease grant", make=requests.random_lease_grant, made=100),
+    RequestWorkload(name="lease-keep-alive", what="keep-alive for one of 1,000 leases", make=requests.keep_alive),
     RequestWorkload(
         name="put-64k",
         what="put, 64 KiB values",
@@ -103,12 +102,12 @@ WORKLOADS: tuple[Workload, ...] = (
         connections=(4,),
         prepare=partial(requests.large_keys, MIB),
     ),
-    WatchWorkload(name="watch", what="deliveries of unpaced puts, 100 watchers", watchers=100),
-    WatchWorkload(name="watch-1000", what="deliveries of unpaced puts, 1000 watchers", watchers=1000),
-    WatchWorkload(name="watch-latency", what="100 puts/s delivered to 100 watchers", watchers=100, puts_a_second=100),
+    WatchWorkload(name="watch", what="events from unthrottled puts, 100 watchers", watchers=100),
+    WatchWorkload(name="watch-1000", what="events from unthrottled puts, 1000 watchers", watchers=1000),
+    WatchWorkload(name="watch-latency", what="100 puts/s delivered to 100 watchers", watchers=100, puts_per_second=100),
     WatchWorkload(
         name="watch-10000",
-        what="deliveries of unpaced puts to 10,000 watchers of 10,000 keys, 100 a stream",
+        what="events from unthrottled puts to 10,000 watchers of 10,000 keys, 100 per stream",
         watchers=10_000,
         streams=100,
         keys_apart=True,
@@ -118,5 +117,4 @@ WORKLOADS: tuple[Workload, ...] = (
 
 
 def workload_of(name: str) -> Workload:
-    """The workload of that name."""
     return next(workload for workload in WORKLOADS if workload.name == name)

@@ -1,4 +1,4 @@
-"""A member that holds many keys: its memory, the sizes of its files, and how long it takes to start."""
+"""Measures the memory use, disk use and startup time of a member with many keys."""
 
 from __future__ import annotations
 
@@ -18,38 +18,38 @@ from bench.requests import VALUE_BYTES, b64, http_request, present_key
 from tests.harness.calls import call, wait_for
 from tests.harness.servers import Server, lone_member, running
 
-KEYS_A_TRANSACTION = 8  # so that a million keys are 125,000 entries: a snapshot, and a log behind it
+KEYS_PER_TRANSACTION = 8  # A million keys become 125,000 entries: enough for a snapshot and a log after it.
 READY_SECONDS_MAX = 120.0
 SETTLE_SECONDS = 2.0
 
 ROWS = (
-    ("seconds to write them", "fill_seconds", "{:.1f}"),
-    ("CPU to write them, µs a key", "fill_cpu_us", "{:.1f}"),
-    ("memory after that, MB", "filled_mb", "{:,.0f}"),
-    ("of it not backed by files, MB", "filled_private_mb", "{:,.0f}"),
-    ("seconds to start after a stop", "start_seconds", "{:.2f}"),
-    ("CPU seconds of that", "start_cpu", "{:.2f}"),
-    ("seconds to start after kill -9", "restart_seconds", "{:.2f}"),
-    ("CPU seconds of that", "restart_cpu", "{:.2f}"),
-    ("memory after a start, MB", "started_mb", "{:,.0f}"),
-    ("of it not backed by files, MB", "started_private_mb", "{:,.0f}"),
-    ("bytes of memory a key, after a start", "bytes_a_key", "{:,.0f}"),
-    ("on the disk, MB", "disk_mb", "{:,.0f}"),
-    ("of it log, MB", "log_mb", "{:,.0f}"),
-    ("of it database and snapshots, MB", "database_mb", "{:,.0f}"),
+    ("time to write the keys, s", "fill_seconds", "{:.1f}"),
+    ("CPU per key written, µs", "fill_cpu_us", "{:.1f}"),
+    ("RSS after writing, MB", "filled_mb", "{:,.0f}"),
+    ("of which anonymous, MB", "filled_private_mb", "{:,.0f}"),
+    ("startup after a graceful stop, s", "start_seconds", "{:.2f}"),
+    ("startup CPU, s", "start_cpu", "{:.2f}"),
+    ("startup after kill -9, s", "restart_seconds", "{:.2f}"),
+    ("startup CPU, s", "restart_cpu", "{:.2f}"),
+    ("RSS after a restart, MB", "started_mb", "{:,.0f}"),
+    ("of which anonymous, MB", "started_private_mb", "{:,.0f}"),
+    ("RSS per key after a restart, bytes", "bytes_per_key", "{:,.0f}"),
+    ("disk use, MB", "disk_mb", "{:,.0f}"),
+    ("of which WAL, MB", "log_mb", "{:,.0f}"),
+    ("of which database and snapshots, MB", "database_mb", "{:,.0f}"),
 )
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Both servers, once each: what is measured here hardly varies."""
+    """Measure each server once, because these figures vary little."""
     return {
-        "settings": {"keys": options.keys, "value bytes": VALUE_BYTES, "keys a transaction": KEYS_A_TRANSACTION},
+        "settings": {"keys": options.keys, "value bytes": VALUE_BYTES, "keys per transaction": KEYS_PER_TRANSACTION},
         "members": {kind: measure_member(kind, options) for kind in options.kinds},
     }
 
 
 def measure_member(kind: str, options: Options) -> dict[str, float]:
-    """Fill one member, then start it again and again."""
+    """Populate one member, then restart it after a graceful stop and after a kill."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
         server = lone_member(server_of(kind), Path(directory))
         with running(server):
@@ -61,13 +61,12 @@ def measure_member(kind: str, options: Options) -> dict[str, float]:
             server.kill()
             found |= start("restart", server, options.keys)
             found |= memory("started", server)
-            found["bytes_a_key"] = (found["started_mb"] - empty.resident_bytes / 1e6) * 1e6 / options.keys
+            found["bytes_per_key"] = (found["started_mb"] - empty.resident_bytes / 1e6) * 1e6 / options.keys
     print(f"{kind:8}  " + ", ".join(f"{name} {value:,.2f}" for name, value in found.items()), flush=True)
     return found
 
 
 def fill(server: Server, keys: int) -> dict[str, float]:
-    """Write the keys, a few in each transaction."""
     before = Usage.of(server.pid)
     seconds = generator.send_all(server.address, transactions(keys), connections=64)
     used = Usage.of(server.pid).cpu_seconds - before.cpu_seconds
@@ -76,23 +75,23 @@ def fill(server: Server, keys: int) -> dict[str, float]:
 
 
 def transactions(keys: int) -> Iterator[bytes]:
-    """Puts of all keys with values that cannot be compressed."""
-    chance = random.Random(0)
-    for first in range(0, keys, KEYS_A_TRANSACTION):
-        numbers = range(first, min(keys, first + KEYS_A_TRANSACTION))
-        puts = [{"key": b64(present_key(number)), "value": b64(chance.randbytes(VALUE_BYTES))} for number in numbers]
+    """Yield transactions that write all keys with incompressible values."""
+    rng = random.Random(0)
+    for first in range(0, keys, KEYS_PER_TRANSACTION):
+        numbers = range(first, min(keys, first + KEYS_PER_TRANSACTION))
+        puts = [{"key": b64(present_key(number)), "value": b64(rng.randbytes(VALUE_BYTES))} for number in numbers]
         yield http_request("/v3/kv/txn", {"success": [{"request_put": each} for each in puts]})
 
 
 def start(what: str, server: Server, keys: int) -> dict[str, float]:
-    """Start the process; seconds and CPU seconds until it has answered a linearizable count of all keys."""
+    """Start the member and measure wall and CPU time until it serves a linearizable count of all keys."""
     began = time.monotonic()
     server.spawn()
     server.wait_ready(READY_SECONDS_MAX)
-    count = wait_for(lambda: _count(server), "an answer after the start", seconds_max=READY_SECONDS_MAX)
+    count = wait_for(lambda: _count(server), "a response after the restart", seconds_max=READY_SECONDS_MAX)
     seconds = time.monotonic() - began
     if count != keys:
-        raise BenchError(f"{server.kind} has {count} keys after a start, and was given {keys}")
+        raise BenchError(f"{server.kind} has {count} keys after a restart, expected {keys}")
     return {f"{what}_seconds": seconds, f"{what}_cpu": Usage.of(server.pid).cpu_seconds}
 
 
@@ -102,28 +101,25 @@ def _count(server: Server) -> int | None:
 
 
 def memory(what: str, server: Server) -> dict[str, float]:
-    """Resident memory, and that part of it which is the process's own."""
     used = Usage.of(server.pid)
     return {f"{what}_mb": used.resident_bytes / 1e6, f"{what}_private_mb": used.private_bytes / 1e6}
 
 
 def sizes(server: Server) -> dict[str, float]:
-    """Return the size on the disk, and the part of it that is log."""
     total = disk_bytes(server.data_dir)
     log = sum(disk_bytes(path) for path in server.data_dir.rglob("wal") if path.is_dir())
     return {"disk_mb": total / 1e6, "log_mb": log / 1e6, "database_mb": (total - log) / 1e6}
 
 
-def page(told: dict[str, Any]) -> str:
-    """The table: a row a figure."""
-    return side_by_side(ROWS, told["members"]) + (
-        "\n\nMemory is what is resident; etcd maps its database file into memory, and its collector gives back late"
-        "\nwhat no longer lives, so the memory after a start is the one to compare."
+def page(results: dict[str, Any]) -> str:
+    return side_by_side(ROWS, results["members"]) + (
+        "\n\nRSS after a restart is the fairest comparison, because etcd maps its database file and Go releases freed"
+        "\nmemory lazily."
     )
 
 
 def side_by_side(rows: tuple[tuple[str, str, str], ...], members: dict[str, dict[str, float]]) -> str:
-    """Rows of (what, name of the figure, format), a column a server, and trioetcd's over etcd's."""
+    """Format a table with one column per server and their ratio. Each row is (label, figure name, format)."""
     cells = []
     for what, name, text in rows:
         values = [members[kind][name] for kind in members]

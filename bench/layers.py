@@ -1,7 +1,7 @@
-"""CPU time of an operation by layer of the package, from py-spy's samples of a running member.
+"""Breaks down the CPU time of an operation by layer, using py-spy.
 
-A sample counts for the innermost frame that belongs to a layer, so C code counts for the Python that called it, and
-what the kernel does for the call that asked it. The cost of an operation is measured without the profiler, before.
+A sample is attributed to the innermost frame that belongs to a layer, so C code and system calls count toward their
+Python caller. The total cost per operation comes from a separate run without the profiler.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from tests.harness.servers import Server
 PROFILE_SECONDS = 9.0
 CONNECTIONS = 64
 HOTTEST = 15
-SHOWN = 5  # of those, on the page
+SHOWN = 5  # The report lists only this many of the hottest functions.
 
 FRAME = re.compile(r"^(?P<function>.*) \((?P<file>[^()]*?)(?::\d+)?\)$")
 
-# The first prefix that a file's name has, below the package's folder, names its layer.
+# A file belongs to the first layer with a matching path fragment.
 LAYERS = (
     ("http11", ("trioetcd/http11/", "trioetcd/sockets/")),
     ("api codec", ("trioetcd/api/", "<json ")),
@@ -48,7 +48,7 @@ NAMES = (*(name for name, _ in LAYERS), "other")
 
 
 def layer_of(file: str) -> tuple[str, int] | None:
-    """The layer of a file, and where its name within the package begins; None for code of no layer."""
+    """Return a file's layer and the offset of the matching fragment, or None if no layer matches."""
     for layer, places in LAYERS:
         for place in places:
             if (position := file.rfind(place)) >= 0:
@@ -57,7 +57,7 @@ def layer_of(file: str) -> tuple[str, int] | None:
 
 
 class Case(NamedTuple):
-    """A workload on the leader of so many members, and the member that is sampled."""
+    """A workload sent to the leader. `follower` profiles a follower instead of the leader."""
 
     workload: str
     members: int
@@ -66,7 +66,6 @@ class Case(NamedTuple):
 
     @property
     def title(self) -> str:
-        """As it stands in the table."""
         member = "" if self.members == 1 else f", {'a follower' if self.follower else 'the leader'} of {self.members}"
         load = "" if self.connections == CONNECTIONS else f", {self.connections} connection"
         return f"{self.workload}{member}{load}"
@@ -85,18 +84,17 @@ CASES = (
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Profile trioetcd under each workload."""
     found = []
     for case in CASES:
         with cluster("trioetcd", case.members) as (leader, servers):
             profiled = next(server for server in servers if (server is leader) is not case.follower)
             found.append(profile(case, leader, profiled, options))
             print(f"{case.title}: {found[-1]['cpu_us']:.1f} µs, {found[-1]['samples']} samples", flush=True)
-    return {"settings": {"connections": CONNECTIONS, "samples a second": SAMPLES_PER_SECOND}, "cases": found}
+    return {"settings": {"connections": CONNECTIONS, "samples per second": SAMPLES_PER_SECOND}, "cases": found}
 
 
 def profile(case: Case, leader: Server, profiled: Server, options: Options) -> dict[str, Any]:
-    """One run to learn what an operation costs, and one to learn where."""
+    """Run the workload twice: once for the CPU time per operation, and once with the profiler."""
     runner, workload = Runner(Load(groups=()), options), workload_of(case.workload)
     user, system = cpu_times(profiled.pid)
     sample = runner.measure(workload, leader, [profiled], case.connections)
@@ -110,7 +108,7 @@ def profile(case: Case, leader: Server, profiled: Server, options: Options) -> d
     by_layer, by_function = fold(stacks)
     total = by_layer.total()
     if not total:
-        raise BenchError(f"py-spy saw no work of {profiled.name} while it was under load")
+        raise BenchError(f"py-spy collected no samples from {profiled.name} under load")
     return {
         "title": case.title,
         "cpu_us": sample.server_cpu,
@@ -122,7 +120,7 @@ def profile(case: Case, leader: Server, profiled: Server, options: Options) -> d
 
 
 def fold(stacks: Iterable[tuple[list[str], int]]) -> tuple[Counter[str], Counter[str]]:
-    """Samples by layer, and by the function that they count for."""
+    """Count the samples by layer and by function."""
     by_layer, by_function = Counter[str](), Counter[str]()
     for frames, count in stacks:
         if IDLE.search(frames[-1]):
@@ -134,7 +132,7 @@ def fold(stacks: Iterable[tuple[list[str], int]]) -> tuple[Counter[str], Counter
 
 
 def owner(frames: list[str]) -> tuple[str, str]:
-    """The layer of the innermost frame that has one, and that frame's function with its file."""
+    """Return the layer and function of the innermost frame that belongs to a layer."""
     for frame in reversed(frames):
         match = FRAME.match(frame)
         if match is not None and (found := layer_of(match["file"])) is not None:
@@ -143,18 +141,16 @@ def owner(frames: list[str]) -> tuple[str, str]:
     return "other", frames[-1]
 
 
-def page(told: dict[str, Any]) -> str:
-    """Microseconds by layer, and where they go within."""
-    cases = told["cases"]
+def page(results: dict[str, Any]) -> str:
+    cases = results["cases"]
     rows = [("all", *(f"{case['cpu_us']:.1f}" for case in cases))]
     rows += [(name, *(f"{case['layers'][name] * case['cpu_us']:.1f}" for case in cases)) for name in NAMES]
     rows += [("in the kernel", *(f"{case['kernel_share']:.0%}" for case in cases))]
     hottest = "\n".join(_hottest(case) for case in cases)
     return (
-        f"CPU time of one operation in microseconds, by layer; of `watch`, of one delivery.\n\n"
+        f"CPU microseconds per operation (per event for `watch`), by layer.\n\n"
         f"{table(('layer', *(case['title'] for case in cases)), rows)}\n\n"
-        "A sample counts for the innermost frame that belongs to a layer: C code for the Python that called it, and\n"
-        f"what the kernel does for the call that asked for it.\n\nThe functions with the most of it:\n\n{hottest}"
+        f"C code and system calls count toward their Python caller.\n\nHottest functions:\n\n{hottest}"
     )
 
 

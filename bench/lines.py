@@ -1,4 +1,4 @@
-"""One workload at one number of connections, measured on both servers, and many of those as a table."""
+"""Result rows and their Markdown tables."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COLUMNS = (
 
 @dataclass
 class Line:
-    """One workload at one number of connections: every round of both servers."""
+    """All samples of one workload at one connection count, for both servers."""
 
     workload: str
     what: str
@@ -32,29 +32,28 @@ class Line:
     samples: dict[str, list[Measurement]] = field(default_factory=lambda: {"etcd": [], "trioetcd": []})
 
     def median(self, kind: str, name: str) -> float:
-        """The median over the rounds of one figure; 0 when there is none."""
+        """Return the median of a figure over the rounds, or 0 without samples."""
         values = [float(getattr(sample, name)) for sample in self.samples[kind]]
         return statistics.median(values) if values else 0.0
 
     @property
     def ratio(self) -> float:
-        """Trioetcd's rate over etcd's; for a paced workload, whose rate is given, etcd's median latency over ours."""
+        """The speedup over etcd: the ratio of rates, or of median latencies for a paced workload."""
         name, over, under = ("p50", "etcd", "trioetcd") if self.paced else ("rate", "trioetcd", "etcd")
         divisor = self.median(under, name)
         return self.median(over, name) / divisor if divisor else 0.0
 
     @property
     def paced(self) -> bool:
-        """True if the rate is given, so that latency is the result."""
+        """Whether the request rate is fixed, which makes latency the result."""
         return self.workload.endswith("-latency")
 
     @property
     def generator_cores(self) -> float:
-        """The most that the generator used of a core in any round: near 1, it is what was measured."""
+        """The generator's highest CPU use in any round. A value near 1 suggests that it was the bottleneck."""
         return max((sample.generator_cores for samples in self.samples.values() for sample in samples), default=0.0)
 
     def cells(self) -> tuple[str, ...]:
-        """The line of the table."""
         latencies = (
             f"{self.median(kind, 'p50') / 1e3:.2f} / {self.median(kind, 'p99') / 1e3:.2f}" for kind in self.samples
         )
@@ -70,30 +69,27 @@ class Line:
         )
 
     def to_json(self) -> dict[str, Any]:
-        """Every round, and the ratio."""
         return asdict(self) | {"ratio": self.ratio}
 
     @classmethod
-    def from_json(cls, told: dict[str, Any]) -> Self:
-        """The reverse."""
-        samples = {kind: [Measurement(**each) for each in rounds] for kind, rounds in told["samples"].items()}
-        return cls(told["workload"], told["what"], told["connections"], samples)
+    def from_json(cls, results: dict[str, Any]) -> Self:
+        samples = {kind: [Measurement(**each) for each in rounds] for kind, rounds in results["samples"].items()}
+        return cls(results["workload"], results["what"], results["connections"], samples)
 
 
 def lines_table(lines: Iterable[Line]) -> str:
-    """The lines as a table."""
     return table(COLUMNS, [line.cells() for line in lines])
 
 
 def meanings(lines: Iterable[Line]) -> str:
-    """Explain each workload."""
+    """Return a Markdown list that describes each workload."""
     return "\n".join(
         f"- `{name}`: {what}" for name, what in dict.fromkeys((line.workload, line.what) for line in lines)
     )
 
 
 def table(columns: Sequence[str], cells: Iterable[Sequence[str]]) -> str:
-    """A table that reads well as text and is Markdown."""
+    """Format a Markdown table with aligned columns."""
     rows = [columns, *cells]
     widths = [max(len(row[column]) for row in rows) for column in range(len(columns))]
     texts = [

@@ -1,4 +1,4 @@
-"""Workloads under load, on both servers in alternation: the pieces of `LOADS`."""
+"""Throughput and latency benchmarks of the JSON API."""
 
 from __future__ import annotations
 
@@ -19,26 +19,24 @@ from tests.harness.servers import Server
 
 WARM_SECONDS = 1.0
 METHOD = """\
-Rates and latencies are medians over the rounds. In each, both servers begin with fresh directories and take turns line
-by line, at one connection twice, in either order; the one whose turn it is not has come to rest, and is stopped. The
-ratio is trioetcd's rate over etcd's; of a paced workload, etcd's median latency over trioetcd's. `CPU` is what all
-members spend on one operation. `generator` is the most that the program which sends used of one core: as long as it is
-clearly below 100 %, the servers are what was measured."""
+Rates and latencies are medians over the rounds. In each round, both servers start with empty directories and
+alternate line by line; the waiting server is suspended. The ratio is trioetcd's rate divided by etcd's, or for a
+paced workload, etcd's median latency divided by trioetcd's. `CPU` is the time per operation, summed over all
+members. `generator` is the load generator's highest CPU use; near 100% it may be the bottleneck."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Load:
-    """Groups of workloads. Each has a cluster of its own, so that none fills the disk of another."""
+    """Groups of workloads. Each group gets a fresh cluster, so that its data does not affect the others."""
 
     groups: tuple[tuple[str, ...], ...]
     members: int = 1
     connections: tuple[int, ...] = ()
     has_auth: bool = False
     surroundings: Callable[[Sequence[int]], AbstractContextManager[None]] = surroundings.quiet
-    """Runs beside the servers of these pids while they are measured."""
+    """A context manager that takes the servers' PIDs and is active during each measurement."""
 
     def measure(self, options: Options) -> dict[str, Any]:
-        """Run all rounds."""
         runner = Runner(self, options)
         runner.run()
         settings = {
@@ -49,9 +47,8 @@ class Load:
         }
         return {"settings": settings, "lines": [line.to_json() for lines in runner.groups for line in lines]}
 
-    def page(self, told: dict[str, Any]) -> str:
-        """The table. The page explains the workloads once, for all pieces."""
-        return lines_table(Line.from_json(line) for line in told["lines"])
+    def page(self, results: dict[str, Any]) -> str:
+        return lines_table(Line.from_json(line) for line in results["lines"])
 
 
 ONE = ("put", "range", "range-serializable", "range-100", "mixed", "txn", "delete", "lease-grant", "lease-keep-alive")
@@ -67,14 +64,12 @@ LOADS = {
 
 
 def measure_members(name: str, options: Options) -> dict[str, Any]:
-    """A load on as many members as were asked for; other workloads than its own, where some were asked for."""
+    """Run a benchmark from `LOADS`, applying `--members` and `--workloads`."""
     load = replace(LOADS[name], members=options.members or 1)
     return (replace(load, groups=(options.workloads,)) if options.workloads else load).measure(options)
 
 
 class Runner(Turns):
-    """Measures the lines of a load."""
-
     def __init__(self, load: Load, options: Options) -> None:
         self._load = load
         self._options = options
@@ -94,18 +89,16 @@ class Runner(Turns):
                 yield Line(name, workload.what, None)
 
     def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
-        """A fresh one, filled."""
         return cluster(kind, self._load.members, has_auth=self._load.has_auth)
 
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
-        """One measurement, warmed up."""
         with self._load.surroundings([server.pid for server in servers]):
             return self.measure(workload_of(line.workload), leader, servers, line.connections)
 
     def measure(
         self, workload: Workload, leader: Server, servers: Sequence[Server], connections: int | None
     ) -> Measurement:
-        """Warm up, then one measurement with what the servers used meanwhile."""
+        """Warm up, then take one measurement, including the servers' CPU use."""
         pids = [server.pid for server in servers]
         warm = min(WARM_SECONDS, self._options.seconds)
         if not isinstance(workload, RequestWorkload):

@@ -1,4 +1,4 @@
-"""One measurement, and what the system says of a process: CPU time, memory, disk."""
+"""Measurement results, and the CPU, memory and disk use of processes."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ IDLE_SECONDS_MAX = 120.0
 
 
 class BenchError(RuntimeError):
-    """A measurement that does not count: a server answered with errors, or a generator failed."""
+    """A measurement is invalid because a server returned errors or a generator failed."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Measurement:
-    """One run of one workload against one server. Latencies in microseconds, CPU as cores in use."""
+    """One run of one workload against one server. Latencies are in microseconds and CPU use is in cores."""
 
     operations: int
     seconds: float
@@ -39,18 +39,18 @@ class Measurement:
 
     @property
     def rate(self) -> float:
-        """Operations a second."""
+        """Operations per second."""
         return self.operations / self.seconds
 
     @property
     def server_cpu(self) -> float:
-        """CPU time of all members that one operation cost, in microseconds. It hardly depends on what else runs."""
+        """CPU microseconds per operation, summed over all members."""
         return self.server_cores / self.rate * 1e6 if self.operations else 0.0
 
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
-    """Use of processes so far, together: CPU seconds, resident bytes, and those of them that no file backs."""
+    """The combined resource use of processes. `private_bytes` is resident anonymous memory."""
 
     cpu_seconds: float
     resident_bytes: int
@@ -58,7 +58,6 @@ class Usage:
 
     @classmethod
     def of(cls, *pids: int) -> Self:
-        """As it is now."""
         return cls(
             cpu_seconds=sum(cpu_seconds(pid) for pid in pids),
             resident_bytes=sum(status_bytes(pid, "VmRSS") for pid in pids),
@@ -67,31 +66,31 @@ class Usage:
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that `share` of the sorted values are not above."""
+    """Return the quantile `share` (0 to 1) of sorted values."""
     return values[min(len(values) - 1, int(len(values) * share))] if values else 0.0
 
 
 def latency_fields(microseconds: Sequence[float]) -> dict[str, float]:
-    """The fields of a `Measurement` that tell of latencies."""
+    """Return the latency fields of a `Measurement`."""
     ordered = sorted(microseconds)
     shares = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "worst": 1.0}
     return {name: percentile(ordered, share) for name, share in shares.items()}
 
 
 def cpu_seconds(pid: int) -> float:
-    """User and system time that a process has used so far."""
+    """Return the user plus system time of all threads of a process."""
     return sum(cpu_times(pid))
 
 
 def cpu_times(pid: int) -> tuple[float, float]:
-    """User time and system time that a process has used so far, in seconds."""
+    """Return the user time and the system time of a process, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     per_second = os.sysconf("SC_CLK_TCK")
     return int(fields[11]) / per_second, int(fields[12]) / per_second
 
 
 def run_generator(command: Sequence[str], *, seconds_max: float) -> tuple[str, float]:
-    """Run a program that sends load to its end: its output, and the CPU seconds that it used. Raises `BenchError`."""
+    """Run a load generator and return its output and CPU seconds. Raises `BenchError` if it fails."""
     before = _children_cpu_seconds()
     done = subprocess.run(command, capture_output=True, text=True, timeout=seconds_max, check=False)
     if done.returncode:
@@ -100,21 +99,20 @@ def run_generator(command: Sequence[str], *, seconds_max: float) -> tuple[str, f
 
 
 def run_own_generator(module: str, *arguments: object, seconds_max: float) -> Measurement:
-    """Run a module of ours that prints its `Measurement` as JSON, in a process of its own."""
+    """Run a Python module that prints a `Measurement` as JSON, in a subprocess."""
     output, used = run_generator([sys.executable, "-m", module, *map(str, arguments)], seconds_max=seconds_max)
     report = json.loads(output)
     return Measurement(**report, generator_cores=used / report["seconds"])
 
 
 def with_servers(pids: Sequence[int], run: Callable[[], Measurement]) -> Measurement:
-    """One measurement, and the cores that the servers with these pids used meanwhile."""
+    """Take a measurement and add the CPU use of the given server processes."""
     before = Usage.of(*pids).cpu_seconds
     sample = run()
     return replace(sample, server_cores=(Usage.of(*pids).cpu_seconds - before) / sample.seconds)
 
 
 def _children_cpu_seconds() -> float:
-    """User and system time of all children that have ended."""
     times = os.times()
     return times.children_user + times.children_system
 
@@ -138,7 +136,7 @@ def written_bytes(pids: Sequence[int]) -> int:
 
 
 def disk_bytes(path: Path) -> int:
-    """Return the room on the disk of the files below `path`; room that is reserved counts, holes do not."""
+    """Return the disk space allocated to the files under `path`, including preallocated blocks."""
     return sum(entry.stat().st_blocks * 512 for entry in path.rglob("*") if entry.is_file())
 
 

@@ -62,7 +62,8 @@ def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] 
         parser.error("--workloads and --connections do not apply to the `workloads` benchmark; use --lines")
     for option, choices in known.items():
         if unknown := set(given[option]) - set(choices):
-            parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
+            noun = "benchmarks" if option == "pieces" else option
+            parser.error(f"unknown {noun}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
     for option in ("seconds", "rounds", "members", "objects", "keys", "scale"):
         if given[option] is not None and not 0 < given[option] < math.inf:
             parser.error(f"--{option} must be positive")

@@ -1,4 +1,4 @@
-"""The table of benchmarks, by name, in the order of the page."""
+"""The registry of benchmarks, in report order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from bench.options import Options
 
 
 class Piece(NamedTuple):
-    """One part of a run, with figures and a section of the page of its own."""
+    """A benchmark: `measure` returns JSON-compatible results, and `page` formats them as Markdown."""
 
     name: str
     what: str
@@ -24,33 +24,37 @@ PIECES = (
     Piece("workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page),
     Piece(
         "load",
-        "one member under load: puts, ranges, transactions, leases",
+        "JSON API on one member: puts, ranges, transactions, leases",
         partial(measure_members, "load"),
         LOADS["load"].page,
     ),
-    Piece("three", "three members under load, through the leader", LOADS["three"].measure, LOADS["three"].page),
-    Piece("watch", "watch: fan-out, latency, many watchers", LOADS["watch"].measure, LOADS["watch"].page),
-    Piece("large", "large values", LOADS["large"].measure, LOADS["large"].page),
+    Piece("three", "JSON API on three members, through the leader", LOADS["three"].measure, LOADS["three"].page),
+    Piece("watch", "JSON watches: fan-out, latency, many watchers", LOADS["watch"].measure, LOADS["watch"].page),
+    Piece("large", "JSON API with large values", LOADS["large"].measure, LOADS["large"].page),
     Piece(
         "neighbours",
-        "a busy neighbour on each processor",
+        "JSON API with a busy process on every CPU",
         partial(measure_members, "neighbours"),
         LOADS["neighbours"].page,
     ),
-    Piece("quota", "half a processor for each member", partial(measure_members, "quota"), LOADS["quota"].page),
-    Piece("auth", "with auth on, as a user who is not root", LOADS["auth"].measure, LOADS["auth"].page),
-    Piece("grpc", "over gRPC, by etcd's own benchmark tool", grpc.measure, grpc.page),
-    Piece("clients", "the library beside other Python clients", clients.measure, clients.page),
-    Piece("keys", "many keys: memory, start-up time, sizes on disk", keys.measure, keys.page),
-    Piece("scale", "many leases, watchers and keys: what each costs", scale.measure, scale.page),
-    Piece("waits", "how long others wait while one large request runs", waits.measure, waits.page),
+    Piece(
+        "quota",
+        "JSON API with a quota of half a CPU per member",
+        partial(measure_members, "quota"),
+        LOADS["quota"].page,
+    ),
+    Piece("auth", "JSON API with authentication, as a non-root user", LOADS["auth"].measure, LOADS["auth"].page),
+    Piece("grpc", "gRPC with etcd's own benchmark tool", grpc.measure, grpc.page),
+    Piece("clients", "the client library compared with other Python clients", clients.measure, clients.page),
+    Piece("keys", "many keys: memory, startup time, disk use", keys.measure, keys.page),
+    Piece("scale", "cost per lease, watcher and key", scale.measure, scale.page),
+    Piece("waits", "latency of other clients during one large request", waits.measure, waits.page),
     Piece("failover", "time without a leader after kill -9", failover.measure, failover.page),
-    Piece("catch-up", "a follower that was away", catch_up.measure, catch_up.page),
-    Piece("layers", "CPU time of an operation by layer", layers.measure, layers.page),
-    Piece("durability", "what was acknowledged survives", durability.measure, durability.page),
+    Piece("catch-up", "time for a restarted follower to catch up", catch_up.measure, catch_up.page),
+    Piece("layers", "CPU time per operation, by layer", layers.measure, layers.page),
+    Piece("durability", "survival of acknowledged writes after crashes", durability.measure, durability.page),
 )
 
 
 def piece_of(name: str) -> Piece:
-    """The piece of that name."""
     return next(piece for piece in PIECES if piece.name == name)

@@ -1,9 +1,7 @@
-"""The core alone: entries a second through three members in memory, and what an idle tick costs.
+"""Measures the Raft core in isolation: entries per second, and the cost of an idle tick.
 
-    python -m bench.raft_core [--seconds S]
-
-One process, no network and no disk: every message is stepped at its receiver at once, every save is a list append.
-An entry counts when all three members have applied it; times are wall time on one core.
+Run it with `python -m bench.raft_core`. All members share one process, without network or disk. An entry counts when
+every member has applied it. Times are wall-clock times on one core.
 """
 
 from __future__ import annotations
@@ -27,11 +25,11 @@ from trioetcd.raft import (
 )
 
 PAYLOAD = b"x" * 256
-_COMPACT_EVERY = 10_000  # entries kept at most, so that memory does not grow with the time
+_COMPACT_EVERY = 10_000  # Bounds the log, so that memory use stays level.
 
 
 class Member:
-    """A core with its storage, and a driver that does what each Ready says."""
+    """A Raft node with in-memory storage and a minimal driver."""
 
     def __init__(self, member: int, voters: tuple[int, ...]) -> None:
         self.storage = MemoryStorage()
@@ -51,7 +49,7 @@ class Member:
         self.applied = 0
 
     def work(self) -> list[Message]:
-        """Do all there is to do; what is to be sent."""
+        """Process every pending Ready and return the outgoing messages."""
         messages: list[Message] = []
         while self.node.has_ready():
             ready = self.node.ready()
@@ -66,7 +64,7 @@ class Member:
 
 
 class Group:
-    """Members that hear each other at once; the first one leads."""
+    """Members with instant message delivery. The first member is the leader."""
 
     def __init__(self, size: int) -> None:
         voters = tuple(range(1, size + 1))
@@ -76,7 +74,7 @@ class Group:
         self.settle()
 
     def settle(self) -> None:
-        """Deliver until nobody has anything to say."""
+        """Deliver messages until none are left."""
         busy = True
         while busy:
             busy = False
@@ -86,18 +84,17 @@ class Group:
                     self.members[message.to].node.step(message)
 
     def propose_singly(self, count: int) -> None:
-        """So many proposals of one entry, then wait until all members have applied them."""
+        """Submit `count` proposals of one entry each, and run until all members have applied them."""
         for _ in range(count):
             self.leader.node.propose(PAYLOAD)
         self.settle()
 
     def propose_batch(self, count: int) -> None:
-        """One proposal of so many entries, then wait until all members have applied them."""
+        """Submit one proposal of `count` entries, and run until all members have applied them."""
         self.leader.node.step(Message(MessageType.PROP, to=1, from_=1, entries=(Entry(0, 0, data=PAYLOAD),) * count))
         self.settle()
 
     def compact(self) -> None:
-        """Forget all but the end of every log."""
         for member in self.members.values():
             index = member.node.basic_status().applied - 100
             if index - member.storage.first_index() > _COMPACT_EVERY:
@@ -105,7 +102,6 @@ class Group:
 
 
 def entries_per_second(group: Group, propose: Callable[[], None], seconds: float) -> float:
-    """Return the entries that a group applies a second, on all its members."""
     before = [member.applied for member in group.members.values()]
     start = now = time.perf_counter()
     while now - start < seconds:
@@ -117,7 +113,6 @@ def entries_per_second(group: Group, propose: Callable[[], None], seconds: float
 
 
 def microseconds_each(run: Callable[[], object], count: int) -> float:
-    """Return the microseconds of one call."""
     start = time.perf_counter()
     for _ in range(count):
         run()
@@ -125,7 +120,7 @@ def microseconds_each(run: Callable[[], object], count: int) -> float:
 
 
 def idle_ticks() -> dict[str, float]:
-    """Return the microseconds of a tick while nothing is proposed, by who ticks."""
+    """Return the cost of an idle tick in microseconds, by role."""
     group = Group(3)
     leader, follower = group.leader, group.members[2]
     answers = [Message(MessageType.HEARTBEAT_RESP, to=1, from_=member, term=1) for member in (2, 3)]
@@ -146,16 +141,15 @@ def idle_ticks() -> dict[str, float]:
 
     follower.node.set_election_timeout(1_000_000)
     return {
-        "a follower, nothing to do": microseconds_each(follower_ticks, 50_000),
-        "a leader, a heartbeat to each of two and their answers": microseconds_each(leader_beats, 10_000),
-        "the whole group of three, one heartbeat round": microseconds_each(group_beats, 5_000),
+        "follower": microseconds_each(follower_ticks, 50_000),
+        "leader, with two heartbeats and their responses": microseconds_each(leader_beats, 10_000),
+        "all three members, one heartbeat round": microseconds_each(group_beats, 5_000),
     }
 
 
 def main() -> None:
-    """Print one line a measurement."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=1.0, help="for each measurement of entries (default: 1)")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each measurement (default: 1)")
     seconds = parser.parse_args().seconds
     for size in (1, 3):
         for count in (1, 10, 100, 1000):

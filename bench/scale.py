@@ -1,4 +1,4 @@
-"""One member with very many leases, keys and watchers: what each costs in memory and CPU, and what puts then cost."""
+"""Measures the memory and CPU cost of many leases, keys and watchers on one member, and their effect on puts."""
 
 from __future__ import annotations
 
@@ -24,20 +24,19 @@ from tests.harness.wire import Connection
 
 LEASES = KEYS = 100_000
 WATCHERS = 10_000
-WATCHERS_A_STREAM = 100
-STREAMS = 1_000  # of one watcher each, as most clients open them
+WATCHERS_PER_STREAM = 100
+STREAMS = 1_000  # Each has one watcher, as with most clients.
 OVERWRITES, OVERWRITE_BYTES = 40_000, 4096
 SETTLE_SECONDS = 1.0
 IDLE_SECONDS = 3.0
 COLLECTS = {"etcd": ("--enable-pprof",)}
 LIVE = re.compile(rb"^go_memstats_(?:heap_alloc|stack_inuse)_bytes ([0-9.e+]+)$", re.MULTILINE)
-FIRST_LEASE = 1_000_000  # above those that every cluster of the bench has
+FIRST_LEASE = 1_000_000  # Higher than the IDs that `requests.fill` uses.
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Both servers, once each."""
     leases, keys, watchers, streams = (
-        max(WATCHERS_A_STREAM, int(count * options.scale)) for count in (LEASES, KEYS, WATCHERS, STREAMS)
+        max(WATCHERS_PER_STREAM, int(count * options.scale)) for count in (LEASES, KEYS, WATCHERS, STREAMS)
     )
     found = {}
     for kind in options.kinds:
@@ -49,18 +48,18 @@ def measure(options: Options) -> dict[str, Any]:
             scale.step("lease", leases, _send(server, _leases(leases)))
             scale.step("key", keys, _send(server, _keys(keys, leases)))
             with closing(FanOut(server.address)) as shared, closing(FanOut(server.address)) as single:
-                scale.step("watcher", watchers, _watch(shared, watchers, watchers // WATCHERS_A_STREAM))
+                scale.step("watcher", watchers, _watch(shared, watchers, watchers // WATCHERS_PER_STREAM))
                 scale.step("stream", streams, _watch(single, streams, streams))
                 scale.idle()
                 scale.load("after")
             found[kind] = scale.found
             print(f"{kind:8}  " + ", ".join(f"{name} {value:,.2f}" for name, value in scale.found.items()), flush=True)
-    settings = {"leases": leases, "keys, each on a lease": keys, "watchers": watchers, "a stream": WATCHERS_A_STREAM}
-    return {"settings": settings | {"streams of one watcher": streams}, "members": found}
+    settings = {"leases": leases, "leased keys": keys, "watchers": watchers, "watchers per stream": WATCHERS_PER_STREAM}
+    return {"settings": settings | {"single-watcher streams": streams}, "members": found}
 
 
 class Scale:
-    """One server on its way up. `found` has its figures."""
+    """Populates one server in steps and collects the figures in `found`."""
 
     def __init__(self, server: Server, options: Options) -> None:
         self.found: dict[str, float] = {}
@@ -68,7 +67,7 @@ class Scale:
         self._runner = Runner(Load(groups=()), options)
 
     def step(self, name: str, count: int, work: Callable[[], object]) -> None:
-        """Add so many of something; what one of them cost."""
+        """Run `work`, which adds `count` items, and record the cost per item."""
         bytes_before, before = live_bytes(self._server), Usage.of(self._server.pid)
         work()
         time.sleep(SETTLE_SECONDS)
@@ -77,7 +76,7 @@ class Scale:
         self.found[f"{name}_bytes"] = (live_bytes(self._server) - bytes_before) / count
 
     def idle(self) -> None:
-        """Measure CPU time and memory while nobody asks for anything."""
+        """Measure CPU use and memory without any requests."""
         before = Usage.of(self._server.pid)
         time.sleep(IDLE_SECONDS)
         after = Usage.of(self._server.pid)
@@ -85,16 +84,16 @@ class Scale:
         self.found["resident_mb"] = after.resident_bytes / 1e6
 
     def load(self, when: str) -> None:
-        """Puts and keep-alives under load."""
+        """Measure puts and keep-alives at 64 connections."""
         for name, workload in (("put", "put"), ("keep_alive", "lease-keep-alive")):
             sample = self._runner.measure(workload_of(workload), self._server, [self._server], 64)
             self.found |= _figures(f"{name}_{when}", sample)
 
 
 def live_bytes(server: Server) -> float:
-    """Memory that is in use: of etcd what its collector, run now, finds alive; of trioetcd all that no file backs.
+    """Return trioetcd's anonymous memory, or etcd's live heap and stacks after a garbage collection.
 
-    Go gives memory back late, so what etcd's process holds says nothing of what was added last.
+    Go releases memory lazily, so etcd's RSS does not reflect the latest additions.
     """
     if server.kind == "trioetcd":
         return Usage.of(server.pid).private_bytes
@@ -129,28 +128,28 @@ def _leases(count: int) -> Iterator[bytes]:
 
 
 def _overwrites() -> Iterator[bytes]:
-    """Fill what holds a limited number of bytes (the log in memory, the engine's buffers): it grows with no key.
+    """Fill the bounded buffers (in-memory log, engine caches), so that their growth is not attributed to keys.
 
-    Not for etcd, whose log has a limit of entries: large ones would leave it in the midst of a measurement.
+    This is skipped for etcd, which bounds its log by entry count and would free the large entries during a measurement.
     """
-    chance = random.Random(0)
-    return (large_put(OVERWRITE_BYTES, chance) for _ in range(OVERWRITES))
+    rng = random.Random(0)
+    return (large_put(OVERWRITE_BYTES, rng) for _ in range(OVERWRITES))
 
 
 def _keys(count: int, leases: int) -> Iterator[bytes]:
-    chance = random.Random(0)
+    rng = random.Random(0)
     for number in range(count):
-        value, lease = chance.randbytes(VALUE_BYTES), FIRST_LEASE + number % leases
+        value, lease = rng.randbytes(VALUE_BYTES), FIRST_LEASE + number % leases
         yield http_request("/v3/kv/put", {"key": b64(_key(number)), "value": b64(value), "lease": str(lease)})
 
 
-EACH = (("lease", "a lease"), ("key", "a key on a lease"), ("watcher", "a watcher"), ("stream", "a stream of its own"))
+EACH = (("lease", "per lease"), ("key", "per leased key"), ("watcher", "per watcher"), ("stream", "per stream"))
 LOADS = (("put", "put, 64 connections"), ("keep_alive", "keep-alive, 64 connections"))
 ROWS = (
     *((f"{what}: memory, bytes", f"{name}_bytes", "{:,.0f}") for name, what in EACH),
     *((f"{what}: CPU, µs", f"{name}_us", "{:,.0f}") for name, what in EACH),
-    ("memory with all of them, MB", "resident_mb", "{:,.0f}"),
-    ("idle with all of them: share of a core", "idle_share", "{:.1%}"),
+    ("total RSS, MB", "resident_mb", "{:,.0f}"),
+    ("idle CPU use", "idle_share", "{:.1%}"),
     *(
         (f"{what}, {when}: {figure}", f"{name}_{when}_{field}", text)
         for name, what in LOADS
@@ -165,10 +164,9 @@ ROWS = (
 )
 
 
-def page(told: dict[str, Any]) -> str:
-    """The table: a row a figure."""
-    return side_by_side(ROWS, told["members"]) + (
-        "\n\nMemory of one: what it grew by with all of a kind, over their number; of trioetcd what no file backs, of"
-        "\netcd what its collector finds alive (its process holds more). A watcher shares its stream with 99 others, or"
-        "\nhas one of its own. `before` and `after` are the same load without and with all of them."
+def page(results: dict[str, Any]) -> str:
+    return side_by_side(ROWS, results["members"]) + (
+        "\n\nMemory per item is the growth divided by the number of items: anonymous memory for trioetcd, and the live"
+        "\nheap for etcd (its RSS is higher). Watchers share a stream in groups of 100; `per stream` is a stream"
+        "\nwith one watcher. `before` and `after` show the same load before and after adding all items."
     )

@@ -1,4 +1,4 @@
-"""Watch streams of chunked HTTP that wait, and connections whose puts cause their events, on one epoll loop."""
+"""Watch streams over chunked HTTP, and the writers that trigger their events, on one epoll loop."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from bench.generator import answer_end
+from bench.generator import response_end
 from bench.measure import BenchError
 from bench.requests import put, watches
 
@@ -22,14 +22,12 @@ DRAIN_SECONDS_MAX = ANSWER_SECONDS_MAX = 20.0
 
 
 def stamp() -> bytes:
-    """A value of 256 bytes that begins with the time now, in nanoseconds."""
+    """Return a 256-byte value that starts with the current time in nanoseconds."""
     return (b"%020d" % time.perf_counter_ns()).ljust(256, b".")
 
 
 @dataclass
 class Stream:
-    """One stream. `events` counts what it was sent."""
-
     socket: socket.socket
     sampled: bool
     tail: bytes = b""
@@ -38,11 +36,11 @@ class Stream:
 
 @dataclass
 class FanOut:
-    """All streams and the writers of one process. Every one of `keys` is watched by as many watchers."""
+    """Drives all streams and writers. Every key has the same number of watchers."""
 
     address: tuple[str, int]
     keys: Iterator[bytes] = field(default_factory=lambda: iter(()))
-    watchers_a_key: int = 0
+    watchers_per_key: int = 0
     streams: dict[int, Stream] = field(default_factory=dict)
     writers: dict[int, tuple[socket.socket, bytes]] = field(default_factory=dict)
     latencies: list[float] = field(default_factory=list)
@@ -51,14 +49,14 @@ class FanOut:
     answered: int = 0
 
     def connect(self) -> socket.socket:
-        """A connection that the loop listens to."""
+        """Open a connection and register it with epoll."""
         connection = socket.create_connection(self.address, timeout=ANSWER_SECONDS_MAX)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.poll.register(connection, select.EPOLLIN)
         return connection
 
     def open_streams(self, keys: Sequence[bytes], count: int, *, sampled: int) -> None:
-        """Watch each of the keys, on so many streams, each acknowledged before the next."""
+        """Spread watches of the keys over `count` streams, and wait until each watch is created."""
         for number in range(count):
             connection, watched = self.connect(), keys[number::count]
             connection.sendall(watches(watched))
@@ -69,16 +67,14 @@ class FanOut:
                     raise BenchError(f"a watch was refused: {data[-300:]!r}")
             self.streams[connection.fileno()] = Stream(connection, number < sampled)
         distinct = list(dict.fromkeys(keys))
-        self.keys, self.watchers_a_key = itertools.cycle(distinct), len(keys) // len(distinct)
+        self.keys, self.watchers_per_key = itertools.cycle(distinct), len(keys) // len(distinct)
 
     def open_writers(self, count: int) -> None:
-        """Open the connections that put."""
         for _ in range(count):
             connection = self.connect()
             self.writers[connection.fileno()] = (connection, b"")
 
     def close(self) -> None:
-        """Close every connection."""
         for stream in self.streams.values():
             stream.socket.close()
         for connection, _ in self.writers.values():
@@ -86,14 +82,14 @@ class FanOut:
         self.poll.close()
 
     def put(self, number: int) -> None:
-        """Send one put on a writer that is free."""
+        """Send a put on an idle writer."""
         connection, _ = self.writers[number]
         self.writers[number] = (connection, b"")
         self.puts += 1
         connection.sendall(put(next(self.keys), stamp()))
 
     def step(self, seconds: float) -> list[int]:
-        """Receive what comes within `seconds`; the writers that became free."""
+        """Poll for up to `seconds` and return the writers that became idle."""
         free = []
         for number, _ in self.poll.poll(seconds):
             if number in self.streams:
@@ -112,7 +108,7 @@ class FanOut:
         connection, data = self.writers[number]
         data += self._recv(connection)
         self.writers[number] = (connection, data)
-        if not answer_end(data):
+        if not response_end(data):
             return False
         if not data.startswith(b"HTTP/1.1 200"):
             raise BenchError(f"a put was refused: {data[:300]!r}")
@@ -134,22 +130,22 @@ class FanOut:
 
     @property
     def delivered(self) -> int:
-        """Events that have come, over all streams."""
+        """The number of events received on all streams."""
         return sum(stream.events for stream in self.streams.values())
 
-    def run(self, *, seconds: float, puts_a_second: int) -> float:
-        """Put for so long, then wait until every event has reached every watcher; the seconds that all took."""
+    def run(self, *, seconds: float, puts_per_second: int) -> float:
+        """Write for `seconds`, wait until every event is delivered, and return the total elapsed time."""
         start = time.perf_counter()
-        if puts_a_second:
-            self._run_paced(start, seconds, puts_a_second)
+        if puts_per_second:
+            self._run_paced(start, seconds, puts_per_second)
         else:
             self._run_saturated(start, seconds)
         deadline = time.perf_counter() + DRAIN_SECONDS_MAX
-        while self.answered < self.puts or self.delivered < self.puts * self.watchers_a_key:
+        while self.answered < self.puts or self.delivered < self.puts * self.watchers_per_key:
             self.step(0.1)
             if time.perf_counter() > deadline:
-                expected = self.puts * self.watchers_a_key
-                raise BenchError(f"{self.delivered} of {expected} events had come when time was up")
+                expected = self.puts * self.watchers_per_key
+                raise BenchError(f"timed out after receiving {self.delivered} of {expected} events")
         return time.perf_counter() - start
 
     def _run_saturated(self, start: float, seconds: float) -> None:
@@ -159,10 +155,10 @@ class FanOut:
             for number in self.step(0.1):
                 self.put(number)
 
-    def _run_paced(self, start: float, seconds: float, puts_a_second: int) -> None:
+    def _run_paced(self, start: float, seconds: float, puts_per_second: int) -> None:
         free = list(self.writers)
         while (passed := time.perf_counter() - start) < seconds:
-            due = int(passed * puts_a_second) - self.puts
+            due = int(passed * puts_per_second) - self.puts
             if due > 0 and free:
                 self.put(free.pop())
             free += self.step(0.001)

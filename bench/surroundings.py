@@ -1,4 +1,4 @@
-"""Machines that are not quiet: a busy neighbour on each processor, or a quota, as containers have."""
+"""Simulates CPU contention: a busy process on every CPU, or a container's CPU quota."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _CGROUPS: Final = Path("/sys/fs/cgroup")
 
 @contextmanager
 def quiet(pids: Sequence[int]) -> Iterator[None]:
-    """The machine as it is."""
+    """Add no contention."""
     yield
 
 
 @contextmanager
 def busy_neighbours(pids: Sequence[int], *, seconds_max: int = 120) -> Iterator[None]:
-    """A process for each processor that only calculates. Each ends by itself, should nobody end it."""
+    """Run a busy loop on every CPU. Each process exits after `seconds_max` even if it is orphaned."""
     with ExitStack() as stack:
         for processor in os.sched_getaffinity(0):
             neighbour = subprocess.Popen([sys.executable, "-c", _NEIGHBOUR.format(seconds=seconds_max)])
@@ -38,7 +38,7 @@ def busy_neighbours(pids: Sequence[int], *, seconds_max: int = 120) -> Iterator[
 
 @contextmanager
 def quota(pids: Sequence[int], cores: float = QUOTA_CORES) -> Iterator[None]:
-    """Let each process have so much processor time, in a group of its own; it needs root, and cgroups of its own."""
+    """Limit each process to `cores` in its own cgroup. Requires root and a writable cgroup hierarchy."""
     with ExitStack() as stack:
         for pid in pids:
             stack.enter_context(_quota_of(pid, cores))
@@ -62,7 +62,7 @@ def _quota_of(pid: int, cores: float) -> Iterator[None]:
             (group / "cpu.max").write_text(f"{microseconds} {_PERIOD_US}")
         (group / "cgroup.procs").write_text(str(pid))
     except OSError as error:
-        raise BenchError(f"no quota can be set below {home}: {error}") from error
+        raise BenchError(f"cannot set a CPU quota under {home}: {error}") from error
     try:
         yield
     finally:

@@ -1,4 +1,4 @@
-"""Both servers take turns at a line, round by round, and the one whose turn it is not is stopped."""
+"""Interleaves the measurements of both servers, suspending one while the other is measured."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Cluster = tuple[Server, list[Server]]
 
 
 class Turns(ABC):
-    """Measures groups of lines on both servers. Each group has a cluster of its own of either kind."""
+    """Measures groups of lines. Each group gets a fresh cluster of each server."""
 
     def __init__(self, groups: list[list[Line]], options: Options) -> None:
         self.groups = groups
@@ -26,17 +26,17 @@ class Turns(ABC):
 
     @abstractmethod
     def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
-        """A fresh cluster of a kind of `Options.kinds`, the leader first."""
+        """Start a cluster of one of `Options.kinds`, and yield its leader and all members."""
 
     @abstractmethod
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
-        """One measurement, warmed up."""
+        """Warm up and take one measurement."""
 
     def run(self) -> None:
-        """All rounds. The order of the two alternates: with puts at one connection whoever came second was 7 % slower.
+        """Run all rounds, alternating the order: the second server measured 7% slower on sequential puts.
 
-        Both have their turn at a line within seconds, as the speed of a shared machine changes within minutes. At one
-        connection that is not enough, for nothing evens out what befalls a lone request: there each has two turns.
+        Both servers run a line within seconds of each other, because the speed of a shared machine drifts within
+        minutes. Single-connection lines are the noisiest, so they run twice per round.
         """
         for number in range(self._options.rounds):
             kinds = self._options.kinds if number % 2 == 0 else self._options.kinds[::-1]
@@ -52,16 +52,16 @@ class Turns(ABC):
         for kind, (_, servers) in clusters.items():
             others = [server.pid for other in clusters.keys() - {kind} for server in clusters[other][1]]
             with _stopped(others):
-                leader = wait_leader(servers)  # another than before, perhaps, as they were stopped
+                leader = wait_leader(servers)  # Suspending the cluster may have caused an election.
                 sample = self.measure_line(line, leader, servers)
             wait_until_idle([server.pid for server in servers])
             line.samples[kind].append(sample)
-            _say(number, kind, line, sample)
+            _print_progress(number, kind, line, sample)
 
 
 @contextmanager
 def _stopped(pids: Sequence[int]) -> Iterator[None]:
-    """Let processes do nothing at all meanwhile: even at rest they tick, on a core that others need."""
+    """Suspend the processes during the block. Even idle members use some CPU for ticks."""
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     try:
@@ -71,7 +71,7 @@ def _stopped(pids: Sequence[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def _say(number: int, kind: str, line: Line, sample: Measurement) -> None:
+def _print_progress(number: int, kind: str, line: Line, sample: Measurement) -> None:
     connections = "" if line.connections is None else f" at {line.connections}"
     print(
         f"round {number + 1}  {kind:8}  {line.workload}{connections}: {sample.rate:,.0f}/s, "

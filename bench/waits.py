@@ -1,4 +1,4 @@
-"""Waits of other clients while one large request runs, and whether the leader stays in office."""
+"""Measures how long one large request delays other clients, and whether it causes an election."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.harness.calls import status
 from tests.harness.servers import Server
 
 MEMBERS: Final = 3
-SHARES: Final = (100, 10, 1)  # of the number of keys: each request is tried on a hundredth, a tenth, and all
-VALUE_BYTES: Final = 80  # with a key of 20: 100 bytes
-PUTS_A_TRANSACTION: Final = 128
+SHARES: Final = (100, 10, 1)  # Divisors of the key count: each request runs on 1%, 10% and 100% of the keys.
+VALUE_BYTES: Final = 80  # 100 bytes with the key.
+PUTS_PER_TRANSACTION: Final = 128
 PAUSE_SECONDS: Final = 0.002
-AFTER_SECONDS: Final = 0.5  # what a large request leaves behind may still hold up others
-AFTER_SECONDS_A_KEY: Final = 10e-6  # the same of a deletion, whose work goes on behind its answer
+AFTER_SECONDS: Final = 0.5  # Background work can delay other clients after the response.
+AFTER_SECONDS_PER_KEY: Final = 10e-6  # Added per deleted key, because a deletion continues after its response.
 SILENCE_SECONDS_MAX: Final = 300.0
 LEASE: Final = 77
 PROBED_KEY: Final = b64(b"probe")
@@ -40,11 +40,11 @@ PROBES: Final = {
 
 
 class Refused(Exception):
-    """A server that gave up a large request with 503: a figure of this piece, not a failure of it."""
+    """The server responded to a large request with 503. This is reported as a result, not as a failure."""
 
 
 class Answered(NamedTuple):
-    """One small request of another client; `ok` is False for an answer that is no 200, or none."""
+    """The timing of one probe request. `ok` is True if it got a 200 response."""
 
     sent: float
     ended: float
@@ -52,7 +52,7 @@ class Answered(NamedTuple):
 
 
 class Probe:
-    """A client that sends one small request after the other, in a thread of its own."""
+    """A thread that sends small requests one after another."""
 
     def __init__(self, address: tuple[str, int], request: bytes) -> None:
         self.answers: list[Answered] = []
@@ -86,18 +86,18 @@ class Probe:
             self.answers.append(Answered(sent, time.perf_counter(), answer.startswith(b"HTTP/1.1 200")))
 
     def wait_answered(self, moment: float) -> None:
-        """Return once a request that was sent after a moment has its answer: so has what was waiting before."""
+        """Wait until a request sent after `moment` has completed, which implies that all earlier ones have."""
         while not self.answers or self.answers[-1].sent < moment:
             time.sleep(PAUSE_SECONDS)
 
     def longest(self, start: float, end: float) -> tuple[float, int]:
-        """The longest wait in milliseconds of those between two times, and how many got no answer or an error."""
+        """Return the highest latency in milliseconds and the number of failures within an interval."""
         during = [one for one in self.answers if one.ended >= start and one.sent <= end]
         return max([one.ended - one.sent for one in during], default=0.0) * 1e3, sum(not one.ok for one in during)
 
 
 def run_large(address: tuple[str, int], request: bytes, until: bytes | None = None) -> int:
-    """Send a request and read the answer to its end, or until it holds `until`; return its bytes."""
+    """Send a request, read the response to its end or until it contains `until`, and return its size."""
     request = request.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
     buffer, size, tail = bytearray(1 << 20), 0, b""
     with socket.create_connection(address, timeout=SILENCE_SECONDS_MAX) as connection:
@@ -106,14 +106,14 @@ def run_large(address: tuple[str, int], request: bytes, until: bytes | None = No
             if not size and buffer.startswith(b"HTTP/1.1 503"):
                 raise Refused
             if not size and not buffer.startswith(b"HTTP/1.1 200"):
-                raise BenchError(f"a large request was answered with {bytes(buffer[:received])[:300]!r}")
+                raise BenchError(f"a large request returned {bytes(buffer[:received])[:300]!r}")
             size += received
             if until is not None:
                 tail = tail[-len(until) :] + buffer[:received]
                 if until in tail:
                     return size
     if not size or until is not None:
-        raise BenchError("a large request was not answered to its end")
+        raise BenchError("the response to a large request was incomplete")
     return size
 
 
@@ -122,41 +122,41 @@ def _key(number: int) -> bytes:
 
 
 def _fill(address: tuple[str, int], count: int, lease: int = 0) -> None:
-    """Put so many keys, and wait until the disk has them: what writes them back late delays any sync."""
+    """Write `count` keys and flush the page cache, because later write-back would delay fsyncs."""
     generator.send_all(address, _puts(count, lease))
     os.sync()
 
 
 def _puts(count: int, lease: int) -> Iterator[bytes]:
-    """So many keys, as they come to mind: in no order."""
+    """Yield transactions that write `count` keys in scattered order."""
     order = [number * 7919 % count for number in range(count)]
-    for start in range(0, count, PUTS_A_TRANSACTION):
+    for start in range(0, count, PUTS_PER_TRANSACTION):
         puts = [
             {"request_put": {"key": b64(_key(number)), "value": b64(b"%080d" % (number * 31 % 1009)), "lease": lease}}
-            for number in order[start : start + PUTS_A_TRANSACTION]
+            for number in order[start : start + PUTS_PER_TRANSACTION]
         ]
         yield http_request("/v3/kv/txn", {"success": puts})
 
 
 def _requests(last_revision: int) -> dict[str, bytes]:
-    """The large requests that change nothing."""
+    """Return the read-only large requests by name."""
     everything = {"key": b64(b"waits/"), "range_end": b64(b"waits0")}
     sort = {"sort_order": "DESCEND", "limit": 5}
     return {
-        "range of all": http_request("/v3/kv/range", everything),
-        "the 5 changed last": http_request("/v3/kv/range", {**everything, **sort, "sort_target": "MOD"}),
-        "the 5 greatest values": http_request("/v3/kv/range", {**everything, **sort, "sort_target": "VALUE"}),
+        "range over all keys": http_request("/v3/kv/range", everything),
+        "top 5 by mod revision": http_request("/v3/kv/range", {**everything, **sort, "sort_target": "MOD"}),
+        "top 5 by value": http_request("/v3/kv/range", {**everything, **sort, "sort_target": "VALUE"}),
         "count at an earlier revision": http_request(
             "/v3/kv/range", {**everything, "count_only": True, "revision": last_revision - 1}
         ),
-        "transaction that reads all": http_request("/v3/kv/txn", {"success": [{"request_range": everything}]}),
-        "hash of everything": http_request("/v3/maintenance/hash", {}),
+        "transaction reading all keys": http_request("/v3/kv/txn", {"success": [{"request_range": everything}]}),
+        "hash": http_request("/v3/maintenance/hash", {}),
         "snapshot": http_request("/v3/maintenance/snapshot", {}),
     }
 
 
 class Waits:
-    """One cluster with so many keys, under one large request after the other."""
+    """Runs each large request against one cluster with `count` keys."""
 
     def __init__(self, leader: Server, count: int) -> None:
         self.found: dict[str, dict[str, Any]] = {}
@@ -165,7 +165,7 @@ class Waits:
         self._probes: dict[str, Probe] = {}
 
     def run(self) -> None:
-        """Fill, read in every way, delete, compact; fill again on a lease, and revoke that."""
+        """Write the keys, then read, delete and compact them. Write them again with a lease, and revoke it."""
         address = self._leader.address
         _fill(address, self._count)
         everything = {"key": b64(b"waits/"), "range_end": b64(b"waits0")}
@@ -179,27 +179,27 @@ class Waits:
             request = http_request("/v3/watch", watch)
             self.measure("watch from the first revision", partial(run_large, address, request, last))
             delete = http_request("/v3/kv/deleterange", everything)
-            self.measure("deletion of all", lambda: run_large(address, delete), deleted=self._count)
+            self.measure("delete all keys", lambda: run_large(address, delete), deleted=self._count)
             now = status(self._leader)["header"]["revision"]
             compact = http_request("/v3/kv/compaction", {"revision": now, "physical": True})
-            self.measure("compaction of all", partial(run_large, address, compact))
+            self.measure("compact all history", partial(run_large, address, compact))
         generator.send_all(address, [http_request("/v3/lease/grant", {"ID": LEASE, "TTL": 36_000})])
         _fill(address, self._count, LEASE)
         with ExitStack() as stack:
             self._probes = {name: stack.enter_context(Probe(address, request)) for name, request in PROBES.items()}
             revoke = http_request("/v3/lease/revoke", {"ID": LEASE})
-            self.measure("revocation of a lease with all", lambda: run_large(address, revoke), deleted=self._count)
+            self.measure("revoke a lease on all keys", lambda: run_large(address, revoke), deleted=self._count)
 
     def measure(self, name: str, work: Callable[[], object], *, deleted: int = 0) -> None:
-        """One large request, which deletes so many keys: its own time, and the longest wait of each probe."""
-        after_seconds = AFTER_SECONDS + deleted * AFTER_SECONDS_A_KEY
+        """Record the duration of one large request and the highest latency of each probe."""
+        after_seconds = AFTER_SECONDS + deleted * AFTER_SECONDS_PER_KEY
         time.sleep(AFTER_SECONDS)
         term = status(self._leader)["raftTerm"]
         refused = False
         start = time.perf_counter()
         try:
             work()
-        except Refused:  # etcd gives up a large deletion after some seconds, and finishes it all the same
+        except Refused:  # etcd times out on a large deletion but still completes it.
             refused = True
         end = time.perf_counter()
         time.sleep(after_seconds)
@@ -217,8 +217,7 @@ class Waits:
 
 
 def measure(options: Options) -> dict[str, Any]:
-    """Every size, both servers, three members each."""
-    sizes = [max(PUTS_A_TRANSACTION, options.keys // share) for share in SHARES]
+    sizes = [max(PUTS_PER_TRANSACTION, options.keys // share) for share in SHARES]
     found: dict[str, dict[str, Any]] = {}
     for size in sizes:
         for kind in options.kinds:
@@ -229,14 +228,12 @@ def measure(options: Options) -> dict[str, Any]:
     return {"settings": {"members": MEMBERS, "key and value, bytes": 100}, "sizes": found}
 
 
-def page(told: dict[str, Any]) -> str:
-    """A table a size: a row a request, the longest waits of the three other clients in milliseconds."""
-    return "\n\n".join(_size_table(int(size), kinds) for size, kinds in told["sizes"].items()) + (
-        "\n\nEach cell: the longest wait in ms of another client's put / linearizable read / serializable read, from"
-        "\nthe begin of the request to half a second after its end, and 10 us more for each key that it deletes; in"
-        "\nbrackets the seconds of the request itself."
-        "\n`!`: another leader was elected meanwhile, or others were answered with errors; `refused`: the large request"
-        "\ngot an error instead of its result."
+def page(results: dict[str, Any]) -> str:
+    return "\n\n".join(_size_table(int(size), kinds) for size, kinds in results["sizes"].items()) + (
+        "\n\nEach cell shows the highest latency in ms of another client's put / linearizable read / serializable"
+        "\nread, from the start of the request until 0.5 s (plus 10 µs per deleted key) after its end. The duration"
+        "\nof the request is in parentheses. `!` marks an election or errors for other clients, and `refused` means"
+        "\nthat the large request itself failed."
     )
 
 

@@ -1,4 +1,4 @@
-"""Requests by `wrk`, where it is installed: one core of it sends several times what any server here answers."""
+"""Generates HTTP load with `wrk`, which can saturate either server from one core."""
 
 from __future__ import annotations
 
@@ -14,17 +14,16 @@ SCRIPT = Path(__file__).parent / "wrk" / "replay.lua"
 
 
 def available() -> bool:
-    """True if there is a wrk."""
     return shutil.which("wrk") is not None
 
 
 def write_requests(requests: Sequence[bytes], path: Path) -> None:
-    """The file that the script replays."""
+    """Write the length-prefixed file that replay.lua reads."""
     path.write_bytes(b"".join(b"%d\n%s" % (len(request), request) for request in requests))
 
 
 def run(address: tuple[str, int], requests: Sequence[bytes], *, connections: int, seconds: float) -> Measurement:
-    """Send the requests in a circle for so long."""
+    """Replay the requests in a loop for `seconds`."""
     with tempfile.NamedTemporaryFile(suffix=".requests") as file:
         write_requests(requests, Path(file.name))
         command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", f"-s{SCRIPT}"]
@@ -33,14 +32,14 @@ def run(address: tuple[str, int], requests: Sequence[bytes], *, connections: int
 
 
 def parse(output: str, cpu_seconds: float) -> Measurement:
-    """Read the last line of the script's output; errors of any kind fail the run."""
+    """Parse the result line of replay.lua. Raises `BenchError` if any request failed."""
     match = re.search(r"^RESULT (.*)$", output, re.MULTILINE)
     if match is None:
-        raise BenchError(f"wrk did not report:\n{output[-2000:]}")
+        raise BenchError(f"wrk did not report a result:\n{output[-2000:]}")
     fields = {name: int(value) for name, _, value in (part.partition("=") for part in match[1].split())}
     errors = {name: fields[name] for name in ("connect", "read", "write", "status", "timeout") if fields[name]}
     if errors or not fields["requests"]:
-        raise BenchError(f"not every request was answered well: {errors or 'none was answered'}")
+        raise BenchError(f"requests failed: {errors or 'no responses'}")
     seconds = fields["microseconds"] / 1e6
     return Measurement(
         operations=fields["requests"],

@@ -1,5 +1,5 @@
--- Replays requests that were made beforehand: a file of "<length>\n<bytes>" records, given after "--".
--- Each connection's next request is the next of the file, from a random start, so that threads do not march in step.
+-- Replays prebuilt requests from a file of "<length>\n<bytes>" records, named after "--".
+-- Each thread starts at a random position, so that threads do not send identical sequences.
 
 local requests = {}
 local position = 0
@@ -22,7 +22,7 @@ function request()
   return requests[position]
 end
 
--- One line for the program that reads it: counts, and latencies in microseconds.
+-- Prints one line for wrk.py to parse: counts, and latencies in microseconds.
 function done(summary, latency, _)
   local errors = summary.errors
   io.write(string.format(

@@ -107,7 +107,7 @@ def test_wrk_counts_every_kind_of_error() -> None:
         wrk.parse("unable to connect", 1.0)
 
 
-def test_request_files_come_back(tmp_path: Path) -> None:
+def test_request_files_measure_catch_up(tmp_path: Path) -> None:
     requests = [b"one\n2\n", b"", b"three"]
     wrk.write_requests(requests, tmp_path / "requests")
     assert list(generator.read_requests(tmp_path / "requests")) == requests
@@ -124,8 +124,8 @@ def test_request_files_come_back(tmp_path: Path) -> None:
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", 0),
     ],
 )
-def test_where_an_answer_ends(data: bytes, end: int) -> None:
-    assert generator.answer_end(data) == end
+def test_where_an_response_ends(data: bytes, end: int) -> None:
+    assert generator.response_end(data) == end
 
 
 def test_percentiles() -> None:

@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from bench.durability import Case, lose_database_tail, request_of, run_case, value_of
-from bench.generator import answer_end
+from bench.generator import response_end
 from bench.page_cache import WriteBackFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
@@ -31,7 +31,7 @@ async def write(cluster: MemoryCluster, member: MemoryMember, numbers: itertools
             try:
                 await stream.send_all(request_of(number))
                 data = b""
-                while not answer_end(data):
+                while not response_end(data):
                     received = await stream.receive_some()
                     if not received:
                         return

@@ -65,7 +65,7 @@ def test_a_floor_is_held_or_missed(told: dict[str, dict[str, Any]]) -> None:
     assert "missed" not in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections: p99"]
     assert "missed" in rows["time without a leader after kill -9"]
-    assert floors_table({}) == "Nothing of it was measured."
+    assert floors_table({}) == "No benchmark with a target was run."
 
 
 def test_pieces_have_names_of_their_own() -> None:

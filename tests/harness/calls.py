@@ -46,6 +46,13 @@ def wait_leader(servers: Sequence[Server]) -> Server:
     return wait_for(leader, "a leader", seconds_max=20)
 
 
+def make_leader(target: Server, servers: Sequence[Server]) -> None:
+    """Transfer leadership to `target`, unless it is already the leader."""
+    if (leader := wait_leader(servers)) is not target:
+        request = {"targetID": status(target)["header"]["member_id"]}
+        call(leader, "/v3/maintenance/transfer-leadership", request, seconds_max=30)
+
+
 def wait_for(poll: Callable[[], T | None], what: str, *, seconds_max: float, every: float = 0.005) -> T:
     """Return the first result of `poll` that is not None. Raises `ServerError` on timeout."""
     deadline = time.monotonic() + seconds_max

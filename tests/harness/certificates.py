@@ -1,4 +1,4 @@
-"""Clusters whose members and clients talk over TLS and show certificates."""
+"""Certificates and flags for clusters with mutual TLS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.harness.servers import Server
 
 
 class Certificates:
-    """One authority, a certificate for all members, and one for a client whose common name is `user`."""
+    """A CA, one certificate shared by all members, and a client certificate whose common name is `user`."""
 
     def __init__(self, folder: Path, *, user: str = "", key_type: trustme.KeyType = trustme.KeyType.ECDSA) -> None:
         ca = trustme.CA(key_type=key_type)
@@ -31,18 +31,18 @@ class Certificates:
 
     @property
     def variables(self) -> dict[str, str]:
-        """Environment variables for the programs of this folder."""
+        """The environment variables that the programs in `tests/clients` read."""
         return {"CACERT": str(self.ca), "CERT": str(self.certificate), "KEY": str(self.key)}
 
     @property
     def context(self) -> ssl.SSLContext:
-        """TLS context for a client in Python."""
+        """A new TLS context for a Python client."""
         context = ssl.create_default_context(cafile=self.ca)
         context.load_cert_chain(self.certificate, self.key)
         return context
 
     def secure(self, servers: Iterable[Server]) -> None:
-        """Let members that have not started yet listen over TLS alone."""
+        """Require mutual TLS from clients and peers. Call this before starting the members."""
         for server in servers:
             server.command = [*(part.replace("http://", "https://") for part in server.command), *self._flags]
             server.tls = self.context

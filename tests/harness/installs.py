@@ -1,4 +1,4 @@
-"""Clients that do not fit into this environment, each installed into a folder of its own beside the built programs."""
+"""Installs third-party clients that cannot go in the virtual environment into the cache directory."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ INSTALL_SECONDS_MAX = 300
 
 
 def python_etcd3() -> Path:
-    """The folder for PYTHONPATH; grpcio, protobuf and six are this environment's."""
+    """Return a PYTHONPATH entry for python-etcd3. It uses grpcio, protobuf and six from this environment."""
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".", *PYTHON_ETCD3]
     return _installed("python-" + "-".join(PYTHON_ETCD3), pip)
 
 
 def node_etcd3() -> Path:
-    """The folder for NODE_PATH. FileNotFoundError where there is no npm."""
+    """Return a NODE_PATH entry for the Node.js etcd3 client. Raises `Unavailable` without Node.js."""
     require("node")
     npm = require("npm")
     name = "node-" + "-".join(NODE_ETCD3).replace("/", "-")
@@ -47,7 +47,7 @@ def _installed(name: str, command: list[str]) -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     done = folder / "installed"
     with (cache_folder() / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # another run may install the same
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another process may be installing the same package.
         if not done.exists():
             subprocess.run(command, cwd=folder, check=True, timeout=INSTALL_SECONDS_MAX)
             done.touch()

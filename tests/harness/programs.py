@@ -1,8 +1,8 @@
-"""Programs built from Go modules: the newest etcd, its command lines and benchmark, and the Go clients of this folder.
+"""Builds Go programs: the newest etcd and its tools, and the Go clients in `tests/clients`.
 
-`go.mod` and `go.sum` of each module pin what is built. `python -m tests.harness.programs` builds all of it, which takes
-minutes the first time; tests build what is missing. A program is kept outside the work tree, under a digest of its
-sources, so all clones share it.
+Each module's `go.mod` and `go.sum` pin the versions. Programs are built on first use, or all at once by `python -m
+tests.harness.programs`, which takes several minutes. Binaries are cached outside the work tree under a digest of their
+sources, so all clones share them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ BUILD_SECONDS_MAX = 1800
 
 
 class Program(NamedTuple):
-    """A package of one of the modules below this folder. A `test` is a binary of Go tests."""
+    """A package in one of the Go modules. With `test`, its test binary is built."""
 
     module: str
     package: str
@@ -46,17 +46,17 @@ PROGRAMS = {
 
 
 class BuildError(RuntimeError):
-    """Go did not build a program; the message quotes it."""
+    """A Go build failed. The message includes the compiler's output."""
 
 
 def cache_folder() -> Path:
-    """Return the folder of programs and clients that are not in this environment."""
+    """Return the directory that caches built programs and installed clients."""
     return Path(os.environ.get(CACHE_VARIABLE) or Path.home() / ".cache") / "trioetcd-tests"
 
 
 @cache
 def program(name: str) -> Path:
-    """The path of a program, built if need be. FileNotFoundError where there is no Go, `BuildError` when it fails."""
+    """Return the path of a program, building it if necessary. Raises `Unavailable` or `BuildError`."""
     go = require("go")
     wanted = PROGRAMS[name]
     folder = cache_folder()
@@ -65,7 +65,7 @@ def program(name: str) -> Path:
         return path
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # another run may build the same
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another process may be building the same program.
         if not path.exists():
             _build(go, wanted, path)
     return path
@@ -83,12 +83,12 @@ def _build(go: str, wanted: Program, path: Path) -> None:
         check=False,
     )
     if done.returncode:
-        raise BuildError(f"go did not build {wanted.package}:\n{done.stdout}{done.stderr}")
+        raise BuildError(f"failed to build {wanted.package}:\n{done.stdout}{done.stderr}")
     unfinished.rename(path)
 
 
 def _digest(wanted: Program) -> str:
-    """Of the versions that the module pins, and of the package's source where it is ours."""
+    """Hash the module's pinned versions and, for a local package, its source files."""
     module = GO_MODULES / wanted.module
     sources = [module / "go.mod", module / "go.sum"]
     if wanted.package.startswith("."):
@@ -97,9 +97,9 @@ def _digest(wanted: Program) -> str:
 
 
 def main() -> int:
-    """Build everything; say what is there."""
+    """Build every program and print its path."""
     if shutil.which("go") is None:
-        print("SKIPPED: no Go on the path; tests that need its programs are skipped")
+        print("SKIPPED: Go is not installed; the tests that need it will be skipped")
         return 0
     for name in PROGRAMS:
         began = time.monotonic()

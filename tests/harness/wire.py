@@ -1,7 +1,7 @@
-"""A raw HTTP/1.1 and WebSocket client that hides nothing: it records what a server really sent.
+"""A raw HTTP/1.1 and WebSocket client that exposes exactly what a server sent.
 
-It is written on a plain socket, so that a request can be malformed on purpose and every chunk of an answer is seen as
-it was framed. It must not share code with the member that it tests.
+It uses plain sockets, so that tests can send malformed requests and see the framing of each chunk. It must not share
+code with the server under test.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
-READ_SECONDS_MAX = 60.0  # an answer of 15 MB takes a busy machine a while
+READ_SECONDS_MAX = 60.0  # A 15 MB response is slow on a busy machine.
 
 
 class PeerClosedError(ConnectionError):
-    """The server closed the connection where more was expected."""
+    """The server closed the connection while more data was expected."""
 
 
 class WireError(ValueError):
@@ -28,7 +28,7 @@ class WireError(ValueError):
 
 @dataclass(frozen=True, kw_only=True)
 class Answer:
-    """One answer: header names in lower case, in the order of arrival; chunks when it was chunked."""
+    """An HTTP response. Headers keep their order and have lowercase names. `chunks` is None unless it was chunked."""
 
     status: int
     reason: str
@@ -37,13 +37,13 @@ class Answer:
     chunks: tuple[bytes, ...] | None = None
 
     def header(self, name: str) -> str | None:
-        """The first header of that name (lower case), or None."""
+        """Return the first header with this lowercase name, or None."""
         return next((value for key, value in self.headers if key == name), None)
 
 
 @dataclass
 class Connection:
-    """One connection; every read ends within `seconds_max` or raises TimeoutError."""
+    """A connection whose reads raise `TimeoutError` after `seconds_max`."""
 
     address: tuple[str, int]
     seconds_max: float = READ_SECONDS_MAX
@@ -63,7 +63,7 @@ class Connection:
         self.socket.close()
 
     def send(self, data: bytes) -> None:
-        """Send exactly these bytes. A connection that fails is closed: who opens one may not have it yet."""
+        """Send raw bytes. Close the socket on failure, because a constructor's caller would be unable to."""
         try:
             self.socket.sendall(data)
         except OSError:
@@ -73,16 +73,16 @@ class Connection:
     def request(
         self, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None
     ) -> Answer:
-        """One ordinary request and its answer. A body of None sends neither a body nor its length."""
+        """Send a request and read the response. If `body` is None, Content-Length is omitted."""
         self.send(encode_request(method, path, body, headers))
         return self.read_answer(head_only=method == "HEAD")
 
     def set_deadline(self, seconds: float) -> None:
-        """Limit the time that a read may wait from now on."""
+        """Set the timeout of subsequent reads."""
         self.socket.settimeout(seconds)
 
     def closed_by_peer(self, seconds: float = 2.0) -> bool:
-        """True if the server ends the connection within `seconds`, having sent nothing more."""
+        """Return whether the server closes the connection within `seconds` without sending more data."""
         self.set_deadline(seconds)
         try:
             return self._buffer == b"" and self.socket.recv(1) == b""
@@ -91,10 +91,8 @@ class Connection:
         except TimeoutError:
             return False
 
-    # ---- reading
-
     def read_answer(self, *, head_only: bool = False) -> Answer:
-        """The next answer, complete. An interim answer (100) is an answer of its own."""
+        """Read the next complete response. An interim (1xx) response is returned separately."""
         status, reason, headers = self.read_head()
         lookup = dict(headers)
         if head_only or status in (204, 304) or 100 <= status < 200:
@@ -110,7 +108,7 @@ class Connection:
         return Answer(status=status, reason=reason, headers=headers, body=body)
 
     def read_head(self) -> tuple[int, str, tuple[tuple[str, str], ...]]:
-        """Status, reason and headers of the next answer."""
+        """Read the status, reason and headers of the next response."""
         version, _, rest = self._read_line().decode("latin-1").partition(" ")
         status, _, reason = rest.partition(" ")
         if version not in {"HTTP/1.1", "HTTP/1.0"} or not status.isdigit():
@@ -122,7 +120,7 @@ class Connection:
         return int(status), reason, tuple(headers)
 
     def read_chunk(self) -> bytes:
-        """The next chunk, b"" after the last (trailers are read and dropped). A timeout loses nothing of it."""
+        """Read the next chunk, or b"" after the last one. Trailers are discarded. A timeout loses no data."""
         while b"\r\n" not in self._buffer:
             self._fill()
         head, _, _ = self._buffer.partition(b"\r\n")
@@ -177,7 +175,7 @@ class Connection:
 def encode_request(
     method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None, *, version: str = "1.1"
 ) -> bytes:
-    """The bytes of a request. `Host` and `Content-Length` are added when not given."""
+    """Encode a request, adding `Host` and `Content-Length` if they are missing."""
     lines = {"Host": "etcd.test", **(headers or {})}
     if body is not None and "Transfer-Encoding" not in lines and "Content-Length" not in lines:
         lines["Content-Length"] = str(len(body))
@@ -186,12 +184,12 @@ def encode_request(
 
 
 def encode_chunk(data: bytes) -> bytes:
-    """One chunk of a chunked request body; b"" is the end of the body."""
+    """Encode one chunk of a request body. An empty chunk ends the body."""
     return b"%x\r\n%s\r\n" % (len(data), data)
 
 
 class BodyStream:
-    """A streaming call whose request is one body with a length, as most clients send it; answers arrive as chunks."""
+    """A streaming call with a fixed-length request body, as most clients send, and a chunked response."""
 
     def __init__(
         self, address: tuple[str, int], path: str, messages: Sequence[bytes], headers: Mapping[str, str] | None = None
@@ -201,21 +199,20 @@ class BodyStream:
         self.connection.send(encode_request("POST", path, b"".join(messages), dict(headers or {})))
 
     def send(self, message: bytes) -> None:
-        """Nothing can follow."""
-        raise TypeError("a request with a length is complete: use a chunked stream to send more")
+        raise TypeError("cannot extend a fixed-length request: use ChunkedStream")
 
     def finish(self) -> None:
-        """It has ended before."""
+        """Do nothing: the request is already complete."""
 
     def take(self, seconds: float = 5.0) -> bytes:
-        """The next chunk of the answer. TimeoutError when none comes; b"" at its end."""
+        """Return the next response chunk, or b"" at the end. Raises `TimeoutError` after `seconds`."""
         self.connection.set_deadline(seconds)
         if self.head is None:
             status, _, headers = self.connection.read_head()
             self.head = (status, headers)
         if dict(self.head[1]).get("transfer-encoding") != "chunked":
             length = int(dict(self.head[1]).get("content-length", "0"))
-            data = self.connection._read_exactly(length)  # an error that came instead of a stream
+            data = self.connection._read_exactly(length)  # The server sent an error instead of a stream.
             self.head = (self.head[0], (*self.head[1], ("content-length", "0")))
             return data
         return self.connection.read_chunk()
@@ -225,10 +222,9 @@ class BodyStream:
 
 
 class ChunkedStream(BodyStream):
-    """The same with both directions open: every message is a chunk of the request.
+    """A bidirectional streaming call in which each request message is one chunk.
 
-    Go's server answers before the request has ended only when the connection is to be closed after the answer (else it
-    reads the request to its end first), so the request says `Connection: close`.
+    The request has `Connection: close`. Without it, Go's HTTP server reads the entire request before responding.
     """
 
     def __init__(
@@ -244,12 +240,12 @@ class ChunkedStream(BodyStream):
         self.connection.send(encode_chunk(message))
 
     def finish(self) -> None:
-        """End the request body; the answer goes on."""
+        """End the request body. The response stays open."""
         self.connection.send(encode_chunk(b""))
 
 
 class WebSocketStream:
-    """The same call over a WebSocket: a message each way is a frame. Written by hand from RFC 6455."""
+    """A streaming call over a WebSocket (RFC 6455), with one frame per message."""
 
     def __init__(
         self, address: tuple[str, int], path: str, messages: Sequence[bytes], headers: Mapping[str, str] | None = None
@@ -268,7 +264,7 @@ class WebSocketStream:
         self.head: tuple[int, tuple[tuple[str, str], ...]] | None = (status, answer)
         accept = base64.b64encode(hashlib.sha1(f"{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode()).digest()).decode()
         if status == 101 and dict(answer).get("sec-websocket-accept") != accept:
-            raise WireError("the handshake was answered with a wrong Sec-WebSocket-Accept")
+            raise WireError("the handshake response has the wrong Sec-WebSocket-Accept")
         for message in messages:
             self.send(message)
 
@@ -277,11 +273,11 @@ class WebSocketStream:
         self._send_frame(0x1, message)
 
     def finish(self) -> None:
-        """Say goodbye: a close frame with code 1000."""
+        """Send a close frame with code 1000."""
         self._send_frame(0x8, struct.pack(">H", 1000))
 
     def take(self, seconds: float = 5.0) -> bytes:
-        """The next message, as the chunk that it would be: with the newline. b"" when the server closes."""
+        """Return the next message with a trailing newline, like a chunk, or b"" when the server closes."""
         self.connection.set_deadline(seconds)
         while True:
             opcode, payload = self._read_frame()
