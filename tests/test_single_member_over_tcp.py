@@ -32,7 +32,7 @@ GRPC_WATCH = (
     b"\0\0\x0a\0\0\0\0\0\1\0\0\0\0\5\x0a\3\x0a\1k"
 )
 OF_A_CONNECTION = {"LeanSocketStream", "ServerConnection", "Http1Session", "GrpcSession", "WatchSession", "WatchStream"}
-RUN_BY_THE_READER = "trioetcd.sockets.epoll_reader.EpollReader._serve"
+DRIVER_TASK = "trioetcd.node.consensus.driver.RaftDriver.run"
 
 
 class AnyPort:
@@ -75,7 +75,7 @@ async def get(connection: ClientConnection) -> bytes:
     return (await connection.request("POST", "/v3/kv/range", [], b'{"key":"aw=="}')).body
 
 
-async def test_a_lone_request_is_done_and_lost_where_it_was_found_readable(network: AnyPort) -> None:
+async def test_the_driver_syncs_a_put_and_a_failed_sync_is_not_acknowledged(network: AnyPort) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         member.may_fail = True
@@ -90,7 +90,7 @@ async def test_a_lone_request_is_done_and_lost_where_it_was_found_readable(netwo
 
         member.before_operation = look
         await put(connection, b"old")
-        assert synced_by == [RUN_BY_THE_READER]
+        assert synced_by == [DRIVER_TASK]
         member.filesystem.fail_sync()
         with pytest.raises(ServerGone):
             await put(connection, b"new")
@@ -186,7 +186,7 @@ async def test_a_put_does_not_get_the_late_result_of_the_one_before(
         await connection.aclose()
 
 
-async def test_a_whole_burst_is_one_inline_round_and_a_part_of_one_is_not_forgotten(network: AnyPort) -> None:
+async def test_a_whole_burst_shares_one_fsync_and_a_part_of_one_is_not_forgotten(network: AnyPort) -> None:
     request = b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 29\r\n\r\n{"key":"aw==","value":"bmV3"}'
     async with MemoryCluster(1) as cluster:
         streams = [
@@ -202,7 +202,7 @@ async def test_a_whole_burst_is_one_inline_round_and_a_part_of_one_is_not_forgot
                 assert (await stream.receive_some()).startswith(b"HTTP/1.1 200 ")
             return [task.name for name, task in operations if name.startswith("sync ")]
 
-        assert [RUN_BY_THE_READER] in [await syncs_of_burst(8) for _ in range(6)]
+        assert [DRIVER_TASK] in [await syncs_of_burst(8) for _ in range(6)]
         assert await syncs_of_burst(5)
         for stream in streams:
             await stream.aclose()

@@ -61,7 +61,14 @@ BANS = (
         "blocking work is passed in",
         owners=("cli/production/environment.py", "cli/process/log_upkeep.py"),
     ),
-    Ban("threading.", "there is one thread, and Trio has it", owners=("client/thread.py",)),
+    Ban(
+        "threading.",
+        "there is one thread, and Trio has it",
+        owners=(
+            "cli/production/wal_thread.py",
+            "client/thread.py",
+        ),
+    ),
     Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio.py",)),
     Ban("open", "files are opened by the file system that is passed in"),
     Ban("os.open", "files are opened by the file system that is passed in", owners=(*DISK, LIVE_FILES, "log_files.py")),

@@ -2,13 +2,13 @@
 
     run_member
     └─ with recover(...): data directory locked, log and engine open            (closed last, on every exit)
-       └─ core nursery:        connection reader, driver, commit notices, applier, write-behind, snapshotter, ticks
+       └─ core nursery:        socket reader, driver, reads, commit notices, applier, write-behind, snapshotter, ticks
           └─ peers nursery:       peer listener, transport
              └─ upkeep nursery:      watches, compaction, versions, leases, publish, purge, ...
                 └─ clients nursery:     client listener, until the stop
 
-Each level outlives what is inside it. A stop ends the clients first, with a moment for requests in flight; then the
-upkeep; then leadership is handed over; then the peers, then the core. A task that raises takes the member down.
+Each level outlives what is inside it. A graceful stop first transfers leadership, then drains the clients, and then
+cancels the other levels from the inside out. An exception in any task stops the member.
 """
 
 from __future__ import annotations
@@ -25,9 +25,8 @@ from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.node.auth.tokens import make_tokens
-from trioetcd.node.consensus.handover import hand_over_leadership
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
-from trioetcd.node.environment import Environment, Network
+from trioetcd.node.environment import Environment, Network, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.measures import MemberMeasures
 from trioetcd.node.monitoring.member_view import MemberView
@@ -176,7 +175,6 @@ class _Tree:
         )
         self._peer_handler.attach(
             driver=self._parts.driver,
-            inline_rounds=self._parts.inline_rounds,
             gone_leader=self._parts.gone_leader,
             snapshotter=self._parts.snapshotter,
             membership=self._parts.membership,
@@ -246,10 +244,16 @@ class _Tree:
 
     async def run(self, stop: trio.Event, task_status: trio.TaskStatus[MemberView]) -> None:
         """Run all levels; the reader of connections is closed when no connection is left."""
-        with closing(self._reader) if self._reader is not None else nullcontext():
-            await self._run_levels(stop, task_status)
+        open_wal_thread = self._environment.open_wal_thread
+        with (
+            closing(self._reader) if self._reader is not None else nullcontext(),
+            open_wal_thread() if open_wal_thread else nullcontext(self._environment.run_blocking) as run_in_wal_thread,
+        ):
+            await self._run_levels(run_in_wal_thread, stop, task_status)
 
-    async def _run_levels(self, stop: trio.Event, task_status: trio.TaskStatus[MemberView]) -> None:
+    async def _run_levels(
+        self, run_in_wal_thread: RunBlocking, stop: trio.Event, task_status: trio.TaskStatus[MemberView]
+    ) -> None:
         """Start level by level, each when the one around it is up; end them in the opposite order."""
         parts = self._parts
         async with (
@@ -259,10 +263,10 @@ class _Tree:
             trio.open_nursery() as core,
         ):
             if self._reader is not None:
-                self._reader.observer = parts.inline_rounds
                 await core.start(self._reader.run)
-            await core.start(parts.driver.run)
-            core.start_soon(parts.commit_notices.run)
+            await core.start(parts.driver.run, run_in_wal_thread)
+            core.start_soon(parts.reads.run, parts.driver.flush)
+            core.start_soon(parts.commit_notices.run, parts.driver.flush)
             await core.start(parts.applier.run)
             await core.start(parts.applier.write_behind.run)
             await core.start(parts.snapshotter.run)
@@ -276,13 +280,17 @@ class _Tree:
                         await self._serve_metrics(upkeep)
                     await self._serve_clients(client_listeners, http_listeners, stop, task_status)
                     upkeep.cancel_scope.cancel()
-                await self._hand_over()
+                await self._hand_over()  # in case leadership returned while the clients drained
                 peers.cancel_scope.cancel()
             core.cancel_scope.cancel()
 
     async def _tick(self, *, task_status: trio.TaskStatus[None]) -> None:
+        def tick() -> None:
+            self._parts.handover.tick()
+            self._parts.driver.tick()
+
         await tick_loop(
-            tick=self._parts.driver.tick,
+            tick=tick,
             tick_seconds=self._config.tick_seconds,
             note_late=self._measures.count_late_tick,
             log=self._log,
@@ -359,6 +367,7 @@ class _Tree:
                 self._environment.notify("READY=1")
             await self._wait_for_end(stop)
             self._environment.notify("STOPPING=1")
+            await self._hand_over()  # clients that move to other members must find a leader there
             for listener in served:
                 listener.stop(grace_seconds=GRACE_SECONDS)
 
@@ -394,11 +403,4 @@ class _Tree:
                     await stop.wait()
 
     async def _hand_over(self) -> None:
-        await hand_over_leadership(
-            raw_node=self._parts.raw_node,
-            driver=self._parts.driver,
-            leadership=self._parts.leadership,
-            transport=self._transport,
-            timeout_seconds=self._config.election_timeout_ms / 1000,
-            log=self._log,
-        )
+        await self._parts.handover.before_stop(self._config.election_timeout_ms / 1000)

@@ -18,7 +18,6 @@ from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 from tests.http11.inline_rig import DATE, HEAD, Rig, ends, ok, post, start
 from trioetcd.http11 import Limits, Phase, ServerConnection
 from trioetcd.sockets import EpollReader
-from trioetcd.sockets.epoll_reader import TurnObserver
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 
@@ -156,36 +155,6 @@ async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
     rig.send(post(b"broken-"))
     assert await ends(rig)
     assert isinstance(rig.error, ValueError)
-
-
-async def test_a_round_runs_at_once_for_a_request_that_came_alone(open_rigs: list[Rig]) -> None:
-    """It is answered before any other task has its turn."""
-
-    class Rounds(TurnObserver):
-        served = 0
-
-        def sockets_ready(self) -> None:
-            self.served += 1
-
-        def sockets_served(self) -> None:
-            calls = [call for rig in open_rigs for call in rig.calls if call.is_waiting]
-            for call in calls:
-                call.answer(b"soon")
-
-    reader = EpollReader.create(observer=(rounds := Rounds()))
-    assert reader is not None
-    with closing(reader):
-        async with trio.open_nursery() as nursery:
-            await nursery.start(reader.run)
-            first = await start(reader, nursery)
-            open_rigs.append(first)
-            for count in (1, 2):
-                before = rounds.served
-                assert await first.exchange(post(b"slow")) == ok(b"soon")
-                assert reader.calls.count == 0, f"request {count}"
-                assert rounds.served == before + 1
-            assert await first.exchange(post(b"now")) == ok(b"now")
-            nursery.cancel_scope.cancel()
 
 
 # -- what comes before the answer

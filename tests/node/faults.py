@@ -17,7 +17,7 @@ from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.storage.wal import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
-from trioetcd.testing.member import STALL_SECONDS_MIN, MemoryMember
+from trioetcd.testing.member import MemoryMember
 
 
 class Faults:
@@ -75,8 +75,6 @@ class Faults:
         self._cluster.heal()
 
     async def stall(self, member: MemoryMember) -> None:
-        if member.disk_seconds < STALL_SECONDS_MIN:
-            return
         member.stall_disk()
         await self._pause()
         member.release_disk()
@@ -144,24 +142,25 @@ class Faults:
         self._cluster.heal()
         await self._take_snapshot_of_all(leader)
         last_index = leader.parts.driver.status().last_index
-        is_written = leader.parts.snapshotter._wal.status().synced_bytes > 0  # else it is in a new segment, in memory
         await leader.kill(CrashMode.KEEP)
         self._cluster.heal()
         found = StoppedMember(
             data_dir=leader.config.data_dir, wal_dir=None, filesystem=leader.filesystem.clone(), log=null_logger()
         ).read_log()
-        assert found.last_index == last_index or not is_written, f"{leader.name}: {found.last_index}, not {last_index}"
+        assert found.last_index == last_index, f"{leader.name}: {found.last_index}, not {last_index}"
         await leader.start()
 
     async def _take_snapshot_of_all(self, member: MemoryMember) -> None:
         """Let a member take a snapshot that its log ends with. Only a pause between writes leaves room for one."""
         snapshotter, driver, applier = member.parts.snapshotter, member.parts.driver, member.parts.applier
         with trio.move_on_after(10):
-            await _until(lambda: applier.applied_index == driver.status().last_index and not snapshotter._is_saving)
+            await _until(lambda: applier.applied_index == driver.status().last_index)
             self._cluster.isolate(member)  # so that no entry follows
             snapshotter._snapshot_count = 0  # so that it is due
             snapshotter.begin_if_due()
-            await _until(lambda: not snapshotter._is_saving)
+            await _until(lambda: driver.status().snapshot_index == applier.applied_index)
+        self._cluster.isolate(member)
+        await _until(lambda: member.parts.wal_writer.is_idle)
 
     @staticmethod
     async def _delete_nothing(member: MemoryMember) -> None:

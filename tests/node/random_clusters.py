@@ -74,8 +74,8 @@ async def run_cluster(
 ) -> Clients:
     """Run clients and faults, then let everything come to rest and check it. Returns the clients, with what they saw.
 
-    With a disk that takes no time members run rounds inline; a slower one is waited for by a task. In a cluster that
-    `is_operated` leases end too, old revisions are read, and watches begin in the past, some behind a compaction.
+    With `is_operated`, leases also expire, old revisions are read, and watches start in the past or before a
+    compaction.
     """
     random = Random(f"{seed} test")
     async with (

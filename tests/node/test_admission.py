@@ -95,7 +95,12 @@ async def _call(method: Any, rpc: Rpc, request: object, context: CallContext) ->
 
 def admission_of(member: MemoryMember) -> Admission:
     parts = member.parts
-    return Admission(authenticator=parts.authenticator, leadership=parts.leadership, membership=parts.membership)
+    return Admission(
+        authenticator=parts.authenticator,
+        leadership=parts.leadership,
+        membership=parts.membership,
+        election_timeout_seconds=0,
+    )
 
 
 def test_every_rpc_is_served() -> None:
@@ -216,7 +221,12 @@ async def test_calls_that_ask_for_a_leader_need_one(autojump_clock: MockClock) -
         context = CallContext(require_leader=True)
         parts = member.parts
         leadership = Leadership(member_id=1, clock=trio.current_time)
-        admission = Admission(authenticator=parts.authenticator, leadership=leadership, membership=parts.membership)
+        admission = Admission(
+            authenticator=parts.authenticator,
+            leadership=leadership,
+            membership=parts.membership,
+            election_timeout_seconds=0,
+        )
         request = m.RangeRequest(key=b"a", serializable=True)
         (rpc,) = (rpc for rpc in RPCS if rpc.name == "Range")
         method = admission.protect(rpc, member.services.kv.range)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partialmethod
 from random import Random
 from typing import Any
 
@@ -82,14 +83,13 @@ async def test_a_restart_behind_a_snapshot_brings_no_overwritten_entry_back(auto
         await cluster.wait_converged()
 
 
-async def test_a_slow_disk_is_synced_by_threads_alone(
+async def test_even_a_fast_disk_is_synced_only_in_threads(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wait_for_disk = MemoryMember._run_blocking
     in_thread: list[bool] = []
     in_loop: list[str] = []
 
-    async def run_blocking(member: MemoryMember, work: Callable[[], None]) -> None:
+    async def run_blocking(member: MemoryMember, wait_for_disk, work: Callable[[], None]) -> None:
         def run() -> None:
             in_thread.append(True)
             try:
@@ -103,16 +103,16 @@ async def test_a_slow_disk_is_synced_by_threads_alone(
         if "sync" in operation and not in_thread:
             in_loop.append(operation)
 
-    monkeypatch.setattr(MemoryMember, "_run_blocking", run_blocking)
-    async with MemoryCluster(3, disk_seconds=0.2, wal_segment_bytes=4096, **SETTINGS) as cluster:
-        await put_many(cluster, 5)  # so the disks are known to be slow
-        before = [member.parts.snapshotter._wal.status().segments for member in cluster.members]
+    for name in ("_run_blocking", "_run_in_wal_thread"):
+        monkeypatch.setattr(MemoryMember, name, partialmethod(run_blocking, getattr(MemoryMember, name)))
+    async with MemoryCluster(3, wal_segment_bytes=4096, **SETTINGS) as cluster:
+        before = [member.parts.wal_writer._wal.status().segments for member in cluster.members]
         for member in cluster.members:
             member.before_operation = note
         await put_many(cluster, 40)
-        after = [member.parts.snapshotter._wal.status().segments for member in cluster.members]
+        after = [member.parts.wal_writer._wal.status().segments for member in cluster.members]
         assert all(one[-1] < other[-1] for one, other in zip(before, after, strict=True))
-        assert all(member.parts.snapshotter._wal.marker.index > 30 for member in cluster.members)
+        assert all(member.parts.wal_writer._wal.marker.index > 30 for member in cluster.members)
         assert in_loop == []
 
 

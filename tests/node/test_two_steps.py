@@ -285,7 +285,7 @@ async def test_what_was_abandoned_before_it_was_proposed_is_not_written(autojump
 async def test_what_was_abandoned_later_is_written_and_told_to_nobody(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, disk_seconds=0.1) as cluster:
         (member,) = cluster.members
-        await ask(member, DELETE)
+        await trio.sleep(5)  # until the member's own first writes are done
         heard = Heard()
         assert begin(member, PUT, heard)
         await trio.sleep(0.05)

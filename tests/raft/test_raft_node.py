@@ -8,8 +8,6 @@ from tests.raft.helpers import TestGroup, TestMember, Zero, kinds
 from trioetcd.raft import (
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,
-    ConfChange,
-    ConfChangeType,
     Config,
     ConfigInvalid,
     ConfState,
@@ -30,7 +28,6 @@ from trioetcd.raft import (
     StepLocalMessage,
     StepPeerNotFound,
 )
-from trioetcd.raft.confchange_codec import conf_change_entry
 from trioetcd.raft.inflights import Inflights
 from trioetcd.raft.progress import Progress
 
@@ -312,160 +309,3 @@ def test_node_can_start_without_a_configuration() -> None:
     for _ in range(100):
         node.tick()
     assert not node.has_ready()
-
-
-def test_committing_directly_leaves_the_core_as_the_usual_rounds_do() -> None:
-    usual, alone = (TestMember(1, ConfState(voters=(1,))) for _ in range(2))
-    for member in (usual, alone):
-        assert not member.node.may_commit_directly, "it does not lead"
-        member.node.campaign()
-        assert not member.node.may_commit_directly, "its first entry is not committed"
-        member.work()
-        assert member.node.may_commit_directly
-    for data in ([b"a"], [b"b", b"c"]):
-        for one in data:
-            usual.node.propose(one)
-        usual.work()
-        entries, hard_state = alone.node.commit_directly(data)
-        assert entries == usual.applied[-len(data) :]
-        alone.storage.append(entries)
-        alone.storage.set_hard_state(hard_state)
-        assert alone.node.status() == usual.node.status()
-        assert alone.storage.initial_state() == usual.storage.initial_state()
-    for member in (usual, alone):
-        member.node.propose(b"d")
-        member.work()
-    assert alone.applied[-1] == usual.applied[-1]
-
-
-def test_only_an_idle_only_member_commits_directly() -> None:
-    leader = TestGroup((1, 2, 3)).elect(1)
-    learner = TestGroup((1,), learners=(2,)).elect(1)
-    busy = TestMember(1, ConfState(voters=(1,)))
-    busy.node.campaign()
-    busy.work()
-    busy.node.propose(b"a")
-    for member in (leader, learner, busy):
-        assert not member.node.may_commit_directly
-        with pytest.raises(
-            RaftInvariantError, match="cannot commit directly" if member is not busy else "is not saved"
-        ):
-            member.node.commit_directly([b"a"])
-    busy.node.ready()
-    with pytest.raises(RaftInvariantError, match="a Ready is open"):
-        busy.node.commit_directly([b"a"])
-
-
-def followers(*log: Entry) -> tuple[TestMember, TestMember]:
-    """Two that follow member 1 in term 2 and have these entries; the first knows only `step`."""
-    made = tuple(TestMember(2, THREE) for _ in range(2))
-    for member in made:
-        member.step(append(1, 1, *log, commit=1))
-    return made
-
-
-def append(index: int, log_term: int, *entries: Entry, commit: int, term: int = 2) -> Message:
-    return Message(MessageType.APP, 2, 1, term=term, log_term=log_term, index=index, entries=entries, commit=commit)
-
-
-def test_appending_directly_leaves_the_core_as_the_usual_rounds_do() -> None:
-    usual, direct = followers(Entry(2, 2))
-    for member in (usual, direct):
-        member.node.tick()
-    for message in (
-        append(2, 2, Entry(2, 3, data=b"a"), commit=1),
-        append(3, 2, Entry(2, 4, data=b"b"), Entry(2, 5, data=b"c"), commit=3),
-        append(5, 2, Entry(2, 6, data=b"d"), commit=5),
-    ):
-        answers = usual.step(message)
-        ready = direct.node.step_directly(message)
-        assert ready is not None
-        assert ready.must_sync
-        assert (ready.messages_now, ready.messages_after_save) == ((), tuple(answers))
-        direct.save(ready)
-        direct.applied += ready.committed_entries
-        assert direct.applied == usual.applied
-        assert not direct.node.has_ready()
-        assert direct.node.status() == usual.node.status()
-        assert direct.core.election_elapsed == usual.core.election_elapsed == 0
-        assert direct.storage.initial_state() == usual.storage.initial_state()
-    last = append(6, 2, Entry(2, 7), commit=7)
-    assert direct.step(last) == usual.step(last)
-    assert direct.applied == usual.applied
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        append(3, 2, Entry(2, 4), commit=4),  # commits what is not saved yet
-        append(3, 2, Entry(2, 4), commit=3),  # commits a change of the configuration
-        append(3, 2, commit=2),
-        append(3, 1, Entry(2, 4), commit=1),
-        append(2, 2, Entry(2, 3), commit=1),
-        append(4, 2, Entry(2, 5), commit=1),
-        append(3, 2, Entry(2, 5), commit=1),
-        append(3, 2, Entry(3, 4), commit=1, term=3),
-        append(3, 2, Entry(1, 4), commit=1, term=1),
-        Message(MessageType.HEARTBEAT, 2, 1, term=2, commit=1),
-    ],
-)
-def test_what_does_more_than_continue_the_log_is_not_appended_directly(message: Message) -> None:
-    change = conf_change_entry(ConfChange(ConfChangeType.ADD_NODE, 4))
-    untouched, member = followers(Entry(2, 2), change._replace(term=2, index=3))
-    assert member.node.step_directly(message) is None
-    assert member.node.status() == untouched.node.status()
-    assert not member.node.has_ready()
-
-
-def test_only_an_idle_follower_appends_directly() -> None:
-    message = append(2, 2, Entry(2, 3), commit=1)
-    _, candidate = followers(Entry(2, 2))
-    candidate.node.campaign()
-    _, busy = followers(Entry(2, 2))
-    busy.node.step(append(2, 2, Entry(2, 3), commit=1))
-    asynchronous = TestMember(2, THREE, async_storage_writes=True)
-    for member in (candidate, busy, asynchronous):
-        assert member.node.step_directly(message) is None
-
-
-def test_leading_directly_leaves_the_core_as_the_usual_rounds_do() -> None:
-    usual, direct = (TestGroup((1, 2, 3), delay_commit_notices=True).elect(1) for _ in range(2))
-    for index, data in enumerate((b"a", b"b", b"c"), start=3):
-        usual.node.propose(data)
-        sent = usual.work()
-        ready = direct.node.propose_directly(data)
-        assert ready is not None
-        assert ready.must_sync
-        assert (ready.messages_now, ready.messages_after_save) == (sent, ())
-        direct.save(ready)
-        assert direct.node.status() == usual.node.status()
-        for member in (3, 2):
-            answer = Message(MessageType.APP_RESP, 1, member, term=usual.core.term, index=index)
-            assert usual.step(answer) == []
-            ready = direct.node.step_directly(answer)
-            assert ready is not None
-            direct.save(ready)
-            direct.applied += ready.committed_entries
-            assert direct.applied == usual.applied
-            assert not direct.node.has_ready()
-            assert direct.node.status() == usual.node.status()
-            assert direct.storage.initial_state() == usual.storage.initial_state()
-            assert direct.core.uncommitted_size == usual.core.uncommitted_size
-    assert direct.data() == [b"a", b"b", b"c"]
-
-
-def test_only_an_idle_leader_of_several_who_are_level_appends_directly() -> None:
-    alone = TestGroup((1,), learners=(2,)).elect(1)
-    follower = TestMember(2, THREE)
-    busy = TestGroup((1, 2, 3)).elect(1)
-    busy.node.propose(b"a")
-    handing_over = TestGroup((1, 2, 3)).elect(1)
-    handing_over.node.transfer_leader(2)
-    handing_over.work()
-    behind = TestGroup((1, 2, 3)).elect(1)
-    behind.node.report_unreachable(2)
-    behind.core.tracker.progress[2].next -= 1
-    for member in (alone, follower, busy, handing_over, behind):
-        before = member.node.status()
-        assert member.node.propose_directly(b"b") is None
-        assert member.node.status() == before

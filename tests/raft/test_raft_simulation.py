@@ -38,10 +38,6 @@ KINDS = (
     "snapshot installed",
     "read answered",
     "entry chosen",
-    "appended directly",
-    "proposed directly",
-    "messages alone",
-    "acknowledged directly",
 )
 
 

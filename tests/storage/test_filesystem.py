@@ -50,7 +50,7 @@ def test_both_file_systems_answer_alike(fs: FileSystem, tmp_path: Path) -> None:
             missing(directory / "w")
 
 
-def test_what_the_disk_begins_to_write_is_what_it_was(fs: FileSystem, tmp_path: Path) -> None:
+def test_writes_to_a_preallocated_file_are_read_back(fs: FileSystem, tmp_path: Path) -> None:
     fs.make_directory(tmp_path)
     file = fs.create(tmp_path / "x")
     file.preallocate(200_000)
@@ -59,38 +59,18 @@ def test_what_the_disk_begins_to_write_is_what_it_was(fs: FileSystem, tmp_path: 
         data = bytes([offset % 251 + 1]) * size
         file.write(offset, data)
         content[offset : offset + size] = data
-        file.begin_writing(offset, size)
         assert file.read(0, 300_000) == content
     file.sync()
     file.close()
     assert fs.open(tmp_path / "x").read(0, 300_000) == content
 
 
-def test_a_sync_that_was_begun_tells_of_its_failure() -> None:
+def test_a_failed_sync_raises() -> None:
     reader, writer = os.pipe()  # no such thing can be synced
     os.close(reader)
     file = OsFile(writer)
-    for size in (1, 100_000):
-        file.begin_writing(0, size)
-        with pytest.raises(OSError, match="Invalid argument"):
-            file.sync()
-    file.begin_writing(0, 100_000)
-    file.close()
-
-
-def test_a_sync_that_was_begun_leaves_out_what_is_written_after_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    synced: list[int] = []
-    file = OsFileSystem().create(tmp_path / "x")
-    monkeypatch.setattr(os, "fdatasync", synced.append)
-    for written_after in (False, True):
-        file.write(0, b"x" * 100_000)
-        file.begin_writing(0, 100_000)
-        if written_after:
-            file.write(100_000, b"y")
+    with pytest.raises(OSError, match="Invalid argument"):
         file.sync()
-    assert len(synced) == 1
     file.close()
 
 

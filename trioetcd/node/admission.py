@@ -13,6 +13,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, Final
 
+import trio
+
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
@@ -45,10 +47,18 @@ def _learner_serves(request: object) -> bool:
 class Admission:
     """Wraps the methods of services in the checks that all calls have in common."""
 
-    def __init__(self, *, authenticator: Authenticator, leadership: Leadership, membership: MembershipView) -> None:
+    def __init__(
+        self,
+        *,
+        authenticator: Authenticator,
+        leadership: Leadership,
+        membership: MembershipView,
+        election_timeout_seconds: float,
+    ) -> None:
         self._authenticator = authenticator
         self._leadership = leadership
         self._membership = membership
+        self._election_seconds_max = 2 * election_timeout_seconds  # the longest randomized timeout
 
     def protect(self, rpc: Rpc, method: Method) -> Method:
         """Wrap a method in the checks. An RPC without a rule is always refused."""
@@ -89,7 +99,10 @@ class Admission:
         authenticator = self._authenticator
         check_first = _CHECKED_FIRST.get(rpc.grpc_path)
 
-        async def checked(request: object, context: CallContext) -> object:
+        async def admitted(request: object, context: CallContext) -> object:
+            await self._check_member(request, context)
+            if rule is not None and (rule is Rule.OPEN or not authenticator.is_on()):
+                return await method(request, context)
             if check_first is not None:
                 check_first(request)
             await self._check_caller(rule, request, context)
@@ -98,17 +111,11 @@ class Admission:
                 authenticator.check(context, request)
             return response
 
-        def admitted(request: object, context: CallContext) -> Any:
-            self._check_member(request, context)
-            if rule is None or (authenticator.is_on() and rule is not Rule.OPEN):
-                return checked(request, context)
-            return method(request, context)
-
         return admitted
 
     def _stream(self, rule: Rule | None, method: Method) -> Method:
         async def admitted(request: object, context: CallContext) -> AsyncGenerator[object, None]:
-            self._check_member(request, context)
+            await self._check_member(request, context)
             await self._check_caller(rule, request, context)
             async with aclosing(method(request, context)) as answers:
                 async for answer in answers:
@@ -119,19 +126,28 @@ class Admission:
     def _session(self, rule: Rule | None, open_session: Method) -> Method:
         @asynccontextmanager
         async def admitted(context: CallContext) -> AsyncIterator[Any]:
-            self._check_member(None, context)
+            await self._check_member(None, context)
             await self._check_caller(rule, None, context)
             async with open_session(context) as session:
                 yield session
 
         return admitted
 
-    def _check_member(self, request: object, context: CallContext) -> None:
+    async def _check_member(self, request: object, context: CallContext) -> None:
         """Refuse calls that a learner does not serve, and calls that require a leader while there is none."""
         if self._membership.is_learner and not _learner_serves(request):
             raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
         if context.require_leader and not self._leadership.has_leader:
-            raise ApiError.of(ErrorKind.NO_LEADER)
+            await self._wait_for_election()
+
+    async def _wait_for_election(self) -> None:
+        """Wait out a recent loss of the leader, because kube-apiserver discards its watch cache on "no leader"."""
+        leadership = self._leadership
+        with trio.move_on_at(leadership.lost_at + self._election_seconds_max):
+            while not leadership.has_leader:
+                await leadership.changed.wait()
+            return
+        raise ApiError.of(ErrorKind.NO_LEADER)
 
     async def _check_caller(self, rule: Rule | None, request: object, context: CallContext) -> None:
         await self._authenticator.wait_known(context)

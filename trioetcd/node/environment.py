@@ -7,6 +7,7 @@ process, on a clock and a disk that a test controls.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -21,6 +22,9 @@ from trioetcd.storage.engine.folder import EngineFolder
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
+
+RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]
+"""Runs a blocking function outside the event loop. Cancellation waits until the function has returned."""
 
 
 class Network(Protocol):
@@ -69,7 +73,7 @@ class Environment:
     """The time of day: for request IDs, the clocks of peers, the end of signed tokens; never for replicated state."""
     stopwatch: Callable[[], float]
     """A fine clock to measure durations with; may be called in any thread."""
-    run_blocking: Callable[[Callable[[], None]], Awaitable[None]]
+    run_blocking: RunBlocking
     read_file: Callable[[Path], bytes]
     """Reads a small file of the operator's, such as a key; raises `OSError`."""
     log: Logger
@@ -88,6 +92,8 @@ class Environment:
     """An unexpected exception in serving a connection ends that alone, and not the member, which a test wants."""
     is_processor_scarce: Callable[[], bool] = _is_never
     """True if processor time is rationed, so that polling in place of sleeping costs somebody; asked once a second."""
+    open_wal_thread: Callable[[], AbstractContextManager[RunBlocking]] | None = None
+    """Reserves a thread for WAL writes. If None, they use `run_blocking`."""
     wal_segment_bytes: int = SEGMENT_BYTES
     """The size of a segment of a new log."""
     slice_size: SliceSize = SLICE_SIZE

@@ -16,13 +16,11 @@ class MembershipView:
     Attributes:
         is_learner: whether this member is a learner.
         is_only_voter: whether no other member votes.
-        is_only_member: whether this is a single-member cluster, without learners too.
         removed: set once this member was removed.
     """
 
     is_learner: bool
     is_only_voter: bool
-    is_only_member: bool
 
     def __init__(
         self,
@@ -72,4 +70,3 @@ class MembershipView:
         self.is_learner = self._joins_as_learner if own is None else own.is_learner
         conf_state = self._machine.applied.conf_state
         self.is_only_voter = conf_state.voters == (self._member_id,) and not conf_state.voters_outgoing
-        self.is_only_member = self.is_only_voter and not conf_state.learners and not conf_state.learners_next

@@ -15,25 +15,18 @@ import trio
 class Signal:
     """A level-triggered wake-up: any number of tasks `set` it, one task waits for it."""
 
-    __slots__ = ("_waiting", "is_held", "is_set")
+    __slots__ = ("_waiting", "is_set")
 
     def __init__(self) -> None:
         self.is_set = False  # a wait would return at once if it were; changed by the methods alone
-        self.is_held = False
-        """While true, `set` wakes nobody. For synchronous code that may do the waiting task's work and `clear`; if it
-        does not, it calls `set` again afterwards."""
         self._waiting: trio.lowlevel.Task | None = None
 
     def set(self) -> None:
         """Wake the waiting task, or let its next wait return at once."""
         self.is_set = True
-        if self._waiting is not None and not self.is_held:
+        if self._waiting is not None:
             trio.lowlevel.reschedule(self._waiting)
             self._waiting = None
-
-    def clear(self) -> None:
-        """Take back what was set: the work is done, or being done."""
-        self.is_set = False
 
     async def wait(self) -> None:
         """Return once the signal is set, and clear it. One task at a time; a checkpoint; cancellation loses nothing."""

@@ -14,16 +14,16 @@ from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.auth.tokens import make_tokens
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.commit_notices import CommitNotices
-from trioetcd.node.consensus.disk import Disk
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.gone_leader import GoneLeader
-from trioetcd.node.consensus.inline_rounds import InlineRounds
+from trioetcd.node.consensus.handover import Handover
 from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.request_ids import RequestIds
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.timeouts import TimeoutExplainer
+from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.environment import Environment
 from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.lease_primary import LeasePrimary
@@ -48,6 +48,9 @@ from trioetcd.storage.growth import PUT_OVERHEAD_BYTES
 # etcd's settings of the core (server/etcdserver/raft.go).
 _MESSAGE_BYTES_MAX: Final = 1 << 20
 _INFLIGHT_MESSAGES_MAX: Final = 512
+
+_INFLIGHT_BYTES_MAX: Final = 64 << 20
+"""Bounds the entries that a follower holds in memory while its disk is stalled."""
 
 
 class Parts:
@@ -89,13 +92,7 @@ class Parts:
         self.slow_work = SlowWork(
             clock=environment.stopwatch, log=environment.log, apply_seconds=config.slow_apply_seconds
         )
-        self.disk = Disk(
-            file=recovered.wal,
-            run_blocking=environment.run_blocking,
-            clock=environment.stopwatch,
-            observe=durations.wal_fsync.observe,
-            note_slow=self.slow_work.note_sync,
-        )
+        self.wal_writer = self._make_wal_writer(durations)
         self.known_requests = KnownRequests(
             machine=self.machine,
             leadership=self.leadership,
@@ -116,14 +113,17 @@ class Parts:
         self.lease_primary = LeasePrimary(
             machine=self.machine, lessor=self.lessor, reads=self.reads, proposals=self.proposals
         )
-        self.commit_notices = CommitNotices(raw_node=self.raw_node, work=self._work)
+        self.commit_notices = CommitNotices(raw_node=self.raw_node)
         self.driver = self._make_driver()
-        self.inline_rounds = InlineRounds(
+        self.handover = Handover(
+            raw_node=self.raw_node,
             driver=self.driver,
-            work=self._work,
-            proposals=self.proposals,
-            reads=self.reads,
+            wal_writer=self.wal_writer,
+            applier=self.applier,
             leadership=self.leadership,
+            transport=transport,
+            election_ticks=config.election_ticks,
+            log=environment.log,
         )
         self.gone_leader = self._make_gone_leader()
 
@@ -139,10 +139,27 @@ class Parts:
                 applied=self.machine.applied.index,
                 max_size_per_msg=_MESSAGE_BYTES_MAX,
                 max_inflight_msgs=_INFLIGHT_MESSAGES_MAX,
+                max_inflight_bytes=_INFLIGHT_BYTES_MAX,
+                async_storage_writes=True,
                 delay_commit_notices=True,
                 check_quorum=True,
                 pre_vote=self._config.pre_vote,
             )
+        )
+
+    def _make_wal_writer(self, durations: Durations) -> WalWriter:
+        def observe_sync(seconds: float) -> None:
+            durations.wal_fsync.observe(seconds)
+            self.slow_work.note_sync(seconds)
+
+        return WalWriter(
+            wal=self._recovered.wal,
+            snapshot_files=self._recovered.snapshot_files,
+            raft_log=self._recovered.raft_log,
+            hard_state=self._recovered.hard_state,
+            work=self._work,
+            stopwatch=self._environment.stopwatch,
+            observe_sync=observe_sync,
         )
 
     def _make_proposals(self) -> Proposals:
@@ -174,15 +191,13 @@ class Parts:
         return Snapshotter(
             engine_folder=self._environment.engine_folder,
             files=self._recovered.snapshot_files,
-            wal=self._recovered.wal,
+            wal_writer=self.wal_writer,
             raft_log=self._recovered.raft_log,
             machine=self.machine,
             snapshot_count=self._config.snapshot_count,
             catchup_entries=self._config.snapshot_catchup_entries,
-            last_index=self._recovered.snapshot.index,
             engine_lock=self.engine_lock,
             run_blocking=self._environment.run_blocking,
-            work=self._work,
             clock=self._environment.stopwatch,
             observe=durations.snapshot.observe,
             log=self._environment.log,
@@ -220,7 +235,7 @@ class Parts:
         return Applier(
             machine=self.machine,
             raw_node=self.raw_node,
-            work=self._work,
+            wal_writer=self.wal_writer,
             proposals=self.proposals,
             reconfiguration=self.reconfiguration,
             snapshotter=self.snapshotter,
@@ -257,7 +272,6 @@ class Parts:
     def _make_reads(self) -> LinearizableReads:
         return LinearizableReads(
             core=self.raw_node,
-            work=self._work,
             leadership=self.leadership,
             applied=self.applier,
             next_id=self._ids.next,
@@ -279,19 +293,16 @@ class Parts:
         return RaftDriver(
             raw_node=self.raw_node,
             raft_log=self._recovered.raft_log,
-            wal=self._recovered.wal,
-            disk=self.disk,
+            wal_writer=self.wal_writer,
             work=self._work,
             transport=self._transport,
             proposals=self.proposals,
             reconfiguration=self.reconfiguration,
             reads=self.reads,
             applier=self.applier,
-            snapshotter=self.snapshotter,
             commit_notices=self.commit_notices,
             leadership=self.leadership,
-            membership=self.membership,
-            hard_state=self._recovered.hard_state,
+            election_ticks=self._config.election_ticks,
             log=self._environment.log,
         )
 

@@ -8,7 +8,6 @@ from trioetcd.api import messages as m
 from trioetcd.log import Logger
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.gone_leader import GoneLeader
-from trioetcd.node.consensus.inline_rounds import InlineRounds
 from trioetcd.node.consensus.snapshotting import OutgoingSnapshot, Snapshotter
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.maintenance.downgrade import Downgrades
@@ -36,7 +35,6 @@ class PeerHandler:
         self,
         *,
         driver: RaftDriver,
-        inline_rounds: InlineRounds,
         gone_leader: GoneLeader,
         snapshotter: Snapshotter,
         membership: MembershipView,
@@ -46,7 +44,6 @@ class PeerHandler:
     ) -> None:
         """Take the parts that calls are passed on to."""
         self._driver = driver
-        self._inline_rounds = inline_rounds
         self._gone_leader = gone_leader
         self._snapshotter = snapshotter
         self._membership = membership
@@ -56,7 +53,7 @@ class PeerHandler:
 
     def process(self, messages: Sequence[Message]) -> None:
         """Step the core with messages that passed the checks."""
-        self._inline_rounds.step(messages)
+        self._driver.step(messages)
 
     def report_unreachable(self, member_id: int) -> None:
         """Messages to this peer were lost."""
@@ -72,7 +69,7 @@ class PeerHandler:
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
         """A snapshot to this peer was taken, or was not."""
-        self._driver.report_snapshot(member_id, ok)
+        self._driver.report_snapshot(member_id, ok=ok)
 
     def is_removed(self, member_id: int) -> bool:
         """True if this id belonged to a member that was removed."""

@@ -119,7 +119,10 @@ def make_services(
         maintenance=_make_maintenance(config, parts, headers),
         auth=_make_auth(parts, headers, log),
         admission=Admission(
-            authenticator=parts.authenticator, leadership=parts.leadership, membership=parts.membership
+            authenticator=parts.authenticator,
+            leadership=parts.leadership,
+            membership=parts.membership,
+            election_timeout_seconds=config.election_timeout_ms / 1000,
         ),
     )
 

@@ -3,7 +3,6 @@
     module          rules                                                   thesis
     election        campaigning, voting, pre-vote, check-quorum             3.4, 3.6.1, 6.2, 9.6
     replication     a leader's appends and their answers, committing        3.5, 3.6.2, 10.2.1
-    leading         the common append and its answers, in fewer steps       3.5, 3.6.2
     following       a follower's side of appends, heartbeats, snapshots     3.5, 5
     heartbeat       the leader's beat                                       3.4
     reads           ReadIndex                                               6.4

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from trioetcd.raft.core import Core
 from trioetcd.raft.membership import restore_configuration
-from trioetcd.raft.types import APP, FOLLOWER, HEARTBEAT_RESP, Entry, Message, MessageType, Snapshot
+from trioetcd.raft.types import FOLLOWER, HEARTBEAT_RESP, Message, MessageType, Snapshot
 
 
 def handle_append(core: Core, message: Message) -> None:
@@ -32,22 +30,6 @@ def handle_append(core: Core, message: Message) -> None:
             log_term=hint_term,
         )
     )
-
-
-def append_directly(core: Core, message: Message) -> Sequence[Entry] | None:
-    """Take an append as `RaftLog.append_saved` does; None if it is for `handle_append`, or no append at all."""
-    if (
-        message.type is not APP
-        or message.term != core.term
-        or message.from_ != core.lead
-        or core.state is not FOLLOWER
-        or not message.entries
-    ):
-        return None
-    committed = core.log.append_saved(message.index, message.log_term, message.entries, message.commit)
-    if committed is not None:
-        core.election_elapsed = 0
-    return committed
 
 
 def handle_heartbeat(core: Core, message: Message) -> None:

@@ -131,44 +131,6 @@ class RaftLog:
             self.unstable.truncate_and_append(entries)
         return self.last_index()
 
-    def pass_through(self, index: int) -> None:
-        """Note that the entries up to `index` were saved, committed and applied without being kept here."""
-        if self.unstable.entries or self.applied != self.last_index():
-            raise RaftInvariantError(f"entry {self.last_index()} is not saved or not applied (applied {self.applied})")
-        self.unstable.offset = self.unstable.in_progress = index + 1
-        self.committed = self.applying = self.applied = index
-
-    def append_saved(self, index: int, term: int, entries: Sequence[Entry], committed: int) -> Sequence[Entry] | None:
-        """Take a leader's append after (index, term) as saved, and return what it commits, which counts as applied.
-
-        None, and nothing has changed, unless the log ends there, all of it is saved, all that is committed is applied,
-        and the append commits nothing but saved normal entries.
-        """
-        unstable, before = self.unstable, self.committed
-        last_new = index + len(entries)
-        if (
-            index != unstable.offset - 1
-            or unstable.entries
-            or unstable.snapshot is not None
-            or self.applied != before
-            or not before <= committed <= index
-            or entries[0].index != index + 1
-            or entries[-1].index != last_new
-            or self._storage.term(index) != term
-        ):
-            return None
-        newly: Sequence[Entry] = ()
-        if committed > before:
-            newly = self._storage.entries(before + 1, committed + 1, self.max_applying_size_bytes)
-            if len(newly) < committed - before:
-                return None
-            for entry in newly:  # any() over a generator takes six times the instructions
-                if entry.type:
-                    return None
-            self.committed = self.applying = self.applied = committed
-        unstable.offset = unstable.in_progress = last_new + 1
-        return newly
-
     def maybe_append(self, index: int, term: int, entries: Sequence[Entry], committed: int) -> int | None:
         """A leader's append after (index, term): the last new index, or None if the logs do not match there."""
         if not self.match_term(index, term):

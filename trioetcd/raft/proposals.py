@@ -47,16 +47,6 @@ def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
     return None
 
 
-def append_committed(core: Core, data: Sequence[bytes]) -> Sequence[Entry]:
-    """Append normal entries that count as committed: the leader is the only member, so its own save is a quorum."""
-    term = core.term
-    entries = [Entry(term, index, _NORMAL, one) for index, one in enumerate(data, core.log.last_index() + 1)]
-    last = entries[-1].index
-    core.log.pass_through(last)
-    core.tracker.progress[core.id].maybe_update(last)
-    return entries
-
-
 def _validated(core: Core, entries: Sequence[Entry]) -> list[Entry]:
     """The entries, with each configuration change that cannot be made now replaced by an empty entry."""
     last_index = core.log.last_index()

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from trioetcd.raft import applying, following, leading, membership, proposals, replication, step
+from trioetcd.raft import applying, membership, proposals, replication, step
 from trioetcd.raft.confchange_codec import as_v2, conf_change_entry
 from trioetcd.raft.config import Config
 from trioetcd.raft.core import Core
@@ -24,7 +24,6 @@ from trioetcd.raft.ready import Ready
 from trioetcd.raft.status import BasicStatus, Status, basic_status, full_status
 from trioetcd.raft.storage_messages import append_request, apply_request
 from trioetcd.raft.types import (
-    APP_RESP,
     LEADER,
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,
@@ -39,7 +38,6 @@ from trioetcd.raft.types import (
     HardState,
     Message,
     MessageType,
-    ReadState,
     Snapshot,
     make,
 )
@@ -54,8 +52,6 @@ _RESPONSES = frozenset(
     }
 )
 _NO_ENTRY = Entry(0, 0)
-_MUST_SYNC = True
-_NOTHING_TO_DO = Ready(None, None, (), (), None, (), (), (), not _MUST_SYNC)
 _THREADS = frozenset({LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD})
 
 
@@ -108,71 +104,6 @@ class RawNode:
     def propose(self, data: bytes) -> None:
         """Append these data to the log, here or at the leader. Raises `ProposalDropped`."""
         self._propose(Entry(0, 0, NORMAL, data))
-
-    @property
-    def may_commit_directly(self) -> bool:
-        """True if this leader is the only member, and there is nothing to do."""
-        return self._is_only_member and not self.has_ready()
-
-    @property
-    def _is_only_member(self) -> bool:
-        core = self._core
-        return core.state is LEADER and len(core.tracker.progress) == 1 and core.id in core.tracker.progress
-
-    def commit_directly(self, data: Sequence[bytes]) -> tuple[Sequence[Entry], HardState]:
-        """Append entries, count them as saved, committed and applied, and return them with the hard state.
-
-        In place of `propose`, `ready` and `advance`, while `may_commit_directly`: the caller saves and applies the
-        entries now, before anything else. This saves a single write a third of its instructions.
-        """
-        if self._accepted is not None or not self._is_only_member:
-            raise RaftInvariantError(
-                f"member {self._core.id} cannot commit directly: there are others, or a Ready is open"
-            )
-        entries = proposals.append_committed(self._core, data)
-        self._last_hard_state = self._core.hard_state()
-        return entries, self._last_hard_state
-
-    def propose_directly(self, data: bytes) -> Ready | None:
-        """As a leader that has nothing else to do, append data and return the Ready, which counts as done.
-
-        In place of `propose`, `ready` and `advance`: the caller does what the Ready says now, before anything else.
-        None if the data are for `propose`, as there is more to do.
-        """
-        if self._accepted is not None or self._async or self.has_ready():
-            return None
-        appended = leading.append_directly(self._core, data)
-        if appended is None:
-            return None
-        entry, messages = appended
-        return make(Ready, (None, None, (), (entry,), None, (), messages, (), _MUST_SYNC))
-
-    def step_directly(self, message: Message) -> Ready | None:
-        """Take a leader's append that only continues the log, or an answer to one, and return the Ready, which is done.
-
-        In place of `step`, `ready` and `advance`, as in `propose_directly`. This saves a follower a quarter of the
-        instructions of a single write.
-        """
-        if self._accepted is not None or self._async:
-            return None
-        if message.type is APP_RESP:
-            return self._acknowledge_directly(message)
-        core = self._core
-        committed = following.append_directly(core, message)
-        if committed is None:
-            return None
-        hard_state = self._last_hard_state = core.hard_state()
-        answer = Message(APP_RESP, message.from_, core.id, core.term, 0, message.entries[-1].index)
-        return make(Ready, (None, hard_state, (), message.entries, None, committed, (), (answer,), _MUST_SYNC))
-
-    def _acknowledge_directly(self, message: Message) -> Ready | None:
-        if self.has_ready():
-            return None
-        committed = leading.acknowledge_directly(self._core, message)
-        if not committed:
-            return None if committed is None else _NOTHING_TO_DO
-        hard_state = self._last_hard_state = self._core.hard_state()
-        return make(Ready, (None, hard_state, (), (), None, committed, (), (), not _MUST_SYNC))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
         """Propose another configuration. Raises `ProposalDropped`.
@@ -239,27 +170,10 @@ class RawNode:
     # -- what comes out -----------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """True if `ready` would have anything to do in it."""
-        core = self._core
-        return True if core.messages or core.read_states else self._has_changed()
-
-    def take_messages(self) -> tuple[Sequence[Message], Sequence[ReadState]] | None:
-        """The messages to send now and the answers to reads, if that is all there is to do; else None.
-
-        In place of `ready` and `advance`, for heartbeats and the reads that they confirm.
-        """
-        if self._accepted is not None or self._async or self._has_changed():
-            return None
-        core = self._core
-        taken = core.messages, core.read_states
-        core.messages, core.read_states = [], []
-        return taken
-
-    def _has_changed(self) -> bool:
-        """True if there is something to save, to apply, or another leader or role to tell of."""
+        """True if `ready` would return any work."""
         core = self._core
         log = core.log
-        if core.messages_after_save:
+        if core.messages or core.read_states or core.messages_after_save:
             return True
         unstable = log.unstable
         if (unstable.entries or unstable.snapshot is not None) and unstable.has_next:
@@ -390,6 +304,16 @@ class RawNode:
         applying.applied_to(self._core, self._advanced_to)
 
     # -- what can be asked --------------------------------------------------------------------------------------
+
+    @property
+    def is_transferring(self) -> bool:
+        """True while this leader drops proposals because it is transferring leadership."""
+        return self._core.transferee != NO_NODE
+
+    @property
+    def last_index(self) -> int:
+        """The index of the last entry, durable or not."""
+        return self._core.log.last_index()
 
     def status(self) -> Status:
         """Everything, with a leader's view of its followers."""

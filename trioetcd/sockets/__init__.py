@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from trioetcd.sockets.accepting import BurstListener, accept
 from trioetcd.sockets.busy_poll import BusyPoll
-from trioetcd.sockets.epoll_reader import EpollReader, TurnObserver
+from trioetcd.sockets.epoll_reader import EpollReader
 from trioetcd.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.sockets.pacing import pace, wait_paced
 from trioetcd.sockets.stream import LeanSocketStream, take_socket
@@ -37,7 +37,6 @@ __all__ = [
     "InlineReceiver",
     "InlineStream",
     "LeanSocketStream",
-    "TurnObserver",
     "accept",
     "pace",
     "take_socket",

@@ -8,9 +8,8 @@ connections: 16.4 instead of 22.3 microseconds of CPU a request, 40,000 instead 
 A connection may leave a function to be called in place of waking its task (`wait`). A request that is answered by it
 costs no step of the scheduler, which is a fifth of what a range costs.
 
-After a single request the reader polls the epoll before it sleeps (`BusyPoll`): if it was answered at once, for a
-moment, as a client near by sends its next request some 50 microseconds after the answer; if it waits for other members,
-for as long as their answers usually take.
+After answering a single request, the reader polls briefly before it sleeps (`BusyPoll`), because a nearby client sends
+its next request about 50 microseconds after the response.
 
 An edge tells of a change, not of a state, so four things are remembered for a socket: an edge that came while nobody
 waited; that a read filled its buffer, and more may be there; that an urgent byte came, before which a read stops, so
@@ -36,46 +35,15 @@ from trioetcd.sockets.pacing import pace
 
 _EVENTS_MAX: Final = 256
 TURN_SECONDS: Final = 0.001
-"""The time after which every other task has its turn; a turn is as long as a sync if its last request is a write."""
+"""The time after which every other task has its turn."""
 _MOMENT_SECONDS: Final = 0.00006
 """The time within which a client near by asks again."""
 _TRY_EVERY: Final = 64
 _GATHER_FROM: Final = 3
 """Connections served at once from which it pays to let their answers leave together."""
-_ANSWER_SECONDS: Final = 0.0015
-"""Limit for polling for another member's answer."""
-_POLLS_A_TURN: Final = 16
-"""Polls for it in one turn. They take some 30 microseconds; then every other task has its turn."""
-_POLLS_A_BURST: Final = 8
 
 _INPUT: Final = select.EPOLLIN if hasattr(select, "epoll") else 0
 """The events of a socket that has data, and nothing out of the ordinary."""
-
-
-class TurnObserver:
-    """Called before and after each batch of sockets that are served together; no task runs in between.
-
-    This one does nothing.
-    """
-
-    def sockets_ready(self) -> None:
-        """A batch is about to be served."""
-
-    def sockets_drained(self) -> None:
-        """Nothing more of a burst has come."""
-
-    def sockets_served(self) -> None:
-        """All of the batch was served."""
-
-    @property
-    def is_burst(self) -> bool:
-        """True if inline calls wait for more of their kind: what has come meanwhile should join this batch."""
-        return False
-
-    @property
-    def is_answer_near(self) -> bool:
-        """True if the inline calls under way wait for another member that is about to answer."""
-        return False
 
 
 class EpollReader:
@@ -84,11 +52,9 @@ class EpollReader:
     def __init__(
         self,
         *,
-        observer: TurnObserver | None = None,
         busy_poll: BusyPoll | None = None,
         stopwatch: Callable[[], float] = trio.current_time,
     ) -> None:
-        self.observer: TurnObserver = observer or TurnObserver()
         self._stopwatch = stopwatch
         self.outbox: Final = Outbox()
         self._busy_poll = busy_poll if busy_poll is not None and busy_poll.is_enabled else None
@@ -111,7 +77,6 @@ class EpollReader:
     def create(
         cls,
         *,
-        observer: TurnObserver | None = None,
         busy_poll: BusyPoll | None = None,
         stopwatch: Callable[[], float] = trio.current_time,
     ) -> EpollReader | None:
@@ -121,7 +86,7 @@ class EpollReader:
         """
         if not hasattr(select, "epoll"):
             return None
-        return cls(observer=observer, busy_poll=busy_poll, stopwatch=stopwatch)
+        return cls(busy_poll=busy_poll, stopwatch=stopwatch)
 
     def add(self, fd: int, *, is_client: bool = True) -> None:
         """Register a socket, until `remove`, which must come before it is closed.
@@ -206,7 +171,7 @@ class EpollReader:
                 if self._stopwatch() >= end:
                     await trio.lowlevel.checkpoint()
                     end = self._stopwatch() + TURN_SECONDS
-                ready = await self._poll_for_member() if self.calls.count else self._poll_for_client()
+                ready = self._poll_for_client()
 
     def _pass_on_ended(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Pass on the sockets that have ended, and poll for others in their place; return those to be served.
@@ -225,16 +190,6 @@ class EpollReader:
             ready = self._epoll.poll(0, _EVENTS_MAX)
         return served + ready
 
-    async def _poll_for_member(self) -> list[tuple[int, int]]:
-        """Busy-poll while another member is about to answer."""
-        assert self._busy_poll is not None
-        for poll, _ in enumerate(self._busy_poll.turns(_ANSWER_SECONDS), 1):
-            if (ready := self._epoll.poll(0, _EVENTS_MAX)) or not self.observer.is_answer_near:
-                return ready
-            if poll % _POLLS_A_TURN == 0:
-                await trio.lowlevel.checkpoint()
-        return []
-
     def _poll_for_client(self) -> list[tuple[int, int]]:
         """Busy-poll for the next request; only now and then if nothing came the last time."""
         self._pauses += 1
@@ -250,22 +205,14 @@ class EpollReader:
 
     def _serve_and_expect(self, ready: Sequence[tuple[int, int]]) -> bool:
         """Serve all sockets; True when that was one, no task was woken, and it pays to poll for the next."""
-        calls_before, self._has_woken = self.calls.count, False
+        self._has_woken = False
         self._serve_all(ready)
-        if self._has_woken or len(ready) != 1:
-            return False
-        if self.calls.count:
-            return self.observer.is_answer_near
-        return calls_before > 0 or ready[0][0] not in self._members
+        return not (self._has_woken or self.calls.count) and len(ready) == 1 and ready[0][0] not in self._members
 
     def _serve_all(self, ready: Sequence[tuple[int, int]]) -> None:
-        observer, outbox = self.observer, self.outbox
-        observer.sockets_ready()
+        outbox = self.outbox
         self._burst, outbox.is_held = len(ready), True
         self._serve_each(ready)
-        if self.calls.count and observer.is_burst:
-            self._serve_rest_of_burst()
-        observer.sockets_served()
         self._burst, outbox.is_held = 0, False
         if outbox.streams or outbox.group:
             outbox.flush()
@@ -281,19 +228,6 @@ class EpollReader:
                     self.wake(fd)  # unless it was woken meanwhile
             except Exception as error:  # noqa: BLE001 # it is raised, in the task that waits
                 self.wake(fd, error)
-
-    def _serve_rest_of_burst(self) -> None:
-        """Serve what came while the first requests were read: a poll costs a thirtieth of a turn of the scheduler."""
-        end = self._stopwatch() + TURN_SECONDS
-        for _ in range(_POLLS_A_BURST):
-            self.outbox.flush()  # answers that are made do not wait for the others' sync
-            ready = self._epoll.poll(0, _EVENTS_MAX)
-            if not ready:
-                self.observer.sockets_drained()
-                return
-            self._serve_each(ready)
-            if self._stopwatch() >= end:
-                return
 
     def _pass_on(self, fd: int, events: int) -> None:
         """Wake the socket's task; keep an edge for it that came meanwhile, as epoll reports it only once."""

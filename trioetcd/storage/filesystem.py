@@ -17,18 +17,13 @@ import errno
 import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final, Protocol
-
-from trioetcd.storage.async_sync import AsyncSync
-from trioetcd.storage.write_back import begin_writing
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 LOCK_FILE: Final = "lock"
-_ASYNC_BYTES_MIN: Final = 12 << 10
-"""Less comes from 40 small puts or fewer, and to apply these takes less time than to have a thread sync them."""
 TEMPORARY_SUFFIX: Final = ".tmp"
 """Ends the names of files that a crash may leave unfinished. They mean nothing."""
 
@@ -86,10 +81,6 @@ class File(Protocol):
 
     def write(self, offset: int, data: bytes, /) -> None:
         """Write all of `data` at `offset`. Durable after the next `sync`."""
-        ...
-
-    def begin_writing(self, offset: int, size: int, /) -> None:
-        """Let the disk begin to write these bytes, without waiting. A hint: only `sync` makes them durable."""
         ...
 
     def preallocate(self, size: int, /) -> None:
@@ -172,13 +163,10 @@ def replace_file(fs: FileSystem, path: Path, data: bytes) -> None:
 class OsFile:
     """A `File` on a descriptor of the operating system."""
 
-    __slots__ = ("_async_sync", "_descriptor", "_is_syncing", "_is_written")
+    __slots__ = ("_descriptor",)
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._async_sync = AsyncSync(descriptor)
-        self._is_syncing = False  # `begin_writing` has begun a sync
-        self._is_written = False  # after that
 
     def size(self) -> int:
         """See `File`."""
@@ -204,17 +192,9 @@ class OsFile:
 
     def write(self, offset: int, data: bytes, /) -> None:
         """See `File`."""
-        self._is_written = True
         written = os.pwrite(self._descriptor, data, offset)
         while written < len(data):  # A short write: go on, so that the reason comes out as an error.
             written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
-
-    def begin_writing(self, offset: int, size: int, /) -> None:
-        """See `File`. Of more than a little, the whole sync is begun."""
-        if size >= _ASYNC_BYTES_MIN and not self._is_syncing and self._async_sync.begin():
-            self._is_syncing, self._is_written = True, False
-        else:
-            begin_writing(self._descriptor, offset, size)
 
     def preallocate(self, size: int, /) -> None:
         """See `File`."""
@@ -222,19 +202,10 @@ class OsFile:
 
     def sync(self) -> None:
         """See `File`."""
-        if self._is_syncing:
-            self._is_syncing = False
-            self._async_sync.finish()
-            if not self._is_written:
-                return
         os.fdatasync(self._descriptor)
 
     def close(self) -> None:
         """See `File`."""
-        if self._is_syncing:
-            self._is_syncing = False
-            with suppress(OSError):  # nobody relies on it
-                self._async_sync.finish()
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1  # gone on Linux also when closing it fails
             os.close(descriptor)

@@ -12,9 +12,6 @@ class UnsyncedFile(OsFile):
 
     __slots__ = ()
 
-    def begin_writing(self, _offset: int, _size: int, /) -> None:
-        """Do nothing."""
-
     def sync(self) -> None:
         """Do nothing."""
 

@@ -47,7 +47,7 @@ class MemoryCluster:
     """`async with MemoryCluster(3, seed=7, snapshot_count=10) as cluster:` starts all members and waits for a leader.
 
     Keyword arguments that are not named here are those of `MemberConfig`, for every member. `disk_seconds` is how long
-    a sync takes: from 0.02 on the log is synced as on a slow disk, in a "thread". With a small `slice_size`, small
+    a sync takes. With a small `slice_size`, small
     requests too are served in slices, with others in between. Members are named m0, m1, ...; so are their hosts on
     `network`, and clients dial from a host called `client`. `client_urls` are where the members listen for them, if not
     there. All members end with the block, at once.
@@ -108,7 +108,11 @@ class MemoryCluster:
                 if self._start:
                     await self.start_all()
                     await self.wait_leader()
-                yield
+                try:
+                    yield
+                finally:
+                    for member in self.members:
+                        member.release_disk()  # a member cannot stop while it waits for its disk
             nursery.cancel_scope.cancel()
 
     def _make_member(self, config: MemberConfig) -> MemoryMember:

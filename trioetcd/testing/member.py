@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -30,7 +30,8 @@ from trioetcd.testing.network import MemoryHost, MemoryListener, MemoryNetwork
 START_OF_TIME: Final = 1_700_000_000.0
 """The time of day, in seconds since 1970, at which Trio's clock is at 0."""
 
-STALL_SECONDS_MIN: Final = 0.02
+STALL_SECONDS_MIN: Final = 0.0
+"""The lowest `disk_seconds` at which `stall_disk` works."""
 
 
 class PowerLost(Exception):
@@ -52,9 +53,8 @@ class MemoryMember:
             `power_off`: the operation is then not done.
         may_fail: whether an error that ends the member is kept in `failure` instead of ending the whole cluster.
         failure: that error.
-        disk_seconds: how long a sync of the log takes.
-        thread_seconds: how much longer work in a thread takes: the end of a large deletion, a defragmentation. Where
-            `disk_seconds` is 0, no sync of the log runs in one.
+        disk_seconds: the fsync latency. It may be changed while the member runs.
+        thread_seconds: extra latency of blocking work other than WAL writes, such as engine writes.
         audit: the lines of its audit log, if its configuration has an `audit_log`.
         wall_offset_seconds: how far its time of day is off; nothing else of its clock is.
     """
@@ -89,6 +89,7 @@ class MemoryMember:
         self._run: _Run | None = None
         self._off = False
         self._syncs = 0
+        self._wal_write: Callable[[], None] | None = None  # while it waits for the disk
         self._disk_free = trio.Event()
         self._disk_free.set()
         self._id: int | None = None
@@ -147,6 +148,7 @@ class MemoryMember:
     def power_off(self, mode: CrashMode = CrashMode.DROP) -> None:
         """As `kill`, at once, without waiting for its tasks to notice. May be called in `before_operation`."""
         run = self._running
+        self._write_wal_without_sync()
         run.killed = self._off = True
         self.filesystem.crash(self._random, mode)
         self.engines.crash(mode)
@@ -160,12 +162,7 @@ class MemoryMember:
             await self._run.ended.wait()
 
     def stall_disk(self) -> None:
-        """Let no sync of the log come to its end until `release_disk`.
-
-        Only a disk that is slow is synced in a thread, where it can stall without holding up all members: give
-        `MemoryCluster` 0.02 `disk_seconds` or more.
-        """
-        assert self.disk_seconds >= STALL_SECONDS_MIN, f"disk_seconds is {self.disk_seconds}, below 0.02"
+        """Block all disk writes until `release_disk`."""
         if self._disk_free.is_set():
             self._disk_free = trio.Event()
 
@@ -268,6 +265,7 @@ class MemoryMember:
             wall_seconds=self._wall_seconds,
             stopwatch=self._stopwatch,
             run_blocking=self._run_blocking,
+            open_wal_thread=lambda: nullcontext(self._run_in_wal_thread),
             read_file=Path.read_bytes,
             log=self._log,
             write_audit=None if self.config.audit_log is None else self.audit.append,
@@ -286,15 +284,40 @@ class MemoryMember:
         return START_OF_TIME + trio.current_time() + self.wall_offset_seconds
 
     def _stopwatch(self) -> float:
-        """Virtual time, and what the syncs that ran inline would have taken."""
+        """Virtual time plus the latency of all syncs so far, because the clock cannot advance inside a call."""
         return trio.current_time() + self._syncs * self.disk_seconds
 
     async def _run_blocking(self, work: Callable[[], None]) -> None:
-        """As a thread would: it takes its time, and a cancellation waits for it."""
-        with trio.CancelScope(shield=True):
-            await trio.sleep(self.disk_seconds + self.thread_seconds)
-            await self._disk_free.wait()
+        await self._wait_for_disk(self.disk_seconds + self.thread_seconds)
         work()
+
+    async def _run_in_wal_thread(self, work: Callable[[], None]) -> None:
+        self._wal_write = work
+        await self._wait_for_disk(self.disk_seconds)
+        self._wal_write = None
+        if self._off:
+            raise PowerLost(f"{self.name} lost power during a WAL write")
+        work()
+
+    async def _wait_for_disk(self, seconds: float) -> None:
+        with trio.CancelScope(shield=True):  # like a thread, which cannot be cancelled
+            await trio.sleep(seconds)
+            if not self._disk_free.is_set():
+                await self._disk_free.wait()
+
+    def _write_wal_without_sync(self) -> None:
+        """Run the WAL write in progress up to its fsync, so that a crash has unsynced bytes to tear."""
+
+        def stop_at_sync(operation: str) -> None:
+            if operation.startswith("sync "):
+                raise PowerLost(operation)
+
+        work, self._wal_write = self._wal_write, None
+        if work is not None:
+            hook, self.before_operation = self.before_operation, stop_at_sync
+            with suppress(PowerLost, DiskFailure):  # the member is about to die either way
+                work()
+            self.before_operation = hook
 
 
 class _Run:

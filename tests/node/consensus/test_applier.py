@@ -9,7 +9,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.node.consensus.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier
-from trioetcd.node.consensus.disk import RunBlocking
+from trioetcd.node.environment import RunBlocking
 from trioetcd.raft.types import ConfState, Entry, SnapshotMetadata
 from trioetcd.storage.machine import AppliedPosition, Committed
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -22,15 +22,13 @@ class Machine:
         self.applied = AppliedPosition()
         self.runs: list[int] = []
         self.is_behind = False
-        self.unapplied = [0]  # as the proposals are told
-        self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False))
+        self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False), pending_deletions=())
 
     def is_large(self, _: Proposal) -> bool:
         return False
 
-    def apply(self, run: list[Committed], tell: object, wait_durable: Callable[[], None] = lambda: None) -> None:
+    def apply(self, run: list[Committed], tell: object) -> None:
         self.runs.append(len(run))
-        wait_durable()
         self.applied = AppliedPosition(run[-1].index, run[-1].term)
 
     def scan(self, _: SnapshotMetadata) -> Iterator[None]:
@@ -53,11 +51,10 @@ def make_applier(
     return Applier(
         machine=machine,  # type: ignore[arg-type] # what the applier asks of it
         raw_node=SimpleNamespace(),  # type: ignore[arg-type]
-        work=SimpleNamespace(),  # type: ignore[arg-type]
+        wal_writer=SimpleNamespace(),  # type: ignore[arg-type]
         proposals=SimpleNamespace(
             proposal_of=lambda data: Proposal(data[0] - 48, (RaftRequest(None),)),
             resolve=lambda *_: None,
-            note_unapplied=machine.unapplied.append,
         ),  # type: ignore[arg-type]
         reconfiguration=SimpleNamespace(installed=lambda: None),  # type: ignore[arg-type]
         snapshotter=SimpleNamespace(begin_if_due=lambda: None, scan=machine.scan, install=machine.install),  # type: ignore[arg-type]
@@ -89,34 +86,15 @@ async def test_large_entries_are_weighed(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
 
-def test_one_slice_is_applied_at_once_and_what_is_behind_something_waits() -> None:
-    machine = Machine()
-    applier = make_applier(machine)
-    committed = entries(SLICE_ENTRIES_MAX + 2, 10)
-    applier.submit(committed[:-1])
-    assert machine.runs == [SLICE_ENTRIES_MAX]
-    assert applier.applied_index == SLICE_ENTRIES_MAX
-    applier.submit(committed[-1:])
-    assert machine.runs == [SLICE_ENTRIES_MAX]
-    assert applier.status().queued == 2
-
-
-def test_what_is_to_be_done_before_telling_is_done_once_whether_or_not_anything_is_applied_at_once() -> None:
-    machine = Machine()
-    applier = make_applier(machine)
-    runs_then: list[int] = []
-    applier.submit(entries(SLICE_ENTRIES_MAX + 1, 10), wait_durable=lambda: runs_then.append(len(machine.runs)))
-    assert runs_then == [1], "the slice was applied; what is behind it is not"
-    applier.submit(entries(1, 10), wait_durable=lambda: runs_then.append(len(machine.runs)))
-    assert runs_then == [1, 1], "something is before it"
-
-
-def test_requests_of_a_slow_slice_are_counted() -> None:
+async def test_requests_of_a_slow_slice_are_counted(nursery: trio.Nursery) -> None:
     times = iter((1.0, 1.05, 2.0, 2.2))
     applier = make_applier(Machine(), clock=lambda: next(times))
+    nursery.start_soon(applier.run)
     applier.submit(entries(1, 10))
+    await wait_all_tasks_blocked()
     assert applier.status().slow == 0
     applier.submit(entries(1, 10))
+    await wait_all_tasks_blocked()
     assert applier.status().slow == 1
 
 
@@ -148,10 +126,8 @@ async def test_no_engine_is_replaced_while_a_thread_works_on_it(nursery: trio.Nu
         await wait_all_tasks_blocked()
         assert applier.applied_index == 2
         applier.submit([Entry(1, index) for index in range(10, 15)])
-        assert machine.unapplied[-1] == 6
     await wait_all_tasks_blocked()
     assert applier.applied_index == 14
-    assert machine.unapplied[-1] == 0
     nursery.cancel_scope.cancel()
 
 
@@ -192,13 +168,11 @@ async def test_what_follows_a_large_entry_does_not_wait_for_the_engine(nursery: 
 
     applier = make_applier(machine, run_blocking=run_blocking, clock=lambda: float(len(machine.runs)))
     applier.submit([Entry(1, index, data=b"%d" % index) for index in (1, 2, 3)])
-    assert applier.applied_index == 1
-    assert applier.status().slow == 1, "applying takes a second"
     nursery.start_soon(applier.run)
     nursery.start_soon(applier.write_behind.run)
     await applier.wait_applied(3)
-    assert applier.is_idle
     applier.submit([Entry(1, 4, data=b"4")])
+    await applier.wait_applied(4)
     assert (applier.applied_index, machine.runs, machine.done) == (4, [1, 1, 1], [])
     applier.install(SnapshotMetadata(ConfState(), 9, 1))
     await wait_all_tasks_blocked()

@@ -19,7 +19,7 @@ from trioetcd.node.consensus.proposals import (
     Batch,
     Proposals,
 )
-from trioetcd.node.parking import Parked, Signal
+from trioetcd.node.parking import Signal
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 
 TIMEOUT_SECONDS = 7.0
@@ -56,53 +56,6 @@ async def answer(proposals: Proposals, requests: int = 1, seconds: float = 0.0) 
     for waiter in waiters:
         waiter.is_waiting = False
     proposals.resolve(batch.id, [None] * requests)
-
-
-async def test_clients_that_were_answered_together_are_expected_together(autojump_clock: MockClock) -> None:
-    proposals = make_proposals()
-    for _ in range(3):
-        assert not proposals.is_burst
-        proposals.enqueue(put(b"k"), Held())
-    assert not proposals.is_burst
-    proposals.enqueue(put(b"k"), Held())
-    assert proposals.is_burst
-    assert proposals.take_batch() is not None
-    assert not proposals.is_burst
-    await answer(proposals, requests=64)
-    assert not proposals.is_burst, "nothing waits"
-    proposals.enqueue(put(b"k"), Held())
-    assert proposals.is_burst, "this is the first of 64"
-    assert proposals.take_batch() is not None
-    await answer(proposals)
-    proposals.enqueue(put(b"k"), Held())
-    assert not proposals.is_burst
-
-
-async def test_answers_that_came_soon_make_it_pay_to_poll_for_the_next(autojump_clock: MockClock) -> None:
-    proposals = make_proposals()
-
-    def is_answer_near() -> bool:
-        proposals.enqueue(put(b"k"), Parked())
-        batch = proposals.take_batch()
-        assert batch is not None
-        is_near = proposals.is_answer_near
-        proposals.refuse(batch)
-        assert not proposals.is_answer_near, "nobody waits for one"
-        return is_near
-
-    assert is_answer_near(), "until it is known better"
-    for _ in range(100):
-        await answer(proposals, seconds=0.001)
-    await answer(proposals, seconds=60)
-    assert is_answer_near(), "one that is late does not matter"
-    for _ in range(100):
-        await answer(proposals, seconds=0.002)
-    assert not is_answer_near()
-    for _ in range(100):
-        await answer(proposals, seconds=0.001)
-    assert is_answer_near()
-    await answer(proposals, requests=64)
-    assert not is_answer_near(), "a burst is under way"
 
 
 class Held:

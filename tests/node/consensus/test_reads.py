@@ -11,7 +11,6 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.reads import RETRY_SECONDS, LinearizableReads
-from trioetcd.node.parking import Signal
 from trioetcd.raft.types import NO_NODE, ReadState, StateType
 
 TIMEOUT_SECONDS = 7.0
@@ -56,10 +55,8 @@ class Rig:
         self.applied = Applied()
         self.leadership = Leadership(member_id=SELF, clock=trio.current_time)
         self.outcomes: list[str] = []
-        self._work = Signal()
         self.reads = LinearizableReads(
             core=self.core,
-            work=self._work,
             leadership=self.leadership,
             applied=self.applied,
             next_id=lambda: next(ids),
@@ -68,15 +65,9 @@ class Rig:
         )
 
     async def start(self) -> None:
-        self._nursery.start_soon(self._drive)
+        self._nursery.start_soon(self.reads.run, lambda: None)
         self._nursery.start_soon(self._tick)
         await trio.lowlevel.checkpoint()
-
-    async def _drive(self) -> None:
-        while True:
-            await self._work.wait()
-            await self.reads.gather()
-            self.reads.begin()
 
     async def _tick(self) -> None:
         while True:
@@ -97,7 +88,7 @@ class Rig:
             self.outcomes.append("may read")
 
     async def answer(self, index: int, context: bytes | None = None) -> None:
-        self.reads.take([ReadState(index, self.core.asked[-1] if context is None else context)])
+        self.reads.confirm([ReadState(index, self.core.asked[-1] if context is None else context)])
         await wait_all_tasks_blocked()
 
 
@@ -143,7 +134,7 @@ async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) ->
     assert rig.outcomes == ["may read"]
 
 
-async def test_a_retry_has_a_new_id_and_an_answer_to_the_old_one_counts_for_nothing(
+async def test_a_slow_reply_confirms_its_own_round_but_not_the_next(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -152,11 +143,12 @@ async def test_a_retry_has_a_new_id_and_an_answer_to_the_old_one_counts_for_noth
     await trio.sleep(RETRY_SECONDS + 0.1)
     first, second = rig.core.asked
     assert first != second
-    rig.reads.take([ReadState(0, first)])
+    rig.reads.confirm([ReadState(0, first)])
     await trio.sleep(0.1)
-    assert rig.outcomes == []
+    assert rig.outcomes == ["may read"]
+    await rig.read()
+    rig.reads.confirm([ReadState(0, second)])
     assert rig.reads.status().late_answers == 1
-    rig.reads.take([ReadState(0, second)])
     await trio.sleep(0.1)
     assert rig.outcomes == ["may read"]
 
@@ -171,7 +163,7 @@ async def test_a_round_without_an_answer_times_out_and_the_next_is_served(
     assert rig.outcomes == [ErrorKind.TIMEOUT.message]
     nursery.start_soon(rig._read)
     await trio.sleep(0.1)
-    rig.reads.take([ReadState(0, rig.core.asked[-1])])
+    rig.reads.confirm([ReadState(0, rig.core.asked[-1])])
     await trio.sleep(0.1)
     assert rig.outcomes == [ErrorKind.TIMEOUT.message, "may read"]
 
@@ -193,7 +185,7 @@ async def test_a_round_that_a_new_leader_interrupts_fails_with_leader_changed_at
     await trio.sleep(0.1)
     assert rig.outcomes == []
     elect(rig, SELF, 3)
-    rig.reads.take([ReadState(0, rig.core.asked[-1])])  # of the old leader, in the same round of the driver
+    rig.reads.confirm([ReadState(0, rig.core.asked[-1])])  # of the old leader, in the same round of the driver
     await trio.lowlevel.checkpoint()
     await trio.testing.wait_all_tasks_blocked()
     assert rig.outcomes == [ErrorKind.LEADER_CHANGED.message]
@@ -210,7 +202,7 @@ async def test_a_round_without_a_leader_asks_the_one_that_comes_at_once(
     elect(rig, OTHER, 2)
     await trio.testing.wait_all_tasks_blocked()
     first, second = rig.core.asked
-    await rig.answer(0, first)
+    assert first != second
     assert rig.outcomes == []
     await rig.answer(0, second)
     assert rig.outcomes == ["may read"]
@@ -248,5 +240,5 @@ async def test_reads_that_take_long_leave_others_their_turn(nursery: trio.Nurser
     while sum(served) < 40:
         await wait_all_tasks_blocked()
         served.append(0)
-        rig.reads.take([ReadState(0, rig.core.asked[-1])])
+        rig.reads.confirm([ReadState(0, rig.core.asked[-1])])
     assert served == [8] * 5

@@ -154,38 +154,8 @@ class Node:
             return False
         if message.type is MessageType.SNAP and not self._plan.snapshots_overtake and self._is_applying():
             return False
-        if self._ready is not None or self._save_delay_max or not self._step_directly(message):
-            self._attempt(self.raw.step, message)
+        self._attempt(self.raw.step, message)
         return True
-
-    def _step_directly(self, message: Message) -> bool:
-        """Do all that a message asks for at once, as a driver with a quick disk does; false if it asks for more."""
-        assert self.raw is not None
-        ready = self.raw.step_directly(message)
-        if ready is not None:
-            self._world.count("appended directly" if ready.must_sync else "acknowledged directly")
-            self._do_directly(ready)
-        return ready is not None
-
-    def _propose_directly(self, data: bytes) -> bool:
-        """As `_step_directly`, for a proposal."""
-        assert self.raw is not None
-        ready = self.raw.propose_directly(data)
-        if ready is not None:
-            self._world.count("proposed directly")
-            self._do_directly(ready)
-        return ready is not None
-
-    def _do_directly(self, ready: Ready) -> None:
-        self._checks.handed_out(self, ready)
-        self._send(ready.messages_now)
-        self._write(ready.hard_state, ready.entries, None)
-        if ready.must_sync:
-            self._sync()
-        self._checks.observe(self)
-        self._send(ready.messages_after_save)
-        self._apply(ready.committed_entries)
-        self._checks.observe(self)
 
     def _is_applying(self) -> bool:
         """True if entries were handed out and are not applied yet."""
@@ -195,8 +165,7 @@ class Node:
         """Call a method of the core by its name: a proposal, a transfer, a campaign."""
         if self.raw is None or self._world.now < self.paused_until:
             return
-        if wish != "propose" or self._save_delay_max or not self._propose_directly(*arguments):
-            self._attempt(getattr(self.raw, wish), *arguments)
+        self._attempt(getattr(self.raw, wish), *arguments)
 
     def read(self) -> None:
         """Ask for a read index."""
@@ -233,11 +202,6 @@ class Node:
         """Begin what can be begun."""
         self._checks.observe(self)
         while self.raw is not None and self._ready is None and self.raw.has_ready():
-            if not self._save_delay_max and (taken := self.raw.take_messages()) is not None:
-                self._world.count("messages alone")
-                messages, read_states = taken
-                self._do_directly(Ready(None, None, read_states, (), None, (), messages, (), must_sync=False))
-                continue
             ready = self.raw.ready()
             self._checks.handed_out(self, ready)
             if self.asynchronous:

@@ -19,6 +19,7 @@ from trioetcd.cli.production.names import resolve
 from trioetcd.cli.production.processors import is_processor_scarce
 from trioetcd.cli.production.profiler import Profiler
 from trioetcd.cli.production.tcp import TcpDialer, TcpNetwork
+from trioetcd.cli.production.wal_thread import open_wal_thread
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
@@ -27,7 +28,7 @@ from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.unsynced_filesystem import UnsyncedFileSystem
 
 THREADS_MAX: Final = 8
-"""Threads for blocking work. Syncs of the log come one at a time; the rest is rare and long."""
+"""Threads for blocking work other than WAL writes."""
 
 
 def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
@@ -53,6 +54,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         wall_seconds=time.time,
         stopwatch=time.perf_counter,
         run_blocking=run_blocking,
+        open_wal_thread=open_wal_thread,
         read_file=Path.read_bytes,
         log=log,
         resolve=resolve,

@@ -13,27 +13,23 @@ from typing import Final, NamedTuple
 
 import trio
 
-from trioetcd.node.consensus.disk import RunBlocking
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
+from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
+from trioetcd.node.environment import RunBlocking
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Signal
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.turns import run_slices
 from trioetcd.raft import RawNode, decode_conf_change_entry
 from trioetcd.raft.types import NO_NODE, NORMAL, ConfChange, ConfChangeType, Entry, SnapshotMetadata, make
-from trioetcd.storage.machine import Committed, StateMachine, already_durable
-from trioetcd.storage.mvcc.scan import Scanned
+from trioetcd.storage.machine import Committed, StateMachine
 
 SLICE_ENTRIES_MAX: Final = 256
 SLICE_BYTES_MAX: Final = 256 << 10
 """Limits of what is applied before other tasks get a turn: an entry may hold a thousand requests, and a log is replayed
 as fast as it can be read. This is some thousands of small requests, tens of milliseconds."""
-
-GROUP_ENTRIES: Final = 4
-_GROUPED_BYTES_MAX: Final = 4096
-"""A follower applies so many small entries as one batch, which saves it a tenth of the instructions of a lone put."""
 
 SLOW_SECONDS: Final = 0.1
 """The time from which an apply counts as slow (etcd's `--experimental-warning-apply-duration`)."""
@@ -62,7 +58,7 @@ class Applier:
         *,
         machine: StateMachine,
         raw_node: RawNode,
-        work: Signal,
+        wal_writer: WalWriter,
         proposals: Proposals,
         reconfiguration: Reconfiguration,
         snapshotter: Snapshotter,
@@ -77,7 +73,7 @@ class Applier:
     ) -> None:
         self._machine = machine
         self._raw_node = raw_node
-        self._work = work
+        self._wal_writer = wal_writer
         self._proposals = proposals
         self._reconfiguration = reconfiguration
         self._snapshotter = snapshotter
@@ -86,73 +82,26 @@ class Applier:
         self._note_applied = note_applied
         self._engine_lock = engine_lock
         self.write_behind = WriteBehind(
-            machine=machine, run_blocking=run_blocking, clock=clock, note_written=self._moved
+            machine=machine, run_blocking=run_blocking, clock=clock, note_written=self._publish
         )
         self._clock = clock
         self._slow = 0
         self._slow_seconds = slow_seconds or math.inf
         self._note_slow = note_slow
         self._queue: deque[Entry | SnapshotMetadata] = deque()
-        self._deferred: list[Entry] = []  # by `defer`; the queue is empty while there are any
-        self._large: Committed | None = None  # the head of the queue, where that is for `_apply_large`
         self._queued = Signal()
+        self.is_waiting_for_engine = False
         self._applied_waiters: list[tuple[int, Callable[[], None]]] = []
         self.applied_index = machine.applied.index  # <= what the driver submitted; moved only here
         self.applied_term = machine.applied.term
 
-    @property
-    def is_idle(self) -> bool:
-        """True if everything that was submitted is applied."""
-        return not self._queue and not self._deferred
-
-    def submit(self, entries: Sequence[Entry], wait_durable: Callable[[], None] = already_durable) -> None:
-        """Take committed entries, the next in order. A slice of them is applied at once when nothing is before them.
-
-        So the requests of a round are answered before the next round's sync, without a turn of the scheduler in
-        between. The rest, and entries that are not normal ones, are left to `run`. `wait_durable` is for entries not
-        yet synced: it is called once, after the slice is applied and before any result is visible.
-        """
-        if self._deferred:
-            entries, self._deferred = [*self._deferred, *entries], []
-        if not self._queue and len(entries) == 1 and (run := self._take_alone(entries[0])) is not None:
-            self._apply_now(run, len(entries[0].data), wait_durable)
-            self._moved()
-            return
-        is_next = not self._queue
+    def submit(self, entries: Sequence[Entry]) -> None:
+        """Queue the next committed entries. The core bounds their size until they are reported as applied."""
         self._queue.extend(entries)
-        if is_next and entries[0].type is NORMAL:
-            self._apply_run(wait_durable)
-            self._moved()
-        else:
-            wait_durable()
-        if self._queue:
-            self._proposals.note_unapplied(len(self._queue))
-            self._queued.set()
-
-    def defer(self, entries: Sequence[Entry]) -> None:
-        """As `submit`, when the commit of the next entry is about to follow: a small one may wait for that.
-
-        Not if a write, a linearizable read or a watcher waits here. To all else, such as a serializable read or a new
-        watch, this follower lags by some milliseconds more; by a tick if the leader falls silent (`queue_deferred`).
-        """
-        is_watched = self._machine.watch_hub.has_synced or self._machine.v2.watchers
-        is_awaited = is_watched or self._applied_waiters or self._proposals.is_any_in_flight
-        is_small = len(entries) == 1 and len(entries[0].data) <= _GROUPED_BYTES_MAX
-        if is_small and not is_awaited and not self._queue and len(self._deferred) + 1 < GROUP_ENTRIES:
-            self._deferred += entries
-        else:
-            self.submit(entries)
-
-    def queue_deferred(self) -> None:
-        """Let `run` apply what `defer` has kept."""
-        if self._deferred:
-            self._queue.extend(self._deferred)
-            self._deferred = []
-            self._queued.set()
+        self._queued.set()
 
     def install(self, metadata: SnapshotMetadata) -> None:
         """Take a received snapshot, to be installed when everything before it is applied."""
-        self.queue_deferred()
         self._queue.append(metadata)
         self._queued.set()
 
@@ -174,66 +123,34 @@ class Applier:
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
         """Have `call` called once `index`, which is not applied yet, has been applied."""
         self._applied_waiters.append((index, call))
-        self.queue_deferred()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Apply until cancelled. An error of the engine ends it, and with it the member."""
+        """Apply one batch per scheduler turn until cancelled. An engine error stops the member."""
         task_status.started()
         while True:
             await self._queued.wait()
-            while self._queue:
-                head = self._queue[0]
-                if isinstance(head, SnapshotMetadata):
-                    scanned = await run_slices(self._snapshotter.scan(head))
-                    await self.write_behind.wait_written()
-                    async with self._engine_lock:  # the engine is closed for it, and no thread may be working on it
-                        self._install(head, scanned)
-                elif self._large is not None:
-                    await self._apply_large(self._large)
-                else:
-                    self._apply_slice()
-                self._proposals.note_unapplied(len(self._queue))
-                if self._queue:
-                    await trio.lowlevel.checkpoint()
+            self.is_waiting_for_engine = True
+            await self.write_behind.wait_room()
+            self.is_waiting_for_engine = False
+            if not self._queue:
+                continue
+            head = self._queue[0]
+            if isinstance(head, SnapshotMetadata):
+                await self._install(head)
+            elif head.type is NORMAL:
+                await self._apply_entries()
+            else:
+                await self._apply_conf_change(head)
+            self._publish()
+            if self._queue:
+                self._queued.set()
 
-    def _apply_slice(self) -> None:
-        """Apply the head of the queue: a run of normal entries, or one configuration change or snapshot."""
-        head = self._queue[0]
-        assert isinstance(head, Entry), "a snapshot waits for the engine's lock"
-        if head.type is NORMAL:
-            self._apply_run()
-        else:
-            self._queue.popleft()
-            self._apply_conf_change(head)
-        self._moved()
-
-    async def _apply_large(self, entry: Committed) -> None:
-        """Apply an entry that deletes very many keys; `write_behind` has the rest of the work."""
-        await self.write_behind.wait_room()
-        started = self._clock()
-        for _ in self._machine.apply_in_slices(entry, tell=self._proposals.resolve):
-            await trio.lowlevel.checkpoint()
-        self.write_behind.begin()
-        self._large = None
-        head = self._queue.popleft()
-        assert isinstance(head, Entry), "a snapshot is not large"
-        self._note([entry], len(head.data), started)
-        self._moved()
-
-    def _take_alone(self, entry: Entry) -> list[Committed] | None:
-        """An entry that is applied at once, as a lone write is; None if it is for the queue."""
-        term, index, kind, data = entry
-        if kind is not NORMAL or not data:
-            return None
-        proposal = self._proposals.proposal_of(data)
-        return None if self._machine.is_large(proposal) else [make(Committed, (index, term, proposal))]
-
-    def _apply_run(self, wait_durable: Callable[[], None] = already_durable) -> None:
-        """Apply the run of normal entries that the queue begins with, up to a large one."""
-        queue = self._queue
-        run: list[Committed] = []
+    async def _apply_entries(self) -> None:
+        """Apply a batch of normal entries, or a single entry that deletes very many keys."""
+        queue, started = self._queue, self._clock()
+        batch: list[Committed] = []
         size_bytes = 0
-        while queue and len(run) < SLICE_ENTRIES_MAX and size_bytes < SLICE_BYTES_MAX:
+        while queue and len(batch) < SLICE_ENTRIES_MAX and size_bytes < SLICE_BYTES_MAX:
             entry = queue[0]
             if not isinstance(entry, Entry) or entry.type is not NORMAL:
                 break
@@ -241,21 +158,23 @@ class Applier:
             proposal = self._proposals.proposal_of(data) if data else None
             committed = make(Committed, (index, term, proposal))
             if proposal is not None and self._machine.is_large(proposal):
-                if not run:
-                    self._large = committed
-                break
+                if batch:
+                    break
+                await self._apply_large(committed, len(data))
+                return
             queue.popleft()
             size_bytes += len(data)
-            run.append(committed)
-        if run:
-            self._apply_now(run, size_bytes, wait_durable)
-        else:
-            wait_durable()
+            batch.append(committed)
+        self._machine.apply(batch, self._proposals.resolve)
+        self._note(batch, size_bytes, started)
 
-    def _apply_now(self, run: Sequence[Committed], size_bytes: int, wait_durable: Callable[[], None]) -> None:
+    async def _apply_large(self, entry: Committed, size_bytes: int) -> None:
         started = self._clock()
-        self._machine.apply(run, self._proposals.resolve, wait_durable)
-        self._note(run, size_bytes, started)
+        for _ in self._machine.apply_in_slices(entry, tell=self._proposals.resolve):
+            await trio.lowlevel.checkpoint()
+        self.write_behind.begin()
+        self._queue.popleft()
+        self._note([entry], size_bytes, started)
 
     def _note(self, run: Sequence[Committed], size_bytes: int, started: float) -> None:
         """Tell of entries that were applied, and of the time that took if it was long."""
@@ -264,7 +183,9 @@ class Applier:
             self._note_slow(seconds, run)
         self._note_applied(run, size_bytes)
 
-    def _apply_conf_change(self, entry: Entry) -> None:
+    async def _apply_conf_change(self, entry: Entry) -> None:
+        await self._wal_writer.wait_commit_durable(entry.index)
+        self._queue.popleft()
         change = decode_conf_change_entry(entry)
         refusal = self._machine.members.check(change)
         # The core has to hear of a refused change too, here without a member, before it accepts the next one.
@@ -272,18 +193,19 @@ class Applier:
         outcome = self._machine.apply_conf_change(
             index=entry.index, term=entry.term, change=change, conf_state=conf_state, refusal=refusal
         )
-        self._work.set()  # the core may have something to send in the new configuration
         self._membership.changed()
         self._reconfiguration.applied(outcome)
 
-    def _install(self, metadata: SnapshotMetadata, scanned: Scanned) -> None:
-        self._snapshotter.install(metadata, scanned)
+    async def _install(self, metadata: SnapshotMetadata) -> None:
+        scanned = await run_slices(self._snapshotter.scan(metadata))
+        await self.write_behind.wait_written()
+        async with self._engine_lock:  # installing closes the engine, so no thread may be using it
+            self._snapshotter.install(metadata, scanned)
         self._queue.popleft()
         self._membership.changed()
         self._reconfiguration.installed()
-        self._moved()
 
-    def _moved(self) -> None:
+    def _publish(self) -> None:
         """Publish the applied index, and wake or begin what waited for it: readers, a compaction, a snapshot."""
         self.applied_index, self.applied_term, _ = self._machine.applied
         if self._applied_waiters:
@@ -298,5 +220,5 @@ class Applier:
     def status(self) -> ApplierStatus:
         """Return the progress of apply."""
         position = self._machine.applied
-        queued = len(self._queue) + len(self._deferred)
+        queued = len(self._queue)
         return ApplierStatus(position.index, position.term, queued, len(self._applied_waiters), self._slow)

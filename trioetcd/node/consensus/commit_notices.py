@@ -7,6 +7,7 @@ forward proposals, whose clients wait for them, are told at once by the core.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -19,11 +20,10 @@ COMMIT_NOTICE_DELAY_SECONDS: Final = 0.002
 
 
 class CommitNotices:
-    """Has the core send commit indexes by themselves. `work` is the driver's signal that there is something to do."""
+    """Sends the commit index to followers when no append has carried it in time."""
 
-    def __init__(self, *, raw_node: RawNode, work: Signal) -> None:
+    def __init__(self, *, raw_node: RawNode) -> None:
         self._raw_node = raw_node
-        self._work = work
         self._committed = Signal()
         self._index = 0
 
@@ -32,12 +32,11 @@ class CommitNotices:
         self._index = index
         self._committed.set()
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, flush: Callable[[], None]) -> None:
         """Look after each commit whether followers have heard of it, until cancelled."""
-        task_status.started()
         while True:
             await self._committed.wait()
             index = self._index
             await trio.sleep(COMMIT_NOTICE_DELAY_SECONDS)
             if self._raw_node.send_commit(index):
-                self._work.set()
+                flush()

@@ -20,6 +20,7 @@ class Leadership:
         self.term = 0
         self.state = StateType.FOLLOWER
         self.elected_at: float | None = None  # when a leader was last learnt of
+        self.lost_at = clock()  # when the last leader was lost, or the member started
         self.changes_seen = 0
         self._clock = clock
         self._changed = trio.Event()
@@ -45,6 +46,8 @@ class Leadership:
         if lead != NO_NODE:
             self.elected_at = self._clock()
             self.changes_seen += 1
+        else:
+            self.lost_at = self._clock()
         self._changed.set()
         self._changed = trio.Event()
         return True

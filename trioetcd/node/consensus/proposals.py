@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics.durations import Histogram
-from trioetcd.node.consensus.gathering import RecentAnswers, gather
+from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import make
 from trioetcd.storage.requests import (
@@ -100,7 +100,6 @@ class Proposals:
         self._waiting_max = WAITING_REQUESTS_MAX
         self._in_flight: OrderedDict[int, Batch] = OrderedDict()
         self._failed = 0
-        self._recent = RecentAnswers()
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
         """Of each applied batch, the wait of its oldest request."""
 
@@ -136,31 +135,6 @@ class Proposals:
         """Refuse requests from now on, or take them, by the number of entries that are committed and not applied."""
         self._waiting_max = 0 if entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
 
-    @property
-    def is_any_waiting(self) -> bool:
-        """True if anything waits to be proposed."""
-        return bool(self._waiting)
-
-    @property
-    def is_any_in_flight(self) -> bool:
-        """True if anything was proposed here, and is not applied yet."""
-        return bool(self._in_flight)
-
-    @property
-    def is_burst(self) -> bool:
-        """True if more requests are to be expected than those that wait."""
-        return bool(self._waiting) and self._recent.is_burst(len(self._waiting))
-
-    @property
-    def is_burst_whole(self) -> bool:
-        """True if as many requests wait as were answered together."""
-        return len(self._waiting) >= self._recent.last_requests
-
-    @property
-    def is_answer_near(self) -> bool:
-        """True if requests wait for other members whose answer is worth polling for."""
-        return bool(self._in_flight) and self._recent.is_next_near
-
     async def gather(self) -> None:
         """Let a burst that is being read join what waits."""
         await gather(self._waiting)
@@ -185,10 +159,6 @@ class Proposals:
         batch = make(Batch, (batch_id, join_proposal(batch_id, encoded), requests, waiters, submitted_at))
         self._in_flight[batch_id] = batch
         return batch
-
-    def take_all(self) -> list[bytes]:
-        """Return the data of all entries that `take_batch` would give."""
-        return [batch.data for batch in iter(self.take_batch, None)]
 
     def _take_some(self) -> list[_Waiting]:
         """Take the first requests that are still waited for, as many as an entry holds."""
@@ -236,7 +206,6 @@ class Proposals:
         if waited > self._slow_seconds:
             for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
                 self._note_slow(waiter, submitted_at)
-        self._recent.note(seconds=waited, requests=len(results))
         for waiter, result in zip(batch.waiters, results, strict=True):
             if not waiter.is_waiting:
                 self._failed += 1

@@ -1,28 +1,34 @@
-"""Linearizable reads: one ReadIndex round serves everyone who asks while the round before it runs (thesis 6.4).
+"""Linearizable reads by ReadIndex (thesis 6.4). One round serves all reads that arrived during the previous one.
 
-A round asks the core for an index under an id of its own. A retry has a new id: an answer to an old one may have been
-given by a leader that is none any more, and taking it was how stale reads came about (etcd issue 20418).
+A reply counts if its request was issued for the current round, because all of the round's reads began before that.
+Each retry has a new ID: with a reused one, a delayed heartbeat response could confirm other reads that the leader
+queued in between (etcd issue 20418).
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.consensus.gathering import RecentAnswers, gather
+from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.parking import Parked, Signal, Waiter
-from trioetcd.raft.types import ReadState, make
+from trioetcd.raft.types import ReadState
 
 RETRY_SECONDS: Final = 0.5
 _TURN_SECONDS: Final = 0.02
-"""A thousand small reads take half of it. 500 of 900 kB took so long that the leader lost its office."""
-_READS_A_LOOK: Final = 8
+"""How long reads may run before other tasks get a turn. A thousand small reads take half of it."""
+_READS_PER_CLOCK_CHECK: Final = 8
+
+_Reads = deque[tuple[Waiter, float]]
+"""Reads with their arrival times, oldest first."""
 
 
 class ReadIndexSource(Protocol):
@@ -63,29 +69,24 @@ class ReadsStatus(NamedTuple):
 
     rounds: int
     failed: int
-    late_answers: int  # to an attempt that was given up, and asked again
+    late_answers: int  # replies that arrived after their round was confirmed or had failed
 
 
-class _Round(NamedTuple):
-    """A round that runs: whom it serves, and what was known of the leader when it began."""
-
-    served: Sequence[Waiter]
-    began_at: float
-    had_leader: bool
-    changes_seen: int
+@dataclass(slots=True)
+class _Round:
+    reads: _Reads
+    leader_changes: int | None  # `Leadership.changes_seen` at the start; None if there was no leader
+    request_ids: set[bytes] = field(default_factory=set)  # empty once the round is confirmed
+    requested_at: float = 0.0
 
 
 class LinearizableReads:
-    """Confirms that reads of the local state are linearizable.
-
-    The driver begins rounds and passes on the core's answers, so that a lone read wakes no task.
-    """
+    """Confirms that reads of the local state are linearizable."""
 
     def __init__(
         self,
         *,
         core: ReadIndexSource,
-        work: Signal,
         leadership: Leadership,
         applied: AppliedIndex,
         next_id: Callable[[], int],
@@ -94,18 +95,16 @@ class LinearizableReads:
         slow_seconds: float = math.inf,
     ) -> None:
         self._core = core
-        self._work = work
         self._leadership = leadership
         self._applied = applied
         self._next_id = next_id
         self._membership = membership
         self._timeout_seconds = timeout_seconds
         self._slow_seconds = slow_seconds
-        self._waiting: list[Waiter] = []
+        self._now = trio.lowlevel.current_clock().current_time
+        self._waiting: _Reads = deque()
+        self._due = Signal()
         self._round: _Round | None = None
-        self._expected: bytes | None = None  # the id that the core was last asked with, until it answers
-        self._asked_at = 0.0
-        self._recent = RecentAnswers()
         self._rounds = 0
         self._failed = 0
         self._late_answers = 0
@@ -132,126 +131,92 @@ class LinearizableReads:
 
     def join(self, waiter: Waiter) -> None:
         """Wake `waiter` once a read of the local state is linearizable, or fail it as `wait_linearizable` fails."""
-        self._waiting.append(waiter)
+        self._waiting.append((waiter, self._now()))
         if self._round is None:
-            self._work.set()
+            self._due.set()
 
-    @property
-    def is_due(self) -> bool:
-        """True if somebody waits for a round to begin."""
-        return self._round is None and bool(self._waiting)
-
-    @property
-    def is_burst(self) -> bool:
-        """True if a round is due, and more requests are to be expected than those that wait for it."""
-        return bool(self._waiting) and self._round is None and self._recent.is_burst(len(self._waiting))
-
-    @property
-    def is_answer_near(self) -> bool:
-        """True if a round runs whose answer is worth polling for."""
-        return self._expected is not None and self._recent.is_next_near
-
-    async def gather(self) -> None:
-        """Let a burst that is being read join the round that is due."""
-        if self._round is None:
+    async def run(self, flush: Callable[[], None]) -> None:
+        """Start rounds until cancelled. Reads have their own task so that they never wait for an fsync."""
+        while True:
+            await self._due.wait()
             await gather(self._waiting)
+            if self._waiting and self._round is None:
+                changes = self._leadership.changes_seen if self._leadership.has_leader else None
+                self._round, self._waiting = _Round(self._waiting, changes), deque()
+                self._rounds += 1
+                self._request(self._round)
+                flush()
 
-    def begin(self) -> None:
-        """Begin a round for those who wait, unless one runs."""
-        if self._waiting and self._round is None:
-            served, self._waiting = self._waiting, []
-            self._rounds += 1
-            leadership = self._leadership
-            self._ask()
-            self._round = make(_Round, (served, self._asked_at, leadership.has_leader, leadership.changes_seen))
+    def _request(self, current: _Round) -> None:
+        request_id = self._next_id().to_bytes(8, "big")
+        current.request_ids.add(request_id)
+        current.requested_at = self._now()
+        self._core.read_index(request_id)
 
-    def _ask(self) -> None:
-        self._asked_at = trio.current_time()
-        self._expected = self._next_id().to_bytes(8, "big")
-        self._core.read_index(self._expected)
-
-    def take(self, read_states: Sequence[ReadState]) -> None:
-        """Take the core's answers; only the one that the running round expects counts."""
-        for state in read_states:
-            if state.request_context != self._expected:
+    def confirm(self, read_states: Sequence[ReadState]) -> None:
+        """Handle ReadIndex replies: serve the round's reads once the index is applied."""
+        for index, request_id in read_states:
+            current = self._round
+            if current is None or request_id not in current.request_ids:
                 self._late_answers += 1
                 continue
-            self._expected = None
-            if self._applied.applied_index >= state.index:
-                self._end()
+            current.request_ids.clear()
+            if self._applied.applied_index >= index:
+                self._serve(current)
             else:
-                self._applied.when_applied(state.index, partial(self._end_of, self._round))
+                self._applied.when_applied(index, partial(self._serve, current))
 
-    def _end_of(self, confirmed: _Round | None) -> None:
-        if confirmed is self._round:  # else it failed meanwhile
-            self._end()
-
-    def _end(self) -> None:
-        """The running round is confirmed, and the state has come that far."""
-        assert self._round is not None, "an answer was expected"
-        served, began_at, _, _ = self._round
-        self._leave()
-        now = trio.current_time()
-        seconds = now - began_at
-        self._recent.note(seconds=seconds, requests=len(served))
-        if seconds > self._slow_seconds:
-            self._note_slow(served, seconds)
-        self._wake(served, now + _TURN_SECONDS)
-
-    def _wake(self, served: Sequence[Waiter], end: float) -> None:
-        """Let the waiters read; after the time `end` the rest wait for another round, so that other tasks run."""
-        for number, waiter in enumerate(served, 1):
+    def _serve(self, confirmed: _Round) -> None:
+        if confirmed is not self._round:
+            return  # it timed out
+        reads, started = confirmed.reads, self._now()
+        while reads:
+            waiter, arrived_at = reads.popleft()
+            if started - arrived_at > self._slow_seconds and waiter.is_waiting:
+                waiter.note_slow(started - arrived_at)
             waiter.wake(None)
-            if number % _READS_A_LOOK == 0 and trio.current_time() > end and number < len(served):
-                self._waiting[:0] = served[number:]
-                self._work.set()
-                return
+            if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _TURN_SECONDS:
+                self._waiting.extendleft(reversed(reads))  # the next round serves these first
+                break
+        self._end_round()
 
-    def _leave(self) -> None:
-        self._round = self._expected = None
+    def _end_round(self) -> None:
+        self._round = None
         if self._waiting:
-            self._work.set()
+            self._due.set()
 
     def note_leader(self) -> None:
-        """Another leader is known: the one that was asked does not answer any more, or must not be believed.
-
-        Called before `take` for the same round. A read that had a leader fails at once, as etcd's does, so that its
-        client asks again; one that had none goes on with the new one.
-        """
-        if self._expected is not None:
-            self._ask_again()
-
-    def _ask_again(self) -> None:
-        assert self._round is not None, "an answer was expected"
-        if self._round.had_leader and self._leadership.changes_seen != self._round.changes_seen:
-            self._fail(ErrorKind.LEADER_CHANGED)
-        else:
-            self._ask()
-            self._work.set()
+        """Handle a new leader. Reads sent to the old one fail, as in etcd; reads that had none are sent to it."""
+        current = self._round
+        if current is None or not current.request_ids:
+            return
+        if current.leader_changes in (None, self._leadership.changes_seen):
+            self._request(current)
+            return
+        self._failed += 1
+        self._end_round()
+        for waiter, _ in current.reads:
+            waiter.fail(ApiError.of(ErrorKind.LEADER_CHANGED))
 
     def tick(self) -> None:
-        """Ask again where the answer is overdue; fail a round that takes too long."""
-        if self._round is None:
+        """Time out overdue reads, and retry an unanswered request."""
+        current, now = self._round, self._now()
+        self._expire(self._waiting, now)
+        if current is None:
             return
-        now = trio.current_time()
-        if now >= self._round.began_at + self._timeout_seconds:
-            self._note_slow(self._round.served, self._timeout_seconds)
-            self._fail(ErrorKind.TIMEOUT)
-        elif self._expected is not None and now >= self._asked_at + RETRY_SECONDS:
-            self._ask_again()
+        self._expire(current.reads, now)
+        if not current.reads:
+            self._failed += 1
+            self._end_round()
+        elif current.request_ids and now >= current.requested_at + RETRY_SECONDS:
+            self._request(current)
 
-    def _note_slow(self, served: Sequence[Waiter], seconds: float) -> None:
-        for waiter in served:
+    def _expire(self, reads: _Reads, now: float) -> None:
+        while reads and reads[0][1] + self._timeout_seconds <= now:
+            waiter, _ = reads.popleft()
             if waiter.is_waiting:
-                waiter.note_slow(seconds)
-
-    def _fail(self, kind: ErrorKind) -> None:
-        assert self._round is not None, "only a round that runs can fail"
-        served = self._round.served
-        self._leave()
-        self._failed += 1
-        for waiter in served:
-            waiter.fail(ApiError.of(kind))  # one object each: raising it adds a traceback to it
+                waiter.note_slow(self._timeout_seconds)
+                waiter.fail(ApiError.of(ErrorKind.TIMEOUT))
 
     def status(self) -> ReadsStatus:
         """Counts since the start."""

@@ -19,10 +19,11 @@ from typing import Final
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.node.consensus.disk import RunBlocking
+from trioetcd.node.consensus.wal_writer import WalWriter
+from trioetcd.node.environment import RunBlocking
 from trioetcd.node.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
-from trioetcd.raft.types import HardState, Message, Snapshot, SnapshotMetadata
+from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
 from trioetcd.storage.engine.transfer import write_engine
@@ -30,7 +31,6 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.snapshots import SnapshotFiles
-from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 
 LOG_BYTES_MAX: Final = 64 << 20
 """The size of entries after which a snapshot is due even before `snapshot_count` of them: the log is held in memory.
@@ -65,15 +65,13 @@ class Snapshotter:
         *,
         engine_folder: EngineFolder,
         files: SnapshotFiles,
-        wal: WriteAheadLog,
+        wal_writer: WalWriter,
         raft_log: MemoryStorage,
         machine: StateMachine,
         snapshot_count: int,
         catchup_entries: int,
-        last_index: int,
         engine_lock: trio.Lock,
         run_blocking: RunBlocking,
-        work: Signal,
         clock: Callable[[], float],
         observe: Callable[[float], None],
         log: Logger,
@@ -81,27 +79,22 @@ class Snapshotter:
         """`observe` is told the seconds that each snapshot of this member took."""
         self._engine_folder = engine_folder
         self._files = files
-        self._wal = wal
+        self._wal_writer = wal_writer
         self._raft_log = raft_log
         self._machine = machine
         self._snapshot_count = snapshot_count
         self._catchup_entries = catchup_entries
-        self._last_index = last_index  # of the newest snapshot file
         self._log_bytes = 0  # left in memory behind that snapshot
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
-        self._work = work
         self._clock = clock
         self._observe = observe
         self._log = log
         self._wanted = Signal()
-        self._is_saving = False
-        self._saved: SnapshotMetadata | None = None  # a file that has no marker yet
 
     def begin_if_due(self) -> None:
-        """Begin with a snapshot if one is due; `take_if_due` ends it. To be called after each batch."""
-        if not self._is_saving and self.is_due:
-            self._is_saving = True
+        """Wake `run` if a snapshot is due. The applier calls this after each batch."""
+        if self.is_due:
             self._wanted.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -117,9 +110,7 @@ class Snapshotter:
             # made this superfluous. While an entry is applied in slices none is due: the next batch begins anew.
             async with self._engine_lock:
                 if self.is_due:
-                    self._saved = await self._save()
-            self._is_saving = self._saved is not None
-            self._work.set()
+                    self._record(await self._save())
 
     async def _save(self) -> SnapshotMetadata:
         """Make the engine durable as it is now, and the file that says so."""
@@ -145,27 +136,23 @@ class Snapshotter:
             or (count > 0 and self._raft_log.payload_bytes > self._log_bytes + LOG_BYTES_MAX)
         ) and self._machine.is_written
 
-    def take_if_due(self) -> None:
-        """Mark the snapshot that `run` has saved, and release the log before it. Only the driver may call it.
+    @property
+    def _last_index(self) -> int:
+        return self._raft_log.snapshot().metadata.index
 
-        The marker is synced with the next entries. Until then a start begins with the snapshot before.
-        """
-        if self._saved is None:
-            return
-        (conf_state, index, term), self._saved = self._saved, None
-        self._is_saving = False
+    def _record(self, saved: SnapshotMetadata) -> None:
+        """Mark a saved snapshot in the WAL, and release the log before it."""
+        conf_state, index, term = saved
         if index <= self._last_index:
-            return  # one from the leader is newer
-        self._wal.append_marker(WalSnapshot(index, term, conf_state))
+            return  # a newer one has arrived from the leader
+        self._wal_writer.mark_snapshot(saved)
         self._raft_log.create_snapshot(index, conf_state)
-        self._last_index = index
         self._log.info("saved snapshot", snapshot_index=index, snapshot_term=term)
         self._release_log(index)
         self._engine_folder.discard_passed(index)
 
     def _release_log(self, index: int) -> None:
         """Release old entries, but keep the last ones, so that a follower slightly behind needs no whole snapshot."""
-        self._wal.release_to(index)
         raft_log = self._raft_log
         compact_index = max(index - self._catchup_entries, raft_log.first_within(CATCHUP_BYTES_MAX, index) - 1)
         if compact_index >= raft_log.first_index():
@@ -189,13 +176,6 @@ class Snapshotter:
         self._engine_folder.discard_passed(self._machine.applied.index)
         return self._engine_folder.receive(message.snapshot.metadata.index)
 
-    def save_received(self, metadata: SnapshotMetadata, hard_state: HardState) -> None:
-        """The core took a received snapshot: record that, so that a restart finds it."""
-        self._files.save(metadata)
-        marker = WalSnapshot(metadata.index, metadata.term, metadata.conf_state)
-        self._wal.save_snapshot(marker, hard_state=hard_state)
-        self._last_index, self._log_bytes = metadata.index, 0
-
     def scan(self, metadata: SnapshotMetadata) -> Steps[Scanned]:
         """Look through a received engine, in slices, while the state of before is served."""
         with closing(self._engine_folder.open_received(metadata.index)) as engine:
@@ -213,5 +193,5 @@ class Snapshotter:
                 f"the installed engine is at index {position.index}, its snapshot at {metadata.index}: "
                 "the state and the log do not belong together"
             )
-        self._wal.release_to(metadata.index)
+        self._log_bytes = 0
         self._log.info("applied snapshot", snapshot_index=metadata.index, revision=self._machine.store.revision)

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.node.consensus.disk import RunBlocking
+from trioetcd.node.environment import RunBlocking
 from trioetcd.node.parking import Signal
 from trioetcd.storage.machine import StateMachine
 

@@ -13,6 +13,7 @@ from trioetcd.log import Logger, Throttle
 from trioetcd.node.monitoring.subjects import subject_of
 from trioetcd.storage.machine import Committed
 
+_NOTED_SYNC_SECONDS: Final = 0.02
 SLOW_SYNC_SECONDS: Final = 1.0
 """The time from which a sync is logged (etcd's). Shorter ones are only remembered, to explain slow requests."""
 
@@ -38,7 +39,8 @@ class SlowWork:
 
     def note_sync(self, seconds: float) -> None:
         """A sync of the log took so long."""
-        self._remember("log_sync", seconds)
+        if seconds > _NOTED_SYNC_SECONDS:
+            self._remember("log_sync", seconds)
         if seconds > SLOW_SYNC_SECONDS and (held_back := self._throttle.admit("sync")) is not None:
             self._log.warning(
                 "slow fdatasync",

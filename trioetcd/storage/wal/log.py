@@ -183,11 +183,6 @@ class WriteAheadLog:
         if hard_state is not None:
             self._hard_state = hard_state
 
-    def begin_sync(self) -> None:
-        """Let the disk begin to write what was appended, without waiting: `sync` takes less time then."""
-        if self._new is None:
-            self._opened.begin_writing(self._durable, self._position - self._durable)
-
     def sync(self) -> None:
         """Make all that was appended durable. A failure is final: what is on the disk is not known any more."""
         if self._failure is not None:
@@ -223,7 +218,7 @@ class WriteAheadLog:
 
     def release_to(self, index: int) -> None:
         """Release what is before the snapshot at `index`, once its marker is synced: no start needs it again."""
-        needed = segments_from(self._names, index)
+        needed = segments_from(self._names.copy(), index)  # `give_up` may run in another thread
         if needed:
             self._releasing = max(self._releasing, needed[0].sequence)
         if self.marker is self._newest_marker:
@@ -236,7 +231,7 @@ class WriteAheadLog:
         """
         excess = max(len(self._names) - max(max_files, 1), 0)
         given_up = [name for name in self._names[:excess] if name.sequence < self._released]
-        self._names = [name for name in self._names if name not in given_up]
+        del self._names[: len(given_up)]  # in place, because the WAL thread may be appending a name
         return [str(name) for name in given_up]
 
     def remove(self, names: Sequence[str]) -> None:
