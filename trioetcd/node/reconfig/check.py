@@ -64,6 +64,10 @@ class ReconfigCheck:
         if len(self._connected(voters)) - 1 < _quorum(len(staying)):
             raise ApiError.of(ErrorKind.UNHEALTHY)
 
+    @property
+    def requires_credentials(self) -> bool:
+        return self._machine.auth.enabled
+
     def may_promote(self) -> None:
         """The learner counts as started: it was asked before this whether it has the log."""
         if self._enabled:

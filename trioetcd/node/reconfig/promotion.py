@@ -1,10 +1,16 @@
-"""A learner becomes a voter: only the leader knows whether it is ready, so the leader alone proposes it."""
+"""Promotion of a learner to a voting member.
+
+Only the leader knows whether a learner has caught up, so followers forward promotions to it. A forwarded request has no
+credentials. With auth enabled, the leader therefore only checks the learner's progress, and the follower, which has
+authenticated the client, proposes the change like any other membership change.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from typing import Final
 
-from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
@@ -15,12 +21,14 @@ from trioetcd.storage.members import Member
 READY_SHARE: Final = 0.9
 """The share of the leader's log that a learner must have (etcd's readyPercent)."""
 
+_NEEDS_CREDENTIALS: Final = (
+    "etcdserver: permission denied: with auth enabled, a learner cannot be promoted through the peer port; "
+    "send the request to the leader's client URL, or to a member that runs trioetcd 0.3.0 or later"
+)
+
 
 class Promotion:
-    """Promotes learners, for this member's own clients and for other members, while this member leads.
-
-    `succeeded` counts since the start.
-    """
+    """Promotes learners. `succeeded` counts the promotions that this member proposed."""
 
     def __init__(self, *, raw_node: RawNode, reconfiguration: Reconfiguration, check: ReconfigCheck) -> None:
         self._raw_node = raw_node
@@ -28,12 +36,31 @@ class Promotion:
         self._check = check
         self.succeeded = 0
 
-    async def promote(self, member_id: int) -> tuple[Member, ...]:
-        """Make a learner a voter; the members as they are right after it.
+    async def promote_as_leader(self, member_id: int) -> tuple[Member, ...]:
+        """Promote a learner as the leader, for an authorized client, and return the new membership.
 
-        Raises `NotPrimary`, and `ApiError`: it is not ready, it would endanger the quorum, or apply refuses it.
+        Raises `NotPrimary`, or `ApiError` if the learner is behind, quorum is at risk, or apply rejects the change.
         """
         self._require_ready(member_id)
+        return await self._propose(member_id)
+
+    async def promote(self, member_id: int) -> tuple[Member, ...]:
+        """Handle a forwarded promotion. PERMISSION_DENIED is raised only after the progress check has passed."""
+        self._require_ready(member_id)
+        if self._check.requires_credentials:
+            raise ApiError(Code.PERMISSION_DENIED, _NEEDS_CREDENTIALS)
+        return await self._propose(member_id)
+
+    async def promote_as_follower(self, member_id: int, forwarded: Awaitable[tuple[Member, ...]]) -> tuple[Member, ...]:
+        """Complete an authorized client's promotion. `forwarded` is the leader's `promote`."""
+        try:
+            return await forwarded
+        except ApiError as error:
+            if error.code is not Code.PERMISSION_DENIED:
+                raise
+        return await self._propose(member_id)
+
+    async def _propose(self, member_id: int) -> tuple[Member, ...]:
         members = await self._reconfiguration.change(
             ConfChangeType.ADD_NODE, Member(member_id), admit=self._check.may_promote, is_promote=True
         )

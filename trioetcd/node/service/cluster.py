@@ -83,8 +83,8 @@ class ClusterService:
     async def member_promote(self, request: m.MemberPromoteRequest, _: CallContext) -> m.MemberPromoteResponse:
         """Make a learner a voter once it has 90 % of the leader's log; the leader is asked, since it alone knows."""
         members = await self._leader_calls.ask(
-            lambda: self._promotion.promote(request.ID),
-            lambda leader: self._forwarder.promote(leader, request.ID),
+            lambda: self._promotion.promote_as_leader(request.ID),
+            lambda leader: self._promotion.promote_as_follower(request.ID, self._forwarder.promote(leader, request.ID)),
         )
         return m.MemberPromoteResponse(header=self._headers.at(0), members=_messages(members))
 
