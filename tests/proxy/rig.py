@@ -101,7 +101,9 @@ async def raw_client(stream: trio.abc.Stream) -> AsyncIterator[RawClient]:
 
 
 @asynccontextmanager
-async def proxied(cluster: MemoryCluster, **options: Any) -> AsyncIterator[RawClient]:
+async def proxied(
+    cluster: MemoryCluster, *, max_request_bytes: int = 1_572_864, **options: Any
+) -> AsyncIterator[RawClient]:
     """Run a proxy at `PROXY_URL` and connect to it."""
     async with upstream_of(cluster, **options) as upstream, trio.open_nursery() as nursery:
         log = null_logger()
@@ -111,7 +113,7 @@ async def proxied(cluster: MemoryCluster, **options: Any) -> AsyncIterator[RawCl
                 run_proxy,
                 upstream,
                 listeners=[cluster.network.host("proxy").listen(PROXY_URL)],
-                settings=ProxySettings(cluster.members[0].config.max_request_bytes, keepalive),
+                settings=ProxySettings(max_request_bytes, keepalive),
                 registry=Registry(
                     upstream=upstream, own=Place("proxy", PROXY_URL), prefix="", lease_seconds=0, log=log
                 ),

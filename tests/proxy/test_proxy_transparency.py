@@ -156,7 +156,10 @@ async def test_progress_notifications_reach_watches_that_asked_and_were_idle(aut
 
 
 async def test_large_responses_are_fragmented_on_request(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(1, max_request_bytes=300_000) as cluster, proxied(cluster) as proxy:
+    async with (
+        MemoryCluster(1, max_request_bytes=300_000) as cluster,
+        proxied(cluster, max_request_bytes=300_000) as proxy,
+    ):
         for number in range(5):
             await ask(cluster.members[0], m.PutRequest(key=b"a%d" % number, value=bytes(250_000)))
         async with proxy.stream(create(range_end=b"b", prev_kv=True, fragment=True)) as stream:
@@ -235,6 +238,19 @@ async def test_an_oversized_token_does_not_break_the_shared_connection(autojump_
         await set_up(cluster.members[0])
         response = await http(cluster, "POST", "/v3/kv/put", [(b"Authorization", b"\xff" * 60_000)], b'{"key":"YQ=="}')
         assert b"invalid auth token" in response.body
+
+
+async def test_an_oversized_watch_fails_only_its_own_stream(autojump_clock: MockClock) -> None:
+    async with (
+        MemoryCluster(1, max_request_bytes=1000) as cluster,
+        proxied(cluster) as proxy,
+        proxy.stream(create()) as other,
+    ):
+        await other.receive()
+        with pytest.raises(EtcdError, match="larger than max"), trio.fail_after(1):
+            await proxy.call(create(bytes(600_000)))
+        await cluster.client.put("a", "1")
+        assert values(await drain(other)) == [b"1"]
 
 
 async def test_metrics_include_the_members(autojump_clock: MockClock) -> None:
