@@ -14,7 +14,7 @@ from trioetcd.api import json_encode, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.proto_wire import varint
+from trioetcd.varint import varint
 
 
 class SlicedKvs(Protocol):

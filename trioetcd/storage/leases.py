@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from types import MappingProxyType
+from itertools import chain
+from operator import attrgetter
 from typing import Final
 from zlib import crc32
 
@@ -95,10 +96,61 @@ class Lease:
         self._attached = None
 
 
+class LeaseTable(Mapping[int, Lease]):
+    """Leases by ID, in the order in which they were added.
+
+    One dict would pause the member while it rehashes millions of entries, so the table is a sequence of bounded dicts.
+    """
+
+    def __init__(self, shard_size: int = 40_000) -> None:
+        self._shard_size = shard_size
+        self._shards: list[dict[int, Lease]] = [{}]
+
+    def __len__(self) -> int:
+        return sum(map(len, self._shards))
+
+    def __iter__(self) -> Iterator[int]:
+        return chain.from_iterable(self._shards)
+
+    def __getitem__(self, lease_id: int) -> Lease:
+        lease = self.find(lease_id)
+        if lease is None:
+            raise KeyError(lease_id)
+        return lease
+
+    def values(self) -> Iterator[Lease]:  # type: ignore[override] # the inherited view would look up every ID
+        return chain.from_iterable(shard.values() for shard in self._shards)
+
+    def find(self, lease_id: int) -> Lease | None:
+        for shard in self._shards:
+            if lease_id in shard:
+                return shard[lease_id]
+        return None
+
+    def add(self, lease: Lease) -> None:
+        """Add a lease whose ID is not in the table."""
+        if len(self._shards[-1]) >= self._shard_size:
+            self._shards.append({})
+        self._shards[-1][lease.id] = lease
+
+    def remove(self, lease: Lease) -> None:
+        """Remove a lease, and merge sparse neighbors so that the number of shards follows the number of leases."""
+        shards = self._shards
+        for index, shard in enumerate(shards):
+            if shard.pop(lease.id, None) is not None:
+                for left in (index, index - 1):
+                    if (
+                        0 <= left < len(shards) - 1
+                        and len(shards[left]) + len(shards[left + 1]) <= self._shard_size // 2
+                    ):
+                        shards[left : left + 2] = [shards[left] | shards[left + 1]]
+                return
+
+
 class Leases:
     """All leases. Changed only by apply; `on_granted` and the other callbacks tell the lessor, which has the clock."""
 
-    def __init__(self, *, writes: PendingWrites, leases: dict[int, Lease], leased: Shards[Lease]) -> None:
+    def __init__(self, *, writes: PendingWrites, leases: LeaseTable, leased: Shards[Lease]) -> None:
         """Start with the leases of an engine, and the keys that are attached to them."""
         self._writes = writes
         self._leases = leases
@@ -114,16 +166,16 @@ class Leases:
         return len(self._leases)
 
     def __contains__(self, lease_id: int) -> bool:
-        return lease_id in self._leases
+        return self._leases.find(lease_id) is not None
 
     @property
-    def all(self) -> Mapping[int, Lease]:
-        """Every lease by its ID, in the order of grants (of IDs for those that were there at open)."""
-        return MappingProxyType(self._leases)
+    def all(self) -> LeaseTable:
+        """All leases, for reading only: those found at startup by ID, then the others in the order of grants."""
+        return self._leases
 
     def find(self, lease_id: int) -> Lease | None:
         """The lease, if there is one."""
-        return self._leases.get(lease_id)
+        return self._leases.find(lease_id)
 
     def keys_of(self, lease: Lease) -> Sequence[bytes]:
         """The keys that are attached to a lease, in order, without those that are deleted."""
@@ -131,7 +183,7 @@ class Leases:
 
     def check(self, lease_id: int) -> None:
         """Raise LEASE_NOT_FOUND unless the lease is there, or none is meant."""
-        if lease_id != NO_LEASE and lease_id not in self._leases:
+        if lease_id != NO_LEASE and self._leases.find(lease_id) is None:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
 
     def grant(self, lease_id: int, ttl_seconds: int) -> Lease:
@@ -140,21 +192,23 @@ class Leases:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
         if ttl_seconds > TTL_SECONDS_MAX:
             raise ApiError.of(ErrorKind.LEASE_TTL_TOO_LARGE)
-        if lease_id in self._leases:
+        if self._leases.find(lease_id) is not None:
             raise ApiError.of(ErrorKind.LEASE_EXIST)
         if ttl_seconds == self._last_ttl_seconds:  # the same object: mostly all leases have one TTL, of 32 bytes
             ttl_seconds = self._last_ttl_seconds
         self._last_ttl_seconds = ttl_seconds
-        lease = self._leases[lease_id] = Lease(lease_id, ttl_seconds)
+        lease = Lease(lease_id, ttl_seconds)
+        self._leases.add(lease)
         self._store(lease)
         self.on_granted(lease)
         return lease
 
     def revoke(self, lease_id: int) -> Sequence[bytes]:
         """Drop a lease and return its keys, in order, which the caller deletes in one revision."""
-        lease = self._leases.pop(lease_id, None)
+        lease = self._leases.find(lease_id)
         if lease is None:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
+        self._leases.remove(lease)
         self._writes.delete(id_key(LEASE_PREFIX, lease_id))
         self.on_revoked(lease)
         keys = self.keys_of(lease)
@@ -170,7 +224,7 @@ class Leases:
     def checkpoint(self, checkpoints: Iterable[m.LeaseCheckpoint]) -> None:
         """Record the remaining time of some leases; those that are gone by now are skipped."""
         for one in checkpoints:
-            lease = self._leases.get(one.ID)
+            lease = self._leases.find(one.ID)
             if lease is not None:
                 lease.remaining_ttl_seconds = one.remaining_TTL
                 self._store(lease)
@@ -206,8 +260,8 @@ class Leases:
 
     def digest_parts(self) -> list[object]:
         """The state that must be equal on all members, in an order that is too."""
-        ordered = sorted(self._leases.items())
-        return [[one.id, one.ttl_seconds, one.remaining_ttl_seconds] for _, one in ordered]
+        ordered = sorted(self._leases.values(), key=attrgetter("id"))
+        return [[one.id, one.ttl_seconds, one.remaining_ttl_seconds] for one in ordered]
 
 
 def load_leases(engine: Reader) -> Iterator[Lease]:

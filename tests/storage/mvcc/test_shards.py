@@ -9,6 +9,7 @@ from zlib import crc32
 import pytest
 
 from trioetcd.storage.engine import MemoryEngine
+from trioetcd.storage.leases import Lease, LeaseTable
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.revision import revision
@@ -46,6 +47,16 @@ def test_a_compaction_takes_its_keys_in_small_steps() -> None:
     keys = index.compactable()
     assert largest_step(lambda *_: index.compact(next(keys), 10**6)) < STEP_BYTES_MAX
     assert list(index.compactable()) == []
+
+
+def test_the_lease_table_grows_in_small_steps() -> None:
+    table = LeaseTable(shard_size=300)
+    assert largest_step(lambda number, _: table.add(Lease(number - 5, 10))) < STEP_BYTES_MAX
+    assert list(table) == list(range(-5, len(KEYS) - 5))
+    for lease in [lease for lease in table.values() if lease.id % 100]:
+        table.remove(lease)
+    assert [table[lease_id].id for lease_id in table] == list(range(0, len(KEYS), 100))
+    assert (len(table), table.find(1)) == (250, None)
 
 
 def test_keys_are_attached_in_small_steps() -> None:

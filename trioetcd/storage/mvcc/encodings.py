@@ -1,6 +1,6 @@
-"""Versions of keys as they stand in the answer to a range, made from their records without a `KeyValue`.
+"""Encodes stored records for a `RangeResponse` without building a `KeyValue`.
 
-An answer may have these in place of its versions, all for the same wire: its encoder takes them as they are.
+A response may hold these encodings in place of its key-value pairs. The codecs copy them unchanged.
 """
 
 from __future__ import annotations
@@ -11,10 +11,9 @@ from typing import Final
 
 from pybase64 import b64encode
 
-from trioetcd.api import json_encode, proto_codec
-from trioetcd.api import messages as m
+from trioetcd.api import json_encode
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
-from trioetcd.varint import BYTES, HIGHS
+from trioetcd.varint import HIGHS, varint
 
 EncodedKv = bytes
 """An encoded version: protobuf, with the tag and length that it has in a `RangeResponse`, or JSON."""
@@ -23,23 +22,20 @@ _JSON: Final = b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version
 
 
 def protobuf_of(record: bytes) -> bytes:
-    """The protobuf encoding of a version that is no tombstone: 1.0 instead of 1.6 us by way of a `KeyValue`."""
+    """Encode a record that is not a tombstone."""
     create, mod, version, lease, key_bytes = read_head(record)
     value_at = HEAD_BYTES + key_bytes
-    if create < 128 or lease or value_at == len(record):  # `mod` is not below `create`
-        return proto_codec.encode(m.RangeResponse(kvs=[decode_record(record)]))
-    encoded = b"\x0a%b%b\x10%b%b\x18%b%b\x20%b\x2a%b%b" % (
+    value = record[value_at:]
+    head = b"\x0a%b%b\x10%b\x18%b\x20%b%b" % (
         HIGHS[key_bytes],
         record[HEAD_BYTES:value_at],
-        BYTES[create & 127 | 128],
-        HIGHS[create >> 7],
-        BYTES[mod & 127 | 128],
-        HIGHS[mod >> 7],
-        HIGHS[version],
-        HIGHS[len(record) - value_at],
-        record[value_at:],
+        varint(create),
+        varint(mod),
+        varint(version),
+        value and b"\x2a" + varint(len(value)),
     )
-    return b"\x12%b%b" % (HIGHS[len(encoded)], encoded)
+    tail = b"\x30" + varint(lease % 2**64) if lease else b""
+    return b"".join((b"\x12", varint(len(head) + len(value) + len(tail)), head, value, tail))
 
 
 def json_of(record: bytes) -> bytes:

@@ -253,12 +253,12 @@ class Reader:
             return None
         if request.keys_only:
             encoding = None
-        load = store.load_record if encoding is None else store.load_encoded[encoding]
+        load = store.cache.load
         loaded: list[bytes] = []
         for rev in revs:
             if allowance.size_bytes <= 0:
                 return None
-            data = load(rev)
+            data = load(rev, encoding)
             allowance.size_bytes -= len(data)
             loaded.append(data)
         allowance.records -= len(revs)

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.leases import Lease, load_leases
+from trioetcd.storage.leases import Lease, LeaseTable, load_leases
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of
@@ -24,16 +24,16 @@ class Scanned(NamedTuple):
 
     keys: KeyIndex
     revision: int
-    leases: dict[int, Lease]
+    leases: LeaseTable
     leased: Shards[Lease]  # the lease of each key that has one
     record_bytes: int
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
     """Scan, `keys_max` keys a step; in one step, and faster, without that."""
-    leases: dict[int, Lease] = {}
+    leases = LeaseTable()
     for lease in load_leases(engine):
-        leases[lease.id] = lease
+        leases.add(lease)
         if keys_max is not None and not len(leases) % keys_max:
             yield
     leased: Shards[Lease] = empty_shards()
@@ -60,16 +60,17 @@ class _Seen:
     record_bytes = 0
 
 
-def _scan(engine: Reader, leases: dict[int, Lease], leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
+def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
     """The keys and revisions of all records. A start waits for each of them, so no function is called for one."""
     rev, number_of, read = seen.newest, int.from_bytes, read_lease
+    has_leases = bool(leases)
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
         rev = number_of(record[1:], "big")  # `revision_of_record`
         lease_id, key_bytes = read(raw)
         key = raw[HEAD_BYTES : HEAD_BYTES + key_bytes]
-        if lease_id and lease_id in leases:  # else it was revoked, and a tombstone follows
-            leased[crc32(key) % SHARDS][key] = leases[lease_id]
-        elif leases:
+        if lease_id and (lease := leases.find(lease_id)):  # else it was revoked, and a tombstone follows
+            leased[crc32(key) % SHARDS][key] = lease
+        elif has_leases:
             leased[crc32(key) % SHARDS].pop(key, None)
         seen.record_bytes += len(raw)
         yield key, rev

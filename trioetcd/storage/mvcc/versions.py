@@ -8,7 +8,7 @@ changed). Reads between them see the changes made so far. Nothing here waits or 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -16,13 +16,12 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
 from trioetcd.storage.leases import Leases
+from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT, RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
-from trioetcd.storage.mvcc.encodings import ENCODERS, EncodedKv
 from trioetcd.storage.mvcc.index import FROM_KEY
 from trioetcd.storage.mvcc.journal import KeyJournal
-from trioetcd.storage.mvcc.recent import Recent
 from trioetcd.storage.mvcc.records import (
     HEAD_BYTES,
     decode_record,
@@ -93,6 +92,7 @@ class Versions:
         counts: OpCounts,
         slice_size: SliceSize,
         scanned: Scanned,
+        cache_bytes: int = CACHE_BYTES_DEFAULT,
     ) -> None:
         self.slice_size = slice_size
         self._engine = engine
@@ -101,15 +101,10 @@ class Versions:
         self.counts = counts
         self.compaction = Compaction(engine=engine, writes=writes, counts=counts)
         self.changes: list[Change] = []  # for `take_changes`
-        self._recent = Recent(self._read)
-        self.load_record = self._recent.load
-        """Like `record`, but also adds the record to the cache."""
-        self.load_encoded: Sequence[Callable[[int], EncodedKv]] = tuple(
-            Recent(self._encoded_reader(encode)).load for encode in ENCODERS
-        )
-        """Readers by `Encoding`: as `load`, but they return the version as it is sent."""
+        self.cache: Final = RecordCache(self._read, cache_bytes)
+        self.record: Final = self.cache.peek
         self.is_watched = True
-        """True if changes are kept for watchers. To keep them takes 0.7 of the 4 us of a put."""
+        """True if changes are collected for watchers."""
         self.index = scanned.keys
         self.record_bytes = scanned.record_bytes
         """The total size of the records found at startup and written since. Compaction does not reduce it."""
@@ -145,7 +140,7 @@ class Versions:
         self.position = rev + STEP
         previous = self.index.add(key, rev)
         if previous:
-            create, _, version, previous_lease, _ = read_head(self.load_record(previous))
+            create, _, version, previous_lease, _ = read_head(self.cache.load(previous))
             if previous_lease:
                 self._leases.detach(key)
         else:
@@ -157,7 +152,7 @@ class Versions:
             self._leases.attach(lease, key)
         record = encode_record(create, main, version + 1, lease, key, value)
         self._write(rev, record)
-        self._recent.keep(rev, record)
+        self.cache.add(rev, record)
         counts = self.counts
         counts.puts += 1
         counts.put_bytes += len(key) + len(value)
@@ -268,25 +263,18 @@ class Versions:
         """Return the current version of a key."""
         return self.get_at(key, self.revision + 1)
 
-    def record(self, rev: int) -> bytes:
-        """The record of a revision of the index, without the cache."""
-        return self._recent.find(rev) or self._read(rev)
-
     def record_view(self) -> RecordView:
         """A consistent view of the records as they are now."""
         return RecordView(self._engine.view(), self._writes.pending, self.slice_size)
 
     def get_at(self, key: bytes, main: int) -> m.KeyValue | None:
         """The version that a key had at a revision that is not compacted."""
-        rev = self.index.at(key, main)
-        return self.load(rev) if rev else None
+        rev = self.index.before(key, main + 1 << MAIN_SHIFT)
+        return decode_record(self.record(rev)) if rev else None
 
     def load(self, rev: int) -> m.KeyValue:
         """The version written at a revision of the index."""
-        return decode_record(self._recent.load(rev))
-
-    def _encoded_reader(self, encode: Callable[[bytes], EncodedKv]) -> Callable[[int], EncodedKv]:
-        return lambda rev: encode(self.record(rev))
+        return decode_record(self.cache.load(rev))
 
     def _read(self, rev: int) -> bytes:
         raw = self._writes.get(record_key(rev))

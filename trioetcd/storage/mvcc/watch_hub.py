@@ -40,6 +40,10 @@ _TOLD_AT_ONCE_MAX: Final = 1_000
 _CHANGES_A_SLICE: Final = 1_000
 """As many revisions as etcd tells in one response."""
 _BYTES_A_SLICE: Final = 10 << 20
+_PREFERRED_BYTES: Final = 256 << 10
+_FEW_CHANGES: Final = 32
+"""A slice of history ends early at this size once it has this many changes, so that it stays in the CPU cache while it
+is encoded and sent. A few large values are still delivered together, which etcd's fragmentation tests expect."""
 _CHANGES_A_STEP: Final = 500
 _BYTES_A_STEP: Final = 4 << 20
 
@@ -271,7 +275,9 @@ class WatchHub:
         newest = self._store.written_revision
         for _, raw in self._store.records(max(first, 0), newest):
             kv = decode_record(raw)
-            is_full = len(kvs) >= limit or size_bytes >= _BYTES_A_SLICE
+            is_full = len(kvs) >= limit or size_bytes >= (
+                _BYTES_A_SLICE if len(kvs) < _FEW_CHANGES else _PREFERRED_BYTES
+            )
             if is_full and kv.mod_revision != kvs[-1].mod_revision:
                 return kvs, kvs[-1].mod_revision
             kvs.append(kv)

@@ -35,7 +35,7 @@ _OLDEST_EXPIRY: Final = 946_684_800_000_000_000
 _READ_ONLY: Final = frozenset({b"", *(b"/" + name for name in NAMESPACES)})
 
 
-class Place(NamedTuple):
+class NodeLocation(NamedTuple):
     """The position of a node in the tree."""
 
     parent: Directory
@@ -169,14 +169,14 @@ class V2Store(Part):
         place, file = self._compared(path, request)
         return self._write("compareAndSwap", path, place, file, request)
 
-    def _write(self, action: str, path: bytes, place: Place, before: File, request: V2Request) -> Event:
+    def _write(self, action: str, path: bytes, place: NodeLocation, before: File, request: V2Request) -> Event:
         """Write to a file that stays the same one."""
         value = before.value if request.refresh else request.value
         self.tree.put_file(place.parent, place.name, before.created, self.index + 1, request.expiration, value)
         after = self._info(path, as_node(place.parent.children[place.name]))
         return self._end(Event(action, after, self._info(path, before), request.refresh))
 
-    def _compared(self, path: bytes, request: V2Request) -> tuple[Place, File]:
+    def _compared(self, path: bytes, request: V2Request) -> tuple[NodeLocation, File]:
         """The file of a path, if it is as the request says."""
         place = self._find(path)
         file = place.node
@@ -211,11 +211,11 @@ class V2Store(Part):
         for number, (parent, name) in enumerate(self.tree.expired(now)):
             if number == _EXPIRED_A_REQUEST:
                 return
-            place = Place(parent, name, as_node(parent.children[name]))
+            place = NodeLocation(parent, name, as_node(parent.children[name]))
             self._remove("expire", parent.path + b"/" + name, place)
             self.counts["expireCount"] += 1
 
-    def _remove(self, action: str, path: bytes, place: Place) -> Event:
+    def _remove(self, action: str, path: bytes, place: NodeLocation) -> Event:
         node = place.node
         info = NodeInfo(path, isinstance(node, Directory), None, 0, 0, self.index + 1, node.created)
         event = Event(action, info, self._info(path, node))
@@ -247,8 +247,8 @@ class V2Store(Part):
         """The node of a path. Raises KEY_NOT_FOUND with the first part of it that is not there, NOT_DIR."""
         return self._find(clean(path)).node
 
-    def _find(self, path: bytes) -> Place:
-        place = Place(self.tree.root, b"", self.tree.root)
+    def _find(self, path: bytes) -> NodeLocation:
+        place = NodeLocation(self.tree.root, b"", self.tree.root)
         for name in path.split(b"/")[1:]:
             directory = place.node
             if not isinstance(directory, Directory):
@@ -256,7 +256,7 @@ class V2Store(Part):
             child = directory.children.get(name)
             if child is None:
                 raise self._refuse(V2ErrorKind.KEY_NOT_FOUND, directory.path + b"/" + name)
-            place = Place(directory, name, as_node(child))
+            place = NodeLocation(directory, name, as_node(child))
         return place
 
     def _exists(self, path: bytes) -> bool:
