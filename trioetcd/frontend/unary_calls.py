@@ -43,7 +43,7 @@ class UnaryRpc:
 
     @property
     def is_observed(self) -> bool:
-        """True if every call is looked at (`frontend/observed.py`)."""
+        """True if every call is reported to the monitor."""
         return self._monitor is not None and self._monitor.observes(self._rpc)
 
     def start_observing(self, context: CallContext) -> CallStart:
@@ -210,6 +210,47 @@ class InlineCall:
         if self.is_waiting:
             self.is_waiting = False
             self._rpc.calls.handled(Code.CANCELED)
+
+
+class ObservedCall(InlineCall):
+    """A mixin that reports each inline call to the monitor, for extensive metrics, the audit log or tracing."""
+
+    _started = (0.0, "")
+
+    def find_traceparent(self) -> bytes | None:
+        """The trace that the client says its call is a part of."""
+        raise NotImplementedError
+
+    def begin(self) -> bool:
+        """Start the call, and the clock. The monitor reads the fields of the response, so it must not be encoded."""
+        self._context = self._context._replace(encoding=None)
+        self._started = self._rpc.start_observing(self._context)
+        return super().begin()
+
+    def answer(self, response: object) -> None:
+        """Send the response, then tell of it."""
+        super().answer(response)
+        self._tell(Code.OK, response)
+
+    def refuse(self, error: ApiError) -> None:
+        """Send the error, likewise."""
+        super().refuse(error)
+        self._tell(error.code)
+
+    def abandon(self) -> None:
+        """Abandon the call, likewise."""
+        if self.is_waiting:
+            self._tell(Code.CANCELED)
+        super().abandon()
+
+    def note_slow(self, seconds: float) -> None:
+        """Do nothing: the monitor finds out by itself."""
+
+    def _tell(self, code: int, response: object = None) -> None:
+        context = self._context
+        if (traceparent := self.find_traceparent()) is not None:
+            context = context._replace(traceparent=traceparent.decode("latin-1"))
+        self._rpc.tell(self._message, context, started=self._started, code=code, response=response)
 
 
 async def _call_with_timeout(method: _Method, message: object, context: CallContext, seconds: float) -> object:

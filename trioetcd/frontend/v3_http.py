@@ -17,9 +17,8 @@ from trioetcd.frontend.heads import GRPC_JSON, JSON, Cors, Head
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout
-from trioetcd.frontend.observed import ObservedCall
 from trioetcd.frontend.refusals import message_bytes_max, message_too_large
-from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
+from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
 from trioetcd.metrics import RpcCalls
 from trioetcd.node.calls import CallContext, Later

@@ -25,9 +25,8 @@ from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT
-from trioetcd.frontend.observed import ObservedCall
 from trioetcd.frontend.refusals import deadline_exceeded, message_bytes_max
-from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
+from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.http2 import ErrorCode, Stream
 from trioetcd.metrics import RpcCalls
 from trioetcd.node.calls import CallContext, Later
