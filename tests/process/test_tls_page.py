@@ -29,7 +29,7 @@ def page(tmp_path: Path) -> Iterator[Page]:
 
 def commands(page: Page) -> list[str]:
     """Those for three members, with TLS between them and for clients."""
-    secured = [page.blocks("Clients")[0], page.blocks("Members")[0]]
+    secured = [page.blocks("Client connections")[0], page.blocks("Peer connections")[0]]
     files = " ".join(re.findall(r"--\S+-(?:file|cn) \S+|--(?:cert|key)-file \S+", " ".join(secured)))
     three = page.blocks("Three members", of="OPERATING.md")[:3]
     return [f"{command.strip()} {files}".replace("http://", "https://") for command in three]
@@ -45,7 +45,7 @@ def is_served(client: Client) -> bool:
 
 
 def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
-    page.run(page.blocks("A certificate")[0])
+    page.run(page.blocks("Creating certificates")[0])
     serving = commands(page)
     tls = Tls(ca=page.folder / "ca.pem")
     urls = [re.findall(r"--listen-client-urls (\S+)", command)[0] for command in serving]

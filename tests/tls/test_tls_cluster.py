@@ -41,8 +41,8 @@ class SecureNetwork:
         self.peers = TlsServer(replace(config, allowed_names=("member",)), endpoint="peer", log=null_logger())
         self.dialling = TlsClient(config, log=null_logger())
         self.ports: dict[str, int] = {}
-        self.shown: set[str] = set()
-        """The certificates that members showed each other."""
+        self.shown: set[bytes] = set()
+        """The subjects of the certificates that members presented. trustme makes each one unique."""
 
     def of(self, tls: TlsServer) -> _Listening:
         return _Listening(self, tls)
@@ -52,7 +52,7 @@ class SecureNetwork:
             raise ConnectionRefusedError(url)
         stream = await trio.open_tcp_stream("127.0.0.1", port)
         secure = await self.dialling.secure(stream, host="localhost")
-        self.shown.add(secure.certificate["serialNumber"])
+        self.shown.add(secure.certificate.subject)
         return secure
 
     @property
@@ -195,8 +195,8 @@ async def test_the_client_says_what_does_not_fit(network: SecureNetwork, authori
         mine = tls_of(authority)
         with trio.fail_after(25):  # none of these is tried again for 30 s
             await refused([endpoint], Tls(ca=mine.ca), "requires a client certificate, and none was sent")
-            await refused([endpoint], Tls(cert=mine.cert, key=mine.key), "the other side is not accepted")
-            await refused([endpoint], replace(mine, server_name="other"), "Hostname mismatch")
+            await refused([endpoint], Tls(cert=mine.cert, key=mine.key), "server certificate is not accepted")
+            await refused([endpoint], replace(mine, server_name="other"), "not valid for 'other'")
             await refused([f"http://{endpoint}"], None, "its URL begins with https://")
             async with connect([f"https://{endpoint}"], ssl_context=context_of(mine)) as client:
                 await client.put("by", "context")
@@ -295,7 +295,7 @@ async def test_a_member_at_a_path(authority: Authority, tmp_path: Path, scheme: 
 async def test_files_that_cannot_be_used_are_named_at_once(tmp_path: Path, authority: Authority) -> None:
     for tls, message in (
         (Tls(ca=tmp_path / "none.pem"), "ca=.*none.pem cannot be read"),
-        (Tls(cert=authority.file.path), "key=.*holds CERTIFICATE, and no private key"),
+        (Tls(cert=authority.file.path), "key=.*contains CERTIFICATE but no private key"),
     ):
         with pytest.raises(ValueError, match=message):
             async with connect(["localhost:1"], tls=tls):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import ssl
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from tests.tls.authority import Authority
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
-from trioetcd.tls.contexts import load_key_pair, server_material
+from trioetcd.tls.contexts import server_context
 from trioetcd.tls.files import BadFile, read_certificates, read_key
 from trioetcd.tls.self_signed import is_valid_at, make_self_signed
 
@@ -30,7 +29,7 @@ def pair(authority: Authority, tmp_path: Path) -> KeyPair:
 
 
 def load(pair: KeyPair) -> None:
-    load_key_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pair, Path.read_bytes)
+    server_context(TlsConfig(own=pair), protocols=["h2"], read=Path.read_bytes)
 
 
 @pytest.mark.parametrize(
@@ -78,13 +77,13 @@ def test_what_cannot_be_used_is_named_with_what_was_expected(pair: KeyPair, auth
     locked = BestAvailableEncryption(b"secret")
     assert "No such file" in refusal(certificate, None)
     assert "is empty; expected a certificate" in refusal(certificate, b" \n")
-    assert "holds no PEM block" in refusal(certificate, b"hello")
-    assert "holds EC PRIVATE KEY, and no certificate" in refusal(certificate, key.path.read_bytes())
-    assert "holds CERTIFICATE, and no private key" in refusal(key, certificate.path.read_bytes())
+    assert "contains no PEM block" in refusal(certificate, b"hello")
+    assert "contains EC PRIVATE KEY but no certificate" in refusal(certificate, key.path.read_bytes())
+    assert "contains CERTIFICATE but no private key" in refusal(key, certificate.path.read_bytes())
     assert "openssl x509 -inform DER" in refusal(certificate, parsed.public_bytes(Encoding.DER))
     assert "openssl pkey -inform DER" in refusal(key, private.private_bytes(Encoding.DER, pkcs8, NoEncryption()))
     for form in (pkcs8, PrivateFormat.TraditionalOpenSSL):
-        assert "has a password" in refusal(key, private.private_bytes(Encoding.PEM, form, locked))
+        assert "password-protected" in refusal(key, private.private_bytes(Encoding.PEM, form, locked))
     openssh = private.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
     assert "ssh-keygen" in refusal(key, openssh)
     assert "is not the key of the first certificate" in refusal(key, other.key.path.read_bytes())
@@ -97,8 +96,8 @@ def test_what_cannot_be_used_is_named_with_what_was_expected(pair: KeyPair, auth
 def test_an_authority_that_cannot_be_read(pair: KeyPair, tmp_path: Path) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     ca.path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
-    with pytest.raises(BadFile, match=re.escape(f"{ca} holds a certificate that cannot be read")):
-        server_material(TlsConfig(own=pair, trusted_ca=ca), protocols=["h2"], read=Path.read_bytes)
+    with pytest.raises(BadFile, match=re.escape(f"{ca} cannot be used: it contains a malformed certificate")):
+        server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=["h2"], read=Path.read_bytes)
 
 
 def test_a_certificate_made_here_loads_and_expires(tmp_path: Path) -> None:
@@ -108,7 +107,7 @@ def test_a_certificate_made_here_loads_and_expires(tmp_path: Path) -> None:
     pair.certificate.path.write_bytes(made.certificate)
     pair.key.path.write_bytes(made.key)
     load(pair)
-    assert read_certificates(pair.certificate, Path.read_bytes).encode() == made.certificate
+    assert read_certificates(pair.certificate, Path.read_bytes) == [made.certificate.decode()]
     assert is_valid_at(made.certificate, now.replace(year=2028, month=11))
     assert not is_valid_at(made.certificate, now.replace(year=2029))
     assert not is_valid_at(b"", now)

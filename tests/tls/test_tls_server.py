@@ -6,6 +6,7 @@ import errno
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +25,13 @@ from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.log import make_logger, null_logger
 from trioetcd.sockets import take_socket
 from trioetcd.tls.client import TlsClient, secure_as_client
-from trioetcd.tls.contexts import Reloaded
 from trioetcd.tls.files import BadFile
 from trioetcd.tls.handshake import SecureStream
 from trioetcd.tls.listener import TlsListener, open_accepted
 from trioetcd.tls.reasons import TlsFailure
+from trioetcd.tls.reloading import Reloaded
 from trioetcd.tls.server import HTTP1_OR_2, TlsServer
+from trioetcd.tls.session import StandardSession
 
 
 class Lines:
@@ -58,7 +60,7 @@ async def shake(server: TlsServer, context: ssl.SSLContext) -> SecureStream | No
 
     async def connect() -> None:
         with suppress(OSError, trio.BrokenResourceError):
-            client = await secure_as_client(take_socket(ends[0]), context, host="localhost")
+            client = await secure_as_client(take_socket(ends[0]), partial(StandardSession, context), host="localhost")
             try:
                 await client.receive_some()  # in TLS 1.3 a client hears later that it is refused
             finally:
@@ -142,7 +144,7 @@ async def test_members_come_from_where_their_certificate_says(authority: Authori
     for hosts in (["127.0.0.1"], ["10.0.0.1", "localhost"], ["a@example.org"]):
         assert not await accepts(config, client_context(authority, authority.issue(*hosts)))
     refusal = await accepts(config, client_context(authority, authority.issue("10.0.0.1")))
-    assert "is not that of 127.0.0.1" in refusal
+    assert "does not match the peer's address 127.0.0.1" in refusal
 
 
 async def test_a_certificate_with_names_that_are_none_is_refused(authority: Authority) -> None:
@@ -154,11 +156,11 @@ async def test_a_certificate_with_names_that_are_none_is_refused(authority: Auth
         TlsConfig(own=own, trusted_ca=authority.file),
         TlsConfig(own=own, trusted_ca=authority.file, checks_address=True),
     ):
-        assert "is valid for an address that is none" in await accepts(config, network)
+        assert "contains an invalid IP address" in await accepts(config, network)
         assert "cannot be read" in await accepts(config, not_text)
     for host in (b"a..example", b"a" * 64 + b".example", b"a\0b"):
         refusal = await accepts(config, client_context(authority, authority.issue_unchecked(host)))
-        assert "is not that of 127.0.0.1" in refusal
+        assert "does not match the peer's address 127.0.0.1" in refusal
 
 
 async def test_a_member_whose_certificate_names_a_network_is_not_dialled(authority: Authority) -> None:
@@ -169,10 +171,11 @@ async def test_a_member_whose_certificate_names_a_network_is_not_dialled(authori
     async with trio.open_nursery() as nursery:
 
         async def serve() -> None:
-            await (await server.secure(ends[1])).aclose()
+            with pytest.raises(ConnectionResetError):
+                await server.secure(ends[1])
 
         nursery.start_soon(serve)
-        with pytest.raises(TlsFailure, match="is valid for an address that is none"):
+        with pytest.raises(TlsFailure, match="contains an invalid IP address"):
             await client.secure(ends[0], host="localhost")
 
 
@@ -219,9 +222,11 @@ async def test_files_are_read_anew_when_they_change(authority: Authority, tmp_pa
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve)
-            client = await secure_as_client(take_socket(ends[0]), client_context(authority), host="localhost")
+            client = await TlsClient(TlsConfig(trusted_ca=authority.file), log=null_logger()).secure(
+                ends[0], host="localhost"
+            )
         await client.aclose()
-        return str(client.certificate["subject"])
+        return client.certificate.common_name
 
     assert "first" in await shown()
     before = own.key.path.read_bytes()
@@ -313,10 +318,10 @@ async def test_http_in_clear_text_is_told_so(authority: Authority) -> None:
 async def test_a_handshake_has_a_deadline(authority: Authority, autojump_clock: trio.testing.MockClock) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
-    with pytest.raises(OSError, match="did not end within 10 s"):
+    with pytest.raises(OSError, match="did not finish within 10 s"):
         await server.secure(accepted)
     assert trio.current_time() >= 10
-    assert "did not end within 10 s" in lines.text
+    assert "did not finish within 10 s" in lines.text
     assert await client.receive_some() == b""
     await client.aclose()
 
@@ -328,7 +333,7 @@ async def test_where_http_and_https_share_a_port_the_first_byte_has_a_deadline(
     theirs, ours = await connected()
     async with theirs, ours, (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] as below:
         listener = TlsListener(below, server, takes_clear=True)
-        with pytest.raises(TimeoutError, match="nothing came in 10 s"):
+        with pytest.raises(TimeoutError, match="sent nothing within 10 s"):
             await open_accepted(ours, listener=listener)
 
 
@@ -339,3 +344,55 @@ async def test_who_connects_and_leaves_is_not_worth_a_warning(authority: Authori
     with pytest.raises(OSError, match="closed"):
         await server.secure(accepted)
     assert lines.text == ""
+
+
+async def test_every_crl_in_a_file_counts(authority: Authority, tmp_path: Path) -> None:
+    clients = [authority.issue("a@example.org", name=name) for name in ("first", "second", "valid")]
+    content = b"".join(revocation_list(one.certificate.path).public_bytes(Encoding.PEM) for one in clients[:2])
+    revoked = NamedFile("--peer-crl-file", tmp_path / "crl")
+    revoked.path.write_bytes(b"\xef\xbb\xbf" + content.replace(b"\n", b"\r\n"))
+    config = TlsConfig(own=authority.issue("localhost"), trusted_ca=authority.file, revoked=revoked)
+    logged = [await accepts(config, client_context(authority, one)) for one in clients]
+    assert ["revoked" in text for text in logged] == [True, True, False]
+    revoked.path.write_bytes(content[:-40])
+    with pytest.raises(BadFile, match="CRL"):
+        serving(config)
+
+
+@pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
+@pytest.mark.parametrize("verifies", [True, False])
+async def test_sessions_are_never_resumed(authority: Authority, version: Any, verifies: bool) -> None:
+    """A resumed session skips verification, so a certificate would keep working after it expired."""
+    own = authority.issue("localhost")
+    server, _ = serving(TlsConfig(own=own, trusted_ca=authority.file if verifies else None, max_version=version))
+    context = client_context(authority, own)
+
+    async def serve(stream: trio.SocketStream) -> None:
+        async with await server.secure(stream) as secure:
+            await secure.send_all(b"x")
+            await secure.receive_some()
+
+    session = None
+    for _ in range(2):
+        ours, theirs = await connected()
+        async with trio.open_nursery() as nursery, trio.SSLStream(ours, context, server_hostname="localhost") as client:
+            nursery.start_soon(serve, theirs)
+            if session is not None:
+                client.session = session
+            assert await client.receive_some() == b"x"
+            assert not client.session_reused
+            session = client.session
+
+
+@pytest.mark.parametrize(
+    ("offered", "selected"), [(["http/1.1", "h2"], "h2"), (["http/1.1"], "http/1.1"), (["other"], None), ([], None)]
+)
+async def test_alpn_prefers_http2(authority: Authority, offered: list[str], selected: str | None) -> None:
+    server, _ = serving(TlsConfig(own=authority.issue("localhost")))
+    context = client_context(authority)
+    context.set_alpn_protocols(offered)
+    ours, theirs = await connected()
+    async with ours, trio.open_nursery() as nursery:
+        nursery.start_soon(trio.SSLStream(ours, context, server_hostname="localhost").do_handshake)
+        async with await server.secure(theirs, protocols=HTTP1_OR_2) as stream:
+            assert stream.protocol == selected

@@ -11,30 +11,36 @@ import trio
 import trio.testing
 
 from tests.tls.authority import Authority, connected
+from trioetcd.client import Tls
+from trioetcd.client.secure import SecureConnector
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import null_logger
-from trioetcd.sockets import EpollReader
-from trioetcd.tls.client import TlsClient
+from trioetcd.sockets import EpollReader, take_socket
 from trioetcd.tls.handshake import SecureStream
+from trioetcd.tls.reasons import TlsFailure
 from trioetcd.tls.server import TlsServer
 
 
-async def secure_pair(
-    authority: Authority, *, reader: EpollReader | None = None, **server: object
-) -> tuple[SecureStream, SecureStream]:
-    """Client and server, after their handshake."""
-    own = authority.issue("localhost")
-    listening = TlsServer(TlsConfig(own=own, **server), endpoint="client", log=null_logger())
-    dialling = TlsClient(TlsConfig(trusted_ca=authority.file), log=null_logger())
+@pytest.fixture(params=["files", "SSLContext"])
+def connector(request: pytest.FixtureRequest, authority: Authority) -> SecureConnector:
+    ca = authority.file.path
+    return SecureConnector(
+        Tls(ca=ca) if request.param == "files" else ssl.create_default_context(cafile=ca), has_grpc=False
+    )
+
+
+async def secure_pair(authority: Authority, connector: SecureConnector) -> tuple[SecureStream, SecureStream]:
+    """Return the client's and the server's stream."""
+    listening = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     ends = await connected()
     streams = []
     async with trio.open_nursery() as nursery:
 
         async def serve() -> None:
-            streams.append(await listening.secure(ends[1], reader=reader))
+            streams.append(await listening.secure(ends[1]))
 
         nursery.start_soon(serve)
-        client = await dialling.secure(ends[0], host="localhost")
+        client = await connector.secure(take_socket(ends[0]), "localhost")
     return client, streams[0]
 
 
@@ -48,8 +54,10 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
 
 
 @pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
-async def test_what_is_sent_arrives_though_the_socket_is_full(authority: Authority, size: int) -> None:
-    client, server = await secure_pair(authority)
+async def test_what_is_sent_arrives_though_the_socket_is_full(
+    authority: Authority, size: int, connector: SecureConnector
+) -> None:
+    client, server = await secure_pair(authority, connector)
     data = random.Random(size).randbytes(size)
     for sender, receiver in ((client, server), (server, client)):
         sender._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)  # there is no public way to its socket
@@ -62,8 +70,10 @@ async def test_what_is_sent_arrives_though_the_socket_is_full(authority: Authori
     await server.aclose()
 
 
-async def test_a_send_that_does_not_wait_takes_what_fits_and_goes_on_where_it_was(authority: Authority) -> None:
-    client, server = await secure_pair(authority)
+async def test_a_send_that_does_not_wait_takes_what_fits_and_goes_on_where_it_was(
+    authority: Authority, connector: SecureConnector
+) -> None:
+    client, server = await secure_pair(authority, connector)
     data = random.Random(7).randbytes(6_000_000)
     sent = 0
     while taken := client.send_nowait(data[sent : sent + 50_000]):
@@ -83,8 +93,8 @@ async def test_a_send_that_does_not_wait_takes_what_fits_and_goes_on_where_it_wa
     await server.aclose()
 
 
-async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority) -> None:
-    client, server = await secure_pair(authority)
+async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
     while client.send_nowait(b"x" * 10_000):
         pass
     # The rest of a record has to leave before; then the socket is still full.
@@ -93,8 +103,8 @@ async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority)
     await server.aclose()
 
 
-async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority) -> None:
-    client, server = await secure_pair(authority)
+async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
     await client.send_all(b"PRI * and the rest")
     assert await server.peek(4) == b"PRI "
     assert await server.peek(4) == b"PRI "
@@ -103,8 +113,8 @@ async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority
     await server.aclose()
 
 
-async def test_an_end_without_a_goodbye_is_an_end(authority: Authority) -> None:
-    client, server = await secure_pair(authority)
+async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
     await client.send_all(b"last words")
     client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # past TLS, as a client that just ends
     assert await server.receive_some() == b"last words"
@@ -113,8 +123,8 @@ async def test_an_end_without_a_goodbye_is_an_end(authority: Authority) -> None:
     await client.aclose()
 
 
-async def test_one_side_ends_and_still_reads(authority: Authority) -> None:
-    client, server = await secure_pair(authority)
+async def test_one_side_ends_and_still_reads(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
     await client.send_all(b"x" * 20_000)
     assert await server.receive_some(5) == b"x" * 5  # the rest was received with it, and is not lost
     await server.send_eof()
@@ -161,3 +171,13 @@ async def test_what_comes_with_the_end_of_the_handshake_is_read(authority: Autho
         await client.aclose()
         nursery.cancel_scope.cancel()
     reader.close()
+
+
+async def test_a_corrupt_record_fails_both_sides(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    async with client, server:
+        socket.socket.send(client._sock, b"\x17\x03\x03\x00\x20" + bytes(32))  # bypasses encryption
+        for stream in (server, client):
+            with pytest.raises(trio.BrokenResourceError) as broken:
+                await stream.receive_some()
+            assert isinstance(broken.value.__cause__, TlsFailure)

@@ -96,7 +96,7 @@ def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
             return LeanSocketStream(sock)
         nonlocal connector
         connector = connector or make_connector()  # to load whom the system trusts takes a while
-        return await connector.secure(sock, endpoint)
+        return await connector.secure(sock, "localhost" if endpoint.is_path else endpoint.host)
 
     return open_stream
 

@@ -1,4 +1,4 @@
-"""Certificates of the client, for https endpoints."""
+"""The client's TLS options."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from os import PathLike
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tls:
-    """Files in PEM: `ca` verifies the servers' certificates, `cert` and `key` are shown to servers that ask for them.
+    """Paths of PEM files: `ca` verifies servers, and `cert` and `key` authenticate the client.
 
-    Without `ca`, the system's trusted certificates are used; without `key`, the key is read from the file of `cert`.
-    `server_name` is expected in the servers' certificates in place of the endpoint's host. Files are read again when
-    they change; while the new ones cannot be used, the last good ones stay in use.
+    Without `ca`, the system's CAs are trusted. Without `key`, the key is read from the `cert` file. If `server_name` is
+    set, server certificates must be valid for it instead of the endpoint's host. The files are reloaded when they
+    change; if the new ones cannot be used, the previous ones stay in effect.
     """
 
     ca: str | PathLike[str] | None = None

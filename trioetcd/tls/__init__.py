@@ -1,13 +1,12 @@
-"""TLS on sockets, for both sides, with nearly the same code path as clear text.
+"""TLS for listeners, peer connections and the client library.
 
-    server.TlsServer          for listeners: handshakes, and who may connect
-    listener.TlsListener      how a network hands out both a listener and its `TlsServer`
-    client.TlsClient          for a member that dials others
-    handshake.SecureStream    what both make: a `LeanSocketStream`, read and answered inline like one in clear text
-    files.BadFile             a file of certificates that cannot be used, and why
-    reasons.TlsFailure        a connection that could not be secured, and why
+    server, listener, client    secure a connection and apply etcd's rules on who may connect
+    handshake, secure_socket    socket I/O: TLS replaces the socket, so requests take the same path as in plaintext
+    session, openssl            the protocol state of a connection, without I/O
+    contexts, files             configuration, loaded from files and reloaded when they change
+    verification                certificate chains, by Go's rules
+    certificate, names          the fields of a certificate; host name and peer address checks
 
-The client library needs `TlsFailure` alone as long as it speaks clear text, so nothing is imported here.
-
-Files are read again when they change; open connections keep what they have.
+Connections use pyOpenSSL, because the standard `ssl` module has no verification callback and so cannot accept the
+certificates that etcd accepts. pyOpenSSL is slow to import, so `contexts` is imported only when TLS is configured.
 """

@@ -1,30 +1,31 @@
-"""The client's side: connections to other members, and those of the library."""
+"""The client side of TLS, for peer connections and the client library."""
 
 from __future__ import annotations
 
 import socket
-import ssl
-from collections.abc import Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import trio
 
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger
 from trioetcd.sockets import take_socket
-from trioetcd.tls.contexts import Reloaded, client_context
 from trioetcd.tls.files import BadFile, ReadFile
 from trioetcd.tls.handshake import Handshake, SecureStream
-from trioetcd.tls.names import Names
+from trioetcd.tls.names import allowlist_violation
 from trioetcd.tls.reasons import TlsFailure
+from trioetcd.tls.reloading import Reloaded
+from trioetcd.tls.session import Session
 
 
 class TlsClient:
-    """Makes secure streams of connections to other members."""
+    """Secures outgoing connections to members."""
 
     def __init__(self, config: TlsConfig, *, log: Logger, read: ReadFile = Path.read_bytes) -> None:
         """Raises `BadFile`."""
+        from trioetcd.tls.contexts import client_context  # noqa: PLC0415 # pyOpenSSL is slow to import
+
         self._config = config
         self._log = log
         pair = config.dialling or config.own or ()
@@ -32,38 +33,21 @@ class TlsClient:
         self._context = Reloaded(files, lambda: client_context(config, read=read), note_failure=self._note_bad_file)
 
     async def secure(self, stream: trio.SocketStream, *, host: str) -> SecureStream:
-        """Shake hands with a member that was dialled as `host`. Raises `OSError`; the connection is closed then."""
-        secure = await secure_as_client(take_socket(stream), self._context.current(), host=host)
-        try:
-            self._check_names(secure.certificate, host)
-        except TlsFailure:
+        """Run the handshake with the member `host`. On failure, closes the connection and raises `OSError`."""
+        secure = await secure_as_client(take_socket(stream), self._context.current().connect, host=host)
+        if violation := allowlist_violation(secure.certificate, self._config):
             await trio.aclose_forcefully(secure)
-            raise
+            raise TlsFailure(f"the certificate of {host} is not allowed for a member: {violation}")
         return secure
 
-    def _check_names(self, certificate: Mapping[str, Any], host: str) -> None:
-        config = self._config
-        if not config.allowed_names and not config.allowed_hostnames:
-            return
-        names = Names.of(certificate)
-        if names.common_name not in config.allowed_names and not any(
-            names.is_valid_for(allowed) for allowed in config.allowed_hostnames
-        ):
-            expected = " or ".join(config.allowed_names or config.allowed_hostnames)
-            raise TlsFailure(f"the certificate of {host} is not one of a member: {names}; expected {expected}")
-
     def _note_bad_file(self, error: BadFile) -> None:
-        self._log.warning(
-            "certificates for peers have changed and cannot be used; the last ones go on", error=str(error)
-        )
+        self._log.warning("failed to reload peer TLS files; keeping the previous ones", error=str(error))
 
 
-async def secure_as_client(sock: socket.socket, context: ssl.SSLContext, *, host: str) -> SecureStream:
-    """Shake hands on a non-blocking socket that was connected to `host`; there is no deadline here.
+async def secure_as_client(sock: socket.socket, new_session: Callable[[str], Session], *, host: str) -> SecureStream:
+    """Run the handshake on a non-blocking socket that is connected to `host`. The caller sets the deadline.
 
-    Raises `OSError` that says why it failed; the connection is closed then.
+    On failure, closes the socket and raises `OSError`.
     """
-    try:
-        return SecureStream(await Handshake(sock, context, server_name=host).run())
-    finally:
-        sock.close()  # of no effect once another object has taken over
+    with sock:  # closing has no effect once `SecureSocket` owns the descriptor
+        return SecureStream(await Handshake(sock, new_session(host)).run(is_server=False))

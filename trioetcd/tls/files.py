@@ -1,8 +1,7 @@
-"""Files of certificates and keys, as people save them, and what is wrong with those that cannot be used.
+"""Reads certificates, keys and CRLs from PEM files.
 
-PEM is expected, as etcd expects it. Harmless: a byte order mark, UTF-16 (a redirect in PowerShell writes both), CRLF,
-text between the blocks, several certificates, a key and certificates in one file in any order. Anything else is refused
-with the file's name, what it holds and the command that makes of it what was expected.
+A byte order mark, UTF-16 (which PowerShell redirection writes), CRLF, text between blocks, and a key and certificates
+in one file are all accepted. Errors name the file, its content and, where possible, the command that converts it.
 """
 
 from __future__ import annotations
@@ -21,56 +20,59 @@ ReadFile = Callable[[Path], bytes]
 _BLOCK: Final = re.compile(r"-----BEGIN ([^\r\n-]+)-----(.*?)-----END \1-----", re.DOTALL)
 _CERTIFICATE: Final = "CERTIFICATE"
 _KEY: Final = "PRIVATE KEY"
+_BEGIN_CRL: Final = "-----BEGIN X509 CRL-----"
 _DER_SEQUENCE: Final = 0x30
 
 
 class BadFile(ConfigError, ValueError):
-    """A file that cannot be used: one line with its name, what is wrong, and what was expected."""
+    """A certificate, key or CRL file cannot be used. The message names the file and the problem."""
 
 
-def read_certificates(file: NamedFile, read: ReadFile) -> str:
-    """The certificates of a file, one PEM block after the other. Raises `BadFile` if there are none."""
+def read_certificates(file: NamedFile, read: ReadFile) -> list[str]:
+    """Return the PEM block of each certificate in the file. Raises `BadFile` if there are none."""
     blocks = _blocks(file, read, expected="a certificate", converter="openssl x509 -inform DER")
     found = [block for label, block in blocks if label == _CERTIFICATE]
     if not found:
-        raise BadFile(f"{file} holds {_names(blocks)}, and no certificate; expected a PEM block BEGIN {_CERTIFICATE}")
-    return "\n".join(found) + "\n"
+        raise BadFile(f"{file} contains {_names(blocks)} but no certificate; expected a PEM block BEGIN {_CERTIFICATE}")
+    return [block + "\n" for block in found]
 
 
 def read_key(file: NamedFile, read: ReadFile) -> str:
-    """The private key of a file, as a PEM block. Raises `BadFile` for none, or one that has a password."""
+    """Return the PEM block of the private key. Raises `BadFile` if it is missing or encrypted."""
     blocks = _blocks(file, read, expected="a private key", converter="openssl pkey -inform DER")
     found = [(label, block) for label, block in blocks if label.endswith(_KEY)]
     if not found:
-        raise BadFile(f"{file} holds {_names(blocks)}, and no private key; expected a PEM block BEGIN {_KEY}")
+        raise BadFile(f"{file} contains {_names(blocks)} but no private key; expected a PEM block BEGIN {_KEY}")
     label, block = found[0]
     if label.startswith("ENCRYPTED") or "Proc-Type: 4,ENCRYPTED" in block:
         raise BadFile(
-            f"{file} holds a key that has a password, which nobody is there to type; "
-            f"expected one without: openssl pkey -in {file.path} -out NEW.key"
+            f"{file} contains a password-protected key; "
+            f"expected an unencrypted key: openssl pkey -in {file.path} -out NEW.key"
         )
     if label.startswith("OPENSSH"):
-        raise BadFile(f"{file} holds a key of OpenSSH; expected one in PEM: ssh-keygen -p -m PEM -f {file.path}")
+        raise BadFile(f"{file} contains an OpenSSH key; expected PEM: ssh-keygen -p -m PEM -f {file.path}")
     return block + "\n"
 
 
 def read_revoked(file: NamedFile, read: ReadFile) -> frozenset[int]:
-    """The serial numbers that a revocation list names; PEM and DER, as etcd takes both. Raises `BadFile`."""
-    from cryptography import x509  # noqa: PLC0415 # it loads for 50 ms, and few have such a list
+    """Return the serial numbers revoked by one DER CRL or by any number of PEM CRLs. Raises `BadFile`."""
+    from cryptography import x509  # noqa: PLC0415 # slow to import, and not needed without TLS
 
     content = _read(file, read)
+    is_der = content[:1] == bytes([_DER_SEQUENCE])
+    # Splitting at BEGIN lines makes a truncated block an error. Skipping it would admit revoked certificates.
+    blocks = [] if is_der else _text(file, content).split(_BEGIN_CRL)[1:]
+    if not is_der and not blocks:
+        raise BadFile(f"{file} contains no CRL; expected DER or a PEM block BEGIN X509 CRL")
     try:
-        if content[:1] == bytes([_DER_SEQUENCE]):
-            revoked = x509.load_der_x509_crl(content)
-        else:
-            revoked = x509.load_pem_x509_crl(_text(file, content).encode())
-        return frozenset(certificate.serial_number for certificate in revoked)  # they are parsed here
-    except ValueError as error:
-        raise BadFile(f"{file} holds no revocation list that can be read ({error}); expected BEGIN X509 CRL") from error
+        lists = [x509.load_pem_x509_crl((_BEGIN_CRL + block).encode()) for block in blocks]
+        return frozenset(entry.serial_number for crl in lists or [x509.load_der_x509_crl(content)] for entry in crl)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise BadFile(f"{file} contains a CRL that cannot be read: {error}") from error
 
 
 def _blocks(file: NamedFile, read: ReadFile, *, expected: str, converter: str) -> list[tuple[str, str]]:
-    """Label and text of each PEM block."""
+    """Return the label and text of each PEM block."""
     content = _read(file, read)
     if content[:1] == bytes([_DER_SEQUENCE]):
         if content[4:7] == b"\x02\x01\x03":  # version 3 of a PFX, RFC 7292
@@ -78,12 +80,12 @@ def _blocks(file: NamedFile, read: ReadFile, *, expected: str, converter: str) -
         raise BadFile(f"{file} is binary (DER); expected {expected} in PEM: {converter} -in {file.path} -out NEW.pem")
     blocks = [(match[1], match[0].replace("\r", "")) for match in _BLOCK.finditer(_text(file, content))]
     if not blocks:
-        what = "is empty" if not content.strip() else "holds no PEM block"
+        what = "is empty" if not content.strip() else "contains no PEM block"
         raise BadFile(f"{file} {what}; expected {expected}, between lines such as -----BEGIN {_CERTIFICATE}-----")
     for label, block in blocks:
-        if not block.isascii():  # damage, or a lost END line and the text behind it
-            strange = next(character for character in block if not character.isascii())
-            raise BadFile(f"{file} holds {strange!r} within a PEM block {label}; expected base64 up to its END line")
+        if not block.isascii():  # corruption, or a missing END line followed by other text
+            invalid = next(character for character in block if not character.isascii())
+            raise BadFile(f"{file} contains {invalid!r} within a PEM block {label}; expected base64 up to its END line")
     return blocks
 
 
@@ -99,9 +101,9 @@ def _text(file: NamedFile, content: bytes) -> str:
     try:
         return content.removeprefix(codecs.BOM_UTF8).decode(encoding)
     except UnicodeDecodeError as error:
-        raise BadFile(f"{file} is no text ({error}); expected PEM") from error
+        raise BadFile(f"{file} is not a text file ({error}); expected PEM") from error
 
 
 def _names(blocks: list[tuple[str, str]]) -> str:
-    """A description of a file's content, for error messages."""
+    """Describe a file's content, for error messages."""
     return " and ".join(dict.fromkeys(label for label, _ in blocks))

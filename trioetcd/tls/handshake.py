@@ -1,49 +1,48 @@
-"""The handshake of TLS on a connected socket, and the secure stream that it leads to."""
+"""The TLS handshake on a connected socket, and the resulting stream."""
 
 from __future__ import annotations
 
 import socket
-import ssl
 from contextlib import suppress
 from typing import Final
 
 import trio
 
 from trioetcd.sockets import EpollReader, LeanSocketStream
-from trioetcd.tls.reasons import TlsFailure, explain
+from trioetcd.tls.reasons import TlsFailure
 from trioetcd.tls.secure_socket import SecureSocket
+from trioetcd.tls.session import Session
 
 _RECEIVE_BYTES: Final = 16_384
 _HANDSHAKE_BYTES_MAX: Final = 256 * 1024
-"""Limit for a handshake, far above what certificates need: OpenSSL takes 100 KiB of them."""
+"""Well above the 100 KiB of certificates that OpenSSL accepts."""
 
 HANDSHAKE_RECORD: Final = b"\x16"
 _LINGER_SECONDS: Final = 0.5
-"""The time that a refused client has to read the reason, before the connection is reset."""
+"""How long a rejected client has to read the alert before the connection is reset."""
 
-# Go's net/http answers so, and people read it in their terminals.
+# The same response as Go's net/http, which users recognize and search for.
 PLAIN_HTTP_ANSWER: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
 
 class SecureStream(LeanSocketStream):
-    """A connection over TLS: used, and read inline, as one in clear text.
+    """A TLS connection with the same interface as a plaintext one, including inline reads.
 
-    `protocol` is the application protocol that both sides agreed on (ALPN): "h2", "http/1.1", or None for a client
-    that names none. `user` is the common name of the client's certificate where that says who asks
-    (`--client-cert-auth`), for calls over gRPC alone: etcd's JSON gateway has a certificate of its own.
+    `protocol` is the result of ALPN: "h2", "http/1.1" or None. With `--client-cert-auth`, `user` is the common name of
+    the client certificate. As in etcd, it authenticates only gRPC calls, not requests to the JSON gateway.
     """
 
     def __init__(self, sock: SecureSocket, *, user: str | None = None, reader: EpollReader | None = None) -> None:
         super().__init__(sock, reader=reader)
-        self.protocol: Final = sock.protocol
+        self.protocol: Final = sock.session.protocol
         self.user: Final = user
-        self.certificate: Final = sock.certificate
+        self.certificate: Final = sock.session.certificate
         self._secure_socket = sock
         if reader is not None:
-            reader.more_may_be_there(self._fd)  # what came together with the end of the handshake
+            reader.more_may_be_there(self._fd)  # data may have arrived with the last handshake message
 
     def share(self, reader: EpollReader) -> None:
-        """As of any stream; what was received already counts."""
+        """Register with `reader`, which must also check for data that is already buffered."""
         super().share(reader)
         reader.more_may_be_there(self._fd)
 
@@ -55,87 +54,66 @@ class SecureStream(LeanSocketStream):
 
 
 class Handshake:
-    """One handshake on a non-blocking socket, by either side."""
+    """Runs either side of a handshake on a non-blocking socket. `cpu_lock` is held during each computation step."""
 
-    def __init__(
-        self,
-        sock: socket.socket,
-        context: ssl.SSLContext,
-        *,
-        server_name: str | None = None,
-        turns: trio.Lock | None = None,
-    ) -> None:
-        """With a `server_name` as the client, else as the server. `turns` is held while one side computes."""
+    def __init__(self, sock: socket.socket, session: Session, *, cpu_lock: trio.Lock | None = None) -> None:
         self._socket = sock
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._is_server = server_name is None
-        self._turns = turns or trio.Lock()
-        self._tls = context.wrap_bio(
-            self._incoming, self._outgoing, server_side=self._is_server, server_hostname=server_name
-        )
+        self._session = session
+        self._cpu_lock = cpu_lock or trio.Lock()
 
-    async def run(self) -> SecureSocket:
-        """Shake hands. Raises `TlsFailure` when the two do not agree, `OSError` when the connection breaks."""
-        received_bytes = 0
-        if self._is_server:
-            received_bytes += await self._receive_first()
-        while not await self._step():
-            received_bytes += await self._receive()
+    async def run(self, *, is_server: bool) -> SecureSocket:
+        """Raises `TlsFailure` if negotiation or verification fails, or another `OSError` if the connection breaks."""
+        received = await self._receive_first() if is_server else b""
+        received_bytes = len(received)
+        while not await self._step(received):
+            received = await self._receive()
+            if not received:
+                raise ConnectionResetError("the remote side closed the connection during the TLS handshake")
+            received_bytes += len(received)
             if received_bytes > _HANDSHAKE_BYTES_MAX:
-                raise TlsFailure(f"a handshake of more than {_HANDSHAKE_BYTES_MAX} bytes")
-        return SecureSocket(self._socket, self._tls, self._incoming, self._outgoing)
+                raise TlsFailure(f"the handshake exceeds the limit of {_HANDSHAKE_BYTES_MAX} bytes")
+        return SecureSocket(self._socket, self._session)
 
     async def refuse(self) -> None:
-        """Let the other side read why it is refused: with something unread, closing would reset the connection."""
+        """Give the client time to read the alert. Closing with unread data would reset the connection."""
         with trio.move_on_after(_LINGER_SECONDS), suppress(OSError):
-            await self._send()
             self._socket.shutdown(socket.SHUT_WR)
-            while await self._receive_bytes():
+            while await self._receive():
                 continue
 
-    async def _step(self) -> bool:
-        """Compute one step (about a millisecond with RSA) and send its output; True when this side is done."""
-        failure = None
-        async with self._turns:
-            try:
-                self._tls.do_handshake()
-                is_done = True
-            except ssl.SSLWantReadError:
-                is_done = False
-            except ssl.SSLError as error:
-                failure = error
-        await self._send()  # also the alert that tells the other side of a failure
-        if failure is not None:
-            raise TlsFailure(explain(failure)) from failure
+    async def _step(self, received: bytes) -> bool:
+        """Compute one step (about a millisecond with RSA) and send its output. Return True when done."""
+        try:
+            async with self._cpu_lock:
+                is_done = self._session.handshake(received)
+        except TlsFailure:
+            await self._send_error(self._session.take_output())
+            raise
+        await self._send(self._session.take_output())
         return is_done
 
-    async def _receive_first(self) -> int:
-        """Receive a client's first bytes; a client that speaks HTTP without TLS gets an answer that says so."""
-        first = await self._receive_bytes()
+    async def _receive_first(self) -> bytes:
+        first = await self._receive()
         if not first:
-            raise ConnectionAbortedError("the other side closed the connection without a word")
+            raise ConnectionAbortedError("the client closed the connection without sending anything")
         if not first.startswith(HANDSHAKE_RECORD):
             if first[:1].isalpha():
-                self._outgoing.write(PLAIN_HTTP_ANSWER)
-            raise TlsFailure("it does not speak TLS: its first bytes are no handshake")
-        return self._take(first)
+                await self._send_error(PLAIN_HTTP_ANSWER)
+            raise TlsFailure("the client does not speak TLS: its first bytes are not a handshake")
+        return first
 
-    async def _receive(self) -> int:
-        return self._take(await self._receive_bytes())
+    async def _send_error(self, output: bytes) -> None:
+        with suppress(OSError):  # a broken connection must not hide the original failure
+            await self._send(output)
 
-    def _take(self, data: bytes) -> int:
-        if not data:
-            raise ConnectionResetError("the other side closed the connection during the handshake")
-        return self._incoming.write(data)
-
-    async def _receive_bytes(self) -> bytes:
+    async def _receive(self) -> bytes:
         while True:
             await trio.lowlevel.wait_readable(self._socket)
             with suppress(BlockingIOError):
                 return self._socket.recv(_RECEIVE_BYTES)
 
-    async def _send(self) -> None:
-        data = memoryview(self._outgoing.read())
+    async def _send(self, output: bytes) -> None:
+        data = memoryview(output)
         while data:
             try:
                 data = data[self._socket.send(data) :]

@@ -1,4 +1,4 @@
-"""A listener whose connections begin with a handshake, and what a server makes of any accepted connection."""
+"""TLS listeners, and the conversion of accepted connections into streams."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from trioetcd.tls.server import HTTP1, TlsServer
 
 
 class TlsListener(trio.abc.Listener[trio.SocketStream]):
-    """Accepts connections, and leaves their handshakes to `tls`, so that a slow handshake does not delay others.
+    """Pairs a socket listener with its `TlsServer`.
 
-    A server takes the socket's listener `below` out of it, and calls `open_accepted` in the task of each connection.
-    With `takes_clear` the port is also that of an http URL, as etcd has it: the first byte tells.
+    Servers call `open_accepted` in each connection's task, so a slow handshake does not delay other connections. With
+    `takes_clear`, the port also accepts plaintext, as in etcd when an http and an https URL share an address.
     """
 
     def __init__(
@@ -26,11 +26,10 @@ class TlsListener(trio.abc.Listener[trio.SocketStream]):
         self.takes_clear = takes_clear
 
     async def accept(self) -> trio.SocketStream:
-        """The next connection, before its handshake."""
+        """Return the next connection, before its handshake."""
         return await self.below.accept()
 
     async def aclose(self) -> None:
-        """Listen no more."""
         await self.below.aclose()
 
 
@@ -41,11 +40,9 @@ async def open_accepted(
     protocols: tuple[str, ...] = HTTP1,
     reader: EpollReader | None = None,
 ) -> trio.abc.Stream:
-    """The stream to serve an accepted connection on: of a socket a lean one, secure where its `listener` says so.
+    """Return the stream for an accepted connection, after a TLS handshake if `listener` requires one.
 
-    `protocols` are those that its server speaks, `HTTP1` or `HTTP1_OR_2`.
-
-    Raises `OSError` for one that broke meanwhile or is not to be served; it is closed then.
+    `protocols` is `HTTP1` or `HTTP1_OR_2`. If the connection fails or is rejected, closes it and raises `OSError`.
     """
     if not isinstance(stream, trio.SocketStream):
         return stream
@@ -57,13 +54,13 @@ async def open_accepted(
 
 
 async def _begins_handshake(stream: trio.SocketStream, seconds: float) -> bool:
-    """True if the first byte is one of TLS. Clients speak first, in both cases."""
+    """Peek at the first byte. The client sends first in both TLS and plaintext HTTP."""
     try:
         with trio.fail_after(seconds):
             return await stream.socket.recv(1, socket.MSG_PEEK) in (HANDSHAKE_RECORD, b"")
     except trio.TooSlowError:
         await trio.aclose_forcefully(stream)
-        raise TimeoutError(f"nothing came in {seconds:g} s") from None
+        raise TimeoutError(f"the client sent nothing within {seconds:g} s") from None
     except BaseException:
         await trio.aclose_forcefully(stream)
         raise

@@ -1,101 +1,112 @@
-"""The names in a certificate, in the form in which `ssl` gives them, compared as Go and etcd do."""
+"""Matching of certificates against host names (Go's rules) and against the source address of a peer (etcd's rules)."""
 
 from __future__ import annotations
 
 import ipaddress
+import re
 import socket
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Final
 
 import trio
 
-from trioetcd.tls.reasons import TlsFailure
+from trioetcd.config.tls import TlsConfig
+from trioetcd.tls.certificate import Certificate, IpAddress
 
-IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+_HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 
 
-class Names(NamedTuple):
-    """The names of a certificate's owner."""
+def is_valid_for(certificate: Certificate, host: str) -> bool:
+    """Return whether a subject alternative name matches `host`. The common name never counts."""
+    address = parse_address(host)
+    if address is not None:
+        return address in certificate.addresses
+    if not host.isascii() or host in ("", "."):
+        return False
+    accepted = {host.lower()}
+    # Only a well-formed name may drop its trailing dot or match a wildcard, which replaces exactly the first label.
+    if _HOST_NAME.fullmatch(name := host.lower().removesuffix(".")):
+        accepted.add(name)
+        if parent := name.partition(".")[2]:
+            accepted.add(f"*.{parent}")
+    return any(pattern.lower() in accepted for pattern in certificate.hosts)
 
-    common_name: str
-    hosts: tuple[str, ...]
-    addresses: tuple[IpAddress, ...]
 
-    @classmethod
-    def of(cls, certificate: Mapping[str, Any]) -> Names:
-        """The names in what `getpeercert` returns.
+def allowlist_violation(certificate: Certificate | None, config: TlsConfig) -> str | None:
+    """Describe how a certificate fails the `allowed-cn` and `allowed-hostname` flags, or return None if it passes."""
+    allowed = config.allowed_names or config.allowed_hostnames
+    if not allowed:
+        return None
+    if certificate is not None and (
+        certificate.common_name in config.allowed_names
+        or any(is_valid_for(certificate, host) for host in config.allowed_hostnames)
+    ):
+        return None
+    return f"{certificate or 'no verified certificate'}; expected {' or '.join(allowed)}"
 
-        Raises `TlsFailure` for an address that is none, such as a network: Go does not take such a certificate either.
-        """
-        subject = dict(part for parts in certificate.get("subject", ()) for part in parts)
-        alternative = certificate.get("subjectAltName", ())
-        texts = [value.strip() for kind, value in alternative if kind == "IP Address"]
-        try:
-            addresses = tuple(map(ipaddress.ip_address, texts))
-        except ValueError as error:
-            raise TlsFailure("the certificate of the other side is valid for an address that is none") from error
-        return cls(
-            common_name=subject.get("commonName", ""),
-            hosts=tuple(value for kind, value in alternative if kind == "DNS"),
-            addresses=addresses,
-        )
 
-    def __str__(self) -> str:
-        alternative = ", ".join([*self.hosts, *map(str, self.addresses)])
-        return f"common name {self.common_name!r}, valid for {alternative or 'no host'}"
+async def may_connect_from(certificate: Certificate, remote: str) -> bool:
+    """Return whether a peer at the address `remote` may present this certificate.
 
-    def is_valid_for(self, host: str) -> bool:
-        """True if a client that connects to `host` would take it. The common name does not count, as with Go."""
-        address = _address(host)
-        if address is not None:
-            return address in self.addresses
-        return any(_matches(pattern, host) for pattern in self.hosts)
-
-    async def come_from(self, remote: str) -> bool:
-        """True if the host at an address may show this certificate: etcd's rule for members.
-
-        One that names neither addresses nor hosts may come from anywhere; hosts are looked up, either way round.
-        """
-        if not self.addresses and not self.hosts:
+    A certificate without IP addresses and DNS names is valid from anywhere. Otherwise it must contain the address, a
+    name that the address resolves to, or a name that resolves to the address.
+    """
+    if not certificate.addresses and not certificate.hosts:
+        return True
+    address = parse_address(remote)
+    if address in certificate.addresses:
+        return True
+    if address is None or not certificate.hosts:
+        return False
+    name = await _reverse_lookup(address)
+    if name and _matches_reverse_name(certificate, name):
+        return True
+    for host in certificate.hosts:
+        if not host.startswith("*.") and address in await _forward_lookup(host):
             return True
-        address = _address(remote)
-        if address is None or address in self.addresses:
-            return address is not None
-        reverse = await _name_of(remote)
-        if reverse and any(_matches(pattern, reverse, any_depth=True) for pattern in self.hosts):
-            return True
-        return any([address in await _addresses_of(host) for host in self.hosts if not host.startswith("*.")])
+    if not name or address.is_loopback:
+        return False
+    return any(_matches_reverse_name(certificate, name) for name in await _ptr_records(address))
 
 
-def _address(host: str) -> IpAddress | None:
+def parse_address(host: str) -> IpAddress | None:
+    """Return the address, with IPv4-mapped addresses converted to IPv4, or None if `host` is a name."""
     try:
-        address = ipaddress.ip_address(host.partition("%")[0])
+        address = ipaddress.ip_address(host.removeprefix("[").removesuffix("]").partition("%")[0])
     except ValueError:
         return None
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return mapped or address
 
 
-def _matches(pattern: str, host: str, *, any_depth: bool = False) -> bool:
-    """A wildcard stands for one whole label, the first one (RFC 6125); in etcd's look-ups for any number."""
-    pattern, host = pattern.lower().removesuffix("."), host.lower().removesuffix(".")
-    if not pattern.startswith("*."):
-        return pattern == host
-    label, _, rest = host.partition(".")
-    return host.endswith(pattern[1:]) if any_depth else bool(label) and rest == pattern[2:]
+def _matches_reverse_name(certificate: Certificate, name: str) -> bool:
+    """In this check, etcd lets a wildcard match any number of labels."""
+    name = name.lower().removesuffix(".")
+    patterns = map(str.lower, certificate.hosts)
+    return any(name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern for pattern in patterns)
 
 
-async def _name_of(address: str) -> str:
+async def _reverse_lookup(address: IpAddress) -> str:
     try:
-        name, _ = await trio.socket.getnameinfo((address, 0), socket.NI_NAMEREQD)
+        name, _ = await trio.socket.getnameinfo((str(address), 0), socket.NI_NAMEREQD)
     except OSError:
         return ""
     return name
 
 
-async def _addresses_of(host: str) -> set[IpAddress | None]:
+async def _forward_lookup(host: str) -> set[IpAddress | None]:
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, ValueError):  # a label that is empty, or longer than 63 bytes, cannot be looked up
+    except (OSError, ValueError):  # ValueError: a label is empty or longer than 63 bytes
         return set()
-    return {_address(str(entry[4][0])) for entry in found}
+    return {parse_address(str(entry[4][0])) for entry in found}
+
+
+async def _ptr_records(address: IpAddress) -> list[str]:
+    """Query DNS directly: the system resolver returns one name, but a Kubernetes pod has one for each service."""
+    import dns.asyncresolver  # noqa: PLC0415 # slow to import and rarely needed
+    import dns.exception  # noqa: PLC0415
+
+    try:
+        return [record.to_text() for record in await dns.asyncresolver.resolve_address(str(address))]
+    except dns.exception.DNSException:
+        return []

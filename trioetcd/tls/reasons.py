@@ -1,44 +1,39 @@
-"""Words the reasons for which TLS failed, with advice: OpenSSL names the rule that was broken, and no more."""
+"""The exception for TLS failures, and explanations of OpenSSL's terse error reasons."""
 
 from __future__ import annotations
 
-import ssl
 from typing import Final
 
-_NO_TLS: Final = "the other side does not speak TLS here: use http:// for it"
-_REASONS: Final = {
-    "WRONG_VERSION_NUMBER": _NO_TLS,
-    "HTTP_REQUEST": _NO_TLS,
-    "HTTPS_PROXY_REQUEST": _NO_TLS,
-    "RECORD_LAYER_FAILURE": _NO_TLS,
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "a client certificate is required, and none was sent",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side requires a client certificate, and none was sent",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side does not accept the certificate that it was sent",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the other side says that the certificate it was sent has expired",
-    "SSLV3_ALERT_CERTIFICATE_REVOKED": "the other side says that the certificate it was sent was revoked",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "the other side does not accept the certificate that it was sent",
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": (
-        "the other side does not accept the certificate that it was sent for this use; see its extended key usage"
-    ),
-    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not know the authority that signed the certificate it was sent",
-    "TLSV1_ALERT_PROTOCOL_VERSION": "the two sides have no version of TLS in common",
-    "UNSUPPORTED_PROTOCOL": "the two sides have no version of TLS in common",
-    "NO_SHARED_CIPHER": "the two sides have no cipher suite in common",
-    "SSLV3_ALERT_HANDSHAKE_FAILURE": (
-        "the other side refused the handshake: it may require a client certificate, or another cipher suite"
+_NO_TLS: Final = "the remote side does not use TLS on this port: use http:// for it"
+_NO_VERSION: Final = "the two sides have no TLS version in common"
+_REJECTED: Final = "the remote side rejected our certificate"
+# Keyed by the end of the reason, because the prefix of alerts ("sslv3", "ssl/tls") varies between OpenSSL versions.
+_EXPLANATIONS: Final = {
+    "wrong version number": _NO_TLS,
+    "http request": _NO_TLS,
+    "https proxy request": _NO_TLS,
+    "record layer failure": _NO_TLS,
+    "peer did not return a certificate": "a client certificate is required, and none was sent",
+    "alert certificate required": "the server requires a client certificate, and none was sent",
+    "alert bad certificate": _REJECTED,
+    "alert certificate unknown": _REJECTED,
+    "alert certificate expired": f"{_REJECTED} as expired",
+    "alert certificate revoked": f"{_REJECTED} as revoked",
+    "alert unsupported certificate": f"{_REJECTED} for this purpose; check its extended key usage",
+    "alert unknown ca": f"{_REJECTED} because it does not trust the CA that signed it",
+    "alert protocol version": _NO_VERSION,
+    "unsupported protocol": _NO_VERSION,
+    "no shared cipher": "the two sides have no cipher suite in common that works with the server's certificate",
+    "alert handshake failure": (
+        "the remote side refused the handshake: it may require a client certificate or a different cipher suite"
     ),
 }
 
 
 class TlsFailure(ConnectionError):
-    """TLS failed, during the handshake or later; the text says why."""
+    """A TLS error during or after the handshake. Retrying with the same configuration will not help."""
 
 
-def explain(error: ssl.SSLError) -> str:
-    """The reason of a failure, for a log line or a user."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the certificate of the other side is not accepted: {error.verify_message.rstrip('.')}"
-    if isinstance(error, ssl.SSLEOFError):
-        return "the other side closed the connection during the handshake"
-    reason = error.reason or ""
-    return _REASONS.get(reason) or f"TLS failed: {reason.lower().replace('_', ' ') or error}"
+def explain(reason: str) -> str:
+    """Turn an OpenSSL reason string into a message for a user or a log."""
+    return next((text for end, text in _EXPLANATIONS.items() if reason.endswith(end)), f"TLS failed: {reason}")

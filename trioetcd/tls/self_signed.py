@@ -1,4 +1,4 @@
-"""Certificates that a member makes for itself (`--auto-tls`, `--peer-auto-tls`): they encrypt, and prove nothing."""
+"""Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They provide encryption but no authentication."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class SelfSigned(NamedTuple):
 
 
 def make_self_signed(hosts: Iterable[str], *, years: int, now: datetime) -> SelfSigned:
-    """A certificate for hosts and addresses, valid from `now` on, for servers and clients."""
+    """Create a server and client certificate for the given host names and IP addresses."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "etcd")])
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -32,7 +32,7 @@ def make_self_signed(hosts: Iterable[str], *, years: int, now: datetime) -> Self
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(minutes=5))  # other clocks may be behind
+        .not_valid_before(now - timedelta(minutes=5))  # allow for clock skew
         .not_valid_after(now + timedelta(days=365 * years))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -46,7 +46,7 @@ def make_self_signed(hosts: Iterable[str], *, years: int, now: datetime) -> Self
 
 
 def is_valid_at(certificate: bytes, now: datetime) -> bool:
-    """True if a certificate in PEM is still valid; False for anything that is not a certificate."""
+    """Return whether the data is a PEM certificate that has not expired."""
     try:
         return now < x509.load_pem_x509_certificate(certificate).not_valid_after_utc
     except ValueError:

@@ -1,0 +1,308 @@
+"""Certificate chains and host names, valid and invalid, with the verdict of etcd 3.7 on each."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
+
+from trioetcd.config.tls import KeyPair, NamedFile
+
+EXPIRED, FUTURE = (-2, -1), (1, 2)
+_ECDSA_SHA256, _ECDSA_SHA1 = bytes.fromhex("300a06082a8648ce3d040302"), bytes.fromhex("300906072a8648ce3d0401")
+_VERSION_3 = bytes.fromhex("a003020102")
+
+
+class Issued(NamedTuple):
+    name: str
+    key: Any
+    pem: str
+
+
+def san(*names: str) -> x509.SubjectAlternativeName:
+    return x509.SubjectAlternativeName(
+        x509.IPAddress((ip_network if "/" in name else ip_address)(name[3:]))
+        if name.startswith("IP:")
+        else x509.DNSName(name)
+        for name in names
+    )
+
+
+def key_usage(*bits: int) -> x509.KeyUsage:
+    return x509.KeyUsage(*(bit in bits for bit in range(9)))
+
+
+def eku(*usages: x509.ObjectIdentifier) -> x509.ExtendedKeyUsage:
+    return x509.ExtendedKeyUsage(usages)
+
+
+def raw(oid: str, value: str) -> x509.UnrecognizedExtension:
+    return x509.UnrecognizedExtension(x509.ObjectIdentifier(oid), bytes.fromhex(value))
+
+
+@cache
+def rsa_key(bits: int) -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(65537, bits)
+
+
+IS_CA = x509.BasicConstraints(ca=True, path_length=None)
+NOT_CA = x509.BasicConstraints(ca=False, path_length=None)
+LOCALHOST = san("localhost")
+ENCIPHERMENT = key_usage(2, 3)
+UNKNOWN_CRITICAL = raw("1.2.3.4", "0500")
+
+
+def issue(
+    name: str,
+    issuer: Issued | None,
+    *extensions: x509.ExtensionType,
+    key: Any = None,
+    days: tuple[int, int] = (-1, 1),
+    legacy: str = "",
+) -> Issued:
+    """Create a certificate without key identifiers. `legacy` is "v1", "sha1" or "serial 0"."""
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    signer = issuer or Issued(name, key, "")
+    start, end = (datetime.now(UTC) + timedelta(days=count) for count in days)
+    names = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)]) for text in (signer.name, name))
+    serial = 1 if legacy else x509.random_serial_number()
+    builder = x509.CertificateBuilder(*names, key.public_key(), serial, start, end)
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=extension is UNKNOWN_CRITICAL)
+    made = builder.sign(signer.key, None if isinstance(signer.key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
+    der = _sign_legacy(made, signer.key, legacy) if legacy else made.public_bytes(Encoding.DER)
+    return Issued(name, key, ssl.DER_cert_to_PEM_cert(der))
+
+
+def _sign_legacy(certificate: x509.Certificate, key: Any, legacy: str) -> bytes:
+    """Edit and sign a certificate in a form that `cryptography` refuses to create."""
+    old, new = {
+        "v1": (_VERSION_3, b""),
+        "sha1": (_ECDSA_SHA256, _ECDSA_SHA1),
+        "serial 0": (b"\2\1\1", b"\2\1\0"),
+    }[legacy]
+    fields = certificate.tbs_certificate_bytes
+    signed = _der(0x30, fields[fields.index(_VERSION_3) :].replace(old, new, 1))
+    algorithm, digest = (_ECDSA_SHA1, hashes.SHA1()) if legacy == "sha1" else (_ECDSA_SHA256, hashes.SHA256())
+    return _der(0x30, signed + algorithm + _der(3, b"\0" + key.sign(signed, ec.ECDSA(digest))))
+
+
+def _der(tag: int, content: bytes) -> bytes:
+    length = len(content).to_bytes(2).lstrip(b"\0")
+    return bytes([tag] if len(content) < 128 else [tag, 0x80 | len(length)]) + length + content
+
+
+@dataclass(frozen=True)
+class Case:
+    """A chain, and the roles in which etcd accepts it: as a "client", a connecting "peer" or the "server" `host`."""
+
+    name: str
+    chain: list[Issued]
+    trusted: list[Issued]
+    etcd: str
+    exception: str | None = None
+    """The roles in which trioetcd accepts it, if they differ. docs/TLS.md lists every exception."""
+    host: str = "localhost"
+
+    def write(self, folder: Path) -> tuple[KeyPair, NamedFile]:
+        certificate, key, ca = (NamedFile(name, folder / f"case-{name}.pem") for name in ("cert", "key", "ca"))
+        certificate.path.write_text("".join(one.pem for one in self.chain))
+        key.path.write_bytes(self.chain[0].key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+        ca.path.write_text("".join(one.pem for one in self.trusted))
+        return KeyPair(certificate, key), ca
+
+
+ALL, NONE = "client peer server", ""
+
+
+@cache
+def chain_cases() -> list[Case]:
+    """Every property in three layouts, because a different code path builds the chain in each."""
+    return [case for layout in ("plain", "same subject", "twin CAs") for case in _layout_cases(layout)]
+
+
+def _layout_cases(layout: str) -> list[Case]:
+    cases: list[Case] = []
+    same_subject = layout == "same subject"
+
+    def add(
+        name: str,
+        etcd: str,
+        *extensions: x509.ExtensionType,
+        names: x509.ExtensionType | None = LOCALHOST,
+        common_name: str = "leaf",
+        root: Callable[[str], Issued] = lambda name: issue(name, None, IS_CA),
+        via: Callable[[Issued], Issued] | None = None,
+        send: str = "leaf via",
+        trust: str = "root",
+        exception: str | None = None,
+        **leaf: Any,
+    ) -> None:
+        parts = {"root": root(f"{layout} {len(cases)}")}
+        parts["twin"] = issue(parts["root"].name, None, IS_CA)
+        parts["stranger"] = issue("stranger", None, IS_CA)
+        if via:
+            parts["via"] = via(parts["root"])
+        issuer = parts.get("via", parts["root"])
+        subject = issuer.name if same_subject else common_name
+        parts["leaf"] = issue(subject, issuer, *filter(None, [names]), *extensions, **leaf)
+        parts["self"] = issue(f"{subject} {len(cases)}" if trust == "self" else subject, None, LOCALHOST)
+        trusted = [parts[trust]]
+        if layout == "twin CAs":  # one on each side, whichever OpenSSL tries first
+            trusted = [parts["twin"], *trusted, issue(parts["root"].name, None, IS_CA)]
+        chain = [parts[part] for part in send.split() if part in parts]
+        cases.append(Case(f"{layout}: {name}", chain, trusted, etcd, exception))
+
+    def ca(*extensions: x509.ExtensionType, **options: Any) -> Callable[[str], Issued]:
+        return lambda name: issue(name, None, *extensions, **options)
+
+    def intermediate(*extensions: x509.ExtensionType, **options: Any) -> Callable[[Issued], Issued]:
+        return lambda root: issue(f"{root.name} intermediate", root, *extensions, **options)
+
+    def permitted(domain: str) -> x509.NameConstraints:
+        return x509.NameConstraints([x509.DNSName(domain)], None)
+
+    needs_own_subject = NONE if same_subject else None
+
+    add("ordinary", ALL, NOT_CA, key_usage(0), eku(Usage.SERVER_AUTH, Usage.CLIENT_AUTH))
+    add("root included", ALL, send="leaf root")
+    add("unrelated certificate included", ALL, send="leaf stranger")
+    add("unknown CA", NONE, trust="stranger")
+    add("unknown CA included", NONE, trust="stranger", send="leaf root")
+    add("CA with a trusted name and another key", NONE, trust="twin")
+    add("CA with a trusted name and another key included", NONE, trust="twin", send="leaf root")
+    add("self-signed", NONE, send="self")
+    add("self-signed, followed by a valid chain", NONE, send="self leaf root")
+    add("self-signed and trusted", ALL, send="self", trust="self")
+    add("leaf trusted directly", ALL, trust="leaf")
+    add("expired", NONE, days=EXPIRED)
+    add("not yet valid", NONE, days=FUTURE)
+    add("expired CA", NONE, root=ca(IS_CA, days=EXPIRED))
+
+    add("encipherment only", ALL, ENCIPHERMENT, key=rsa_key(2048))
+    add("encipherment only, ECDSA", ALL, ENCIPHERMENT)
+    add("encipherment only, expired", NONE, ENCIPHERMENT, key=rsa_key(2048), days=EXPIRED)
+    add("any usage", ALL, eku(Usage.ANY_EXTENDED_KEY_USAGE))
+    add("any usage, unknown CA", NONE, eku(Usage.ANY_EXTENDED_KEY_USAGE), trust="twin")
+    add("server usage", "server", eku(Usage.SERVER_AUTH))
+    add("client usage", "client peer", eku(Usage.CLIENT_AUTH))
+    add("code signing", NONE, eku(Usage.CODE_SIGNING))
+    add("server gated crypto", NONE, eku(x509.ObjectIdentifier("2.16.840.1.113730.4.1")))
+    add("Netscape server type", ALL, raw("2.16.840.1.113730.1.1", "03020640"))
+    add("CA for any usage", ALL, root=ca(IS_CA, eku(Usage.ANY_EXTENDED_KEY_USAGE)))
+    add("CA for servers", "server", root=ca(IS_CA, eku(Usage.SERVER_AUTH)))
+    add("unknown critical extension", NONE, UNKNOWN_CRITICAL)
+    add("CA with unknown critical extension", NONE, root=ca(IS_CA, UNKNOWN_CRITICAL))
+    add("leaf is a CA", ALL, IS_CA)
+    add("root is not a CA", NONE, root=ca(NOT_CA))
+    add("root without extensions for signing", NONE, root=ca(LOCALHOST))
+    add("root may not sign", NONE, root=ca(IS_CA, key_usage(0)))
+    add("root without basic constraints", NONE, root=ca(key_usage(5)), exception=None if same_subject else ALL)
+
+    add("intermediate", ALL, via=intermediate(IS_CA))
+    add("intermediate out of order", ALL, via=intermediate(IS_CA), send="leaf root via")
+    add("intermediate trusted directly", ALL, via=intermediate(IS_CA), send="leaf", trust="via")
+    add("intermediate named like the root", ALL, via=lambda root: issue(root.name, root, IS_CA))
+    add("intermediate missing", NONE, via=intermediate(IS_CA), send="leaf")
+    add("intermediate expired", NONE, via=intermediate(IS_CA, days=EXPIRED))
+    add("intermediate is not a CA", NONE, via=intermediate(NOT_CA))
+    add("intermediate without basic constraints", NONE, via=intermediate(key_usage(5)))
+    add("intermediate of version 1", NONE, via=intermediate(legacy="v1"))
+    add("intermediate may not sign", NONE, via=intermediate(IS_CA, key_usage(0)))
+    add("intermediate for clients", "client peer", via=intermediate(IS_CA, eku(Usage.CLIENT_AUTH)))
+    add("path too long", NONE, root=ca(x509.BasicConstraints(ca=True, path_length=0)), via=intermediate(IS_CA))
+    add(
+        "path too long by an intermediate named like the root",
+        NONE,
+        root=ca(x509.BasicConstraints(ca=True, path_length=0)),
+        via=lambda root: issue(root.name, root, IS_CA),
+    )
+
+    add("name permitted", ALL, root=ca(IS_CA, permitted("localhost")))
+    add("name not permitted", NONE, root=ca(IS_CA, permitted("store")))
+    add("name excluded", NONE, root=ca(IS_CA, x509.NameConstraints(None, [x509.DNSName("localhost")])))
+    add("CN outside constraints", "client peer", names=None, common_name="a.b", root=ca(IS_CA, permitted("store")))
+    add("host name only in CN", "client peer", names=None, common_name="localhost")
+    add("own address", "client peer", names=san("IP:127.0.0.1"))
+    add("IPv4-mapped address", "client peer", names=san("IP:::ffff:127.0.0.1"))
+    add("other address", "client", names=san("IP:127.0.0.2"))
+    add("other address and own name", ALL, names=san("IP:127.0.0.2", "localhost"))
+    add("network as address", NONE, names=san("localhost", "IP:127.0.0.0/8"))
+
+    add("P-384", ALL, key=ec.generate_private_key(ec.SECP384R1()))
+    add("P-521 CA", ALL, root=ca(IS_CA, key=ec.generate_private_key(ec.SECP521R1())))
+    add("RSA CA", ALL, root=ca(IS_CA, key=rsa_key(2048)))
+    add("Ed25519", ALL, key=ed25519.Ed25519PrivateKey.generate())
+    add("Ed25519 CA", ALL, root=ca(IS_CA, key=ed25519.Ed25519PrivateKey.generate()))
+    add("RSA-1024", ALL, key=rsa_key(1024), exception=NONE)
+    add("RSA-1024 CA", ALL, root=ca(IS_CA, key=rsa_key(1024)), exception=NONE)
+    add("SHA-1", NONE, legacy="sha1")
+    add("SHA-1 intermediate", NONE, via=intermediate(IS_CA, legacy="sha1"))
+    add("SHA-1 root", ALL, root=ca(IS_CA, legacy="sha1"))
+    add("root with serial number 0", ALL, root=ca(IS_CA, legacy="serial 0"))
+    add("version 1", "client peer", names=None, legacy="v1", exception=needs_own_subject)
+    add("version 1 root", ALL, root=ca(legacy="v1"), exception=needs_own_subject)
+    add("explicit CA:FALSE, invalid in DER", ALL, raw("2.5.29.19", "3003010100"))
+    return cases
+
+
+# The subject alternative name, the host that the client dials, and whether they match.
+HOST_NAMES = [
+    ("a.store", "a.store", True),
+    ("a.store", "A.Store", True),
+    ("A.STORE", "a.store", True),
+    ("a.store", "a.store.", True),
+    ("a.store.", "a.store", False),
+    ("a.store.", "a.store.", True),
+    ("a.store", "b.store", False),
+    ("a.store", "b.a.store", False),
+    ("a.store", ".store", False),
+    (".store", "a.store", False),
+    ("a.store\0.other", "a.store", False),
+    ("*.store", "a.store", True),
+    ("*.store", "a.store.", True),
+    ("*.store", "store", False),
+    ("*.store", ".store", False),
+    ("*.store", "a.b.store", False),
+    ("*.store", "-a.store", False),
+    ("*.store.", "a.store.", False),
+    ("*.my_app.store", "etcd_1.my_app.store", True),
+    ("*.b.store", "xn--bcher-kva.b.store", True),
+    ("etcd_1", "etcd_1", True),
+    ("*", "store", False),
+    ("a*.b.store", "a1.b.store", False),
+    ("a.*.store", "a.b.store", False),
+    ("*.*.store", "a.b.store", False),
+    ("IP:127.0.0.1", "127.0.0.1", True),
+    ("IP:127.0.0.1", "127.0.0.2", False),
+    ("IP:127.0.0.1", "127.1", False),
+    ("IP:127.0.0.1", "127.0.0.01", False),
+    ("IP:127.0.0.1", "localhost", False),
+    ("IP:127.0.0.1", "::ffff:127.0.0.1", True),
+    ("IP:::ffff:127.0.0.1", "127.0.0.1", True),
+    ("IP:::1", "0:0:0:0:0:0:0:1", True),
+    ("IP:::1", "127.0.0.1", False),
+    ("127.0.0.1", "127.0.0.1", False),
+    ("*.0.0.1", "127.0.0.1", False),
+]
+
+
+@cache
+def host_cases() -> list[Case]:
+    """The common name is always the host, and must never count."""
+    root = issue("hosts", None, IS_CA)
+    return [
+        Case(f"{name!r} for {host}", [issue(host, root, san(name))], [root], "server" if matches else NONE, host=host)
+        for name, host, matches in HOST_NAMES
+    ]
