@@ -47,6 +47,11 @@ def call_context(headers: Headers, anonymous: CallContext) -> CallContext:
     )
 
 
+def with_trace(context: CallContext, traceparent: bytes | None) -> CallContext:
+    """Attach the value of the `traceparent` header, if the request has one."""
+    return context if traceparent is None else context._replace(traceparent=traceparent.decode("latin-1"))
+
+
 def checked_timeout(headers: Headers) -> float | None:
     """The time a call may take, in seconds. Raises ApiError for invalid fields, as the gateway does before the body."""
     timeout = _timeout_seconds(headers)

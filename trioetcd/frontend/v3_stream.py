@@ -29,7 +29,7 @@ from trioetcd.frontend.answers import is_large, json_line, prepare_json_line
 from trioetcd.frontend.heads import GRPC_JSON, Cors, Head
 from trioetcd.frontend.large_requests import decode_soon
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.metadata import call_context, checked_timeout
+from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout, with_trace
 from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.refusals import message_bytes_max
 from trioetcd.frontend.stream_calls import is_answered_singly
@@ -215,7 +215,7 @@ class StreamHandler:
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         """Serve the stream to its end. Raises ClientGone if the client disconnects."""
-        context = call_context(request.headers, anonymous)
+        context = with_trace(call_context(request.headers, anonymous), request.headers.get(TRACEPARENT))
         lines = HttpLines(connection, request, head=self._head, errors=self._errors)
         try:
             timeout = checked_timeout(request.headers)

@@ -23,6 +23,7 @@ from wsproto.utilities import generate_accept_token
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_stream_error, encode_unary_error
 from trioetcd.frontend.heads import TEXT, Cors, Head
+from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.http11 import ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
@@ -124,7 +125,7 @@ class WebSocketHandler:
         wire = WebSocketLines(stream, message_bytes_max=self._message_bytes_max)
         token = _token(request.headers)
         context = anonymous if token is None else CallContext(token=token, remote=anonymous.remote)
-        await self._serve(wire, context)
+        await self._serve(wire, with_trace(context, request.headers.get(TRACEPARENT)))
 
 
 def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_max: int) -> Serve:

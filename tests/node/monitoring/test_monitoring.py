@@ -201,5 +201,6 @@ async def test_a_collector_that_is_away_holds_up_nobody(log: Log) -> None:
         tracer.tell(EndedCall(put, m.PutRequest(), CallContext(), "", 0.001, Code.OK, None))
     assert tracer.dropped == 3
     await Collector(tracer=tracer, address="127.0.0.1:1", dialer=TcpDialer(), log=log.logger).export()
-    (event,) = log.take("traces are lost: the collector does not take them")
+    (event,) = log.take("dropped trace spans")
+    assert event["dropped"] + tracer.queued == SPANS_MAX + 3
     assert event["address"] == "127.0.0.1:1"

@@ -19,6 +19,7 @@ from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers, trailers_only
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
+from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.refusals import message_bytes_max
 from trioetcd.http2 import Stream
@@ -83,7 +84,7 @@ class StreamMethod:
             except ApiError as error:
                 await wire.fail(error)
                 return
-            await self._serve(wire, context, timeout)
+            await self._serve(wire, with_trace(context, stream.head.first(TRACEPARENT)), timeout)
         if wire.is_stopped:
             await wire.fail(STOPPED)
 

@@ -1,4 +1,4 @@
-"""Sends spans to a collector: OTLP over gRPC in clear text, as etcd does. What does not arrive is lost, and told."""
+"""Exports spans with OTLP over plaintext gRPC, as etcd does. Dropped spans are counted in the log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.node.environment import Dialer
 from trioetcd.node.monitoring.traces import Tracer
 
 INTERVAL_SECONDS: Final = 5.0
-REQUEST_BYTES_MAX: Final = 256 << 10
+REQUEST_BYTES_MAX: Final = 1 << 20
 EXPORT_SECONDS: Final = 10.0
 _LAST_SECONDS: Final = 1.0
 _LOG_INTERVAL_SECONDS: Final = 60.0
@@ -20,11 +20,11 @@ _PATH: Final = b"/opentelemetry.proto.collector.trace.v1.TraceService/Export"
 
 
 class CollectorRefused(Exception):
-    """The collector did not take a request; the text says why."""
+    """The collector rejected a request."""
 
 
 class Collector:
-    """Takes the spans of a tracer to `address`, each few seconds, over a connection for each request."""
+    """Sends spans to `address` when a batch is full or the interval has passed, with one connection per request."""
 
     def __init__(self, *, tracer: Tracer, address: str, dialer: Dialer, log: Logger) -> None:
         self._tracer = tracer
@@ -32,34 +32,52 @@ class Collector:
         self._dialer = dialer
         self._log = log
         self._throttle = Throttle(interval_seconds=_LOG_INTERVAL_SECONDS, clock=trio.current_time)
+        self._undelivered = 0
+        self._reported = 0
+        self._error = ""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Export until cancelled, and then once more, for a moment."""
+        """Export until cancelled, then make one brief attempt to flush the queue."""
         task_status.started()
         try:
             while True:
-                await trio.sleep(INTERVAL_SECONDS)
-                await self.export()
+                with trio.move_on_after(INTERVAL_SECONDS):
+                    await self._tracer.wait_batch()
+                if not await self.export():
+                    await trio.sleep(INTERVAL_SECONDS)
         finally:
             with trio.CancelScope(deadline=trio.current_time() + _LAST_SECONDS, shield=True):
                 await self.export()
+            self._undelivered += self._tracer.queued
+            if self._unreported:
+                self._report()
 
-    async def export(self) -> None:
-        """Send all that waits."""
-        while request := self._tracer.take(REQUEST_BYTES_MAX):
+    async def export(self) -> bool:
+        """Send the spans that are queued now, and log any loss. Return False if a request failed."""
+        remaining, succeeded = self._tracer.queued, True
+        while remaining > 0 and succeeded:
+            request, count = self._tracer.take(REQUEST_BYTES_MAX)
+            remaining -= count
+            self._undelivered += count  # counted first, so that a cancelled request also counts
             try:
                 with trio.fail_after(EXPORT_SECONDS):
                     await self._send(request)
+                self._undelivered -= count
             except (OSError, trio.BrokenResourceError, trio.TooSlowError, CollectorRefused) as error:
-                if (held_back := self._throttle.admit("lost")) is not None:
-                    self._log.warning(
-                        "traces are lost: the collector does not take them",
-                        address=self._address,
-                        error=str(error) or type(error).__name__,
-                        dropped=self._tracer.dropped,
-                        held_back=held_back,
-                    )
-                return
+                self._error, succeeded = str(error) or type(error).__name__, False
+        if self._unreported and self._throttle.admit("dropped") is not None:
+            self._report()
+        return succeeded
+
+    @property
+    def _unreported(self) -> int:
+        return self._tracer.dropped + self._undelivered - self._reported
+
+    def _report(self) -> None:
+        error = self._error or "the spans could not be exported in time"
+        self._log.warning("dropped trace spans", address=self._address, dropped=self._unreported, error=error)
+        self._reported += self._unreported
+        self._error = ""
 
     async def _send(self, request: bytes) -> None:
         connection = ClientConnection()
@@ -83,7 +101,7 @@ class Collector:
                     raise CollectorRefused("it closed the connection")
                 connection.receive(bytes(received))
                 if connection.fault is not None:
-                    raise CollectorRefused(f"it speaks no gRPC: {connection.fault}")
+                    raise CollectorRefused(f"it does not speak gRPC: {connection.fault}")
         finally:
             await trio.aclose_forcefully(stream)
         _check(call)

@@ -1,7 +1,7 @@
-"""Spans of calls, as OpenTelemetry has them (`--enable-distributed-tracing`), encoded for OTLP.
+"""OpenTelemetry spans for calls (`--enable-distributed-tracing`), encoded for OTLP.
 
-A client that traces its call says so in the field `traceparent` (W3C Trace Context); its call becomes a span of that
-trace if the client samples it. Of other calls some in a million begin a trace of their own.
+A call with a `traceparent` header (W3C Trace Context) joins the client's trace if the client sampled it. Other calls
+start a new trace at the configured sampling rate.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from random import Random
 from struct import Struct
 from typing import Final, NamedTuple
 
+import trio
+
 from trioetcd import __version__
 from trioetcd.api.errors import Code
 from trioetcd.config.tracing import TracingConfig
@@ -20,8 +22,10 @@ from trioetcd.metrics import CODE_NAMES
 from trioetcd.node.monitoring.calls import EndedCall
 from trioetcd.varint import varint
 
-SPANS_MAX: Final = 2048
-"""Limit for the spans that wait for a slow collector; more are dropped and counted."""
+SPANS_MAX: Final = 16_384
+"""The queue limit, about 4 MB. Further spans are dropped and counted."""
+BATCH_SPANS: Final = 512
+"""The queue length that triggers an export."""
 
 _MILLION: Final = 1_000_000
 _TRACEPARENT: Final = re.compile("[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(?:-.*)?")
@@ -40,17 +44,19 @@ class _Parent(NamedTuple):
 
 
 class Tracer:
-    """Makes spans of some calls, and keeps them until `take`."""
+    """Creates a span for each sampled call and queues it for export."""
 
     def __init__(self, *, config: TracingConfig, random: Random, wall_seconds: Callable[[], float]) -> None:
         self._config = config
         self._random = random
         self._wall_seconds = wall_seconds
         self._spans: deque[bytes] = deque()
+        self._has_batch = trio.Event()
         self.dropped = 0
+        """The number of spans that did not fit in the queue."""
 
     def tell(self, call: EndedCall) -> None:
-        """Make a span, if this call is sampled."""
+        """Record a span if the call is sampled."""
         parent = self._parent_of(call)
         if parent is None:
             return
@@ -75,9 +81,11 @@ class Tracer:
         if call.code in _FAULTS:
             span.append(_bytes(15, _bytes(2, CODE_NAMES[call.code].encode()) + _number(3, _ERROR)))
         self._spans.append(b"".join(span))
+        if len(self._spans) >= BATCH_SPANS:
+            self._has_batch.set()
 
     def _parent_of(self, call: EndedCall) -> _Parent | None:
-        """The span that a call belongs to; one without an ID begins a trace. None: it is not sampled."""
+        """Return the parent span, with an empty span ID for a new trace, or None if the call is not sampled."""
         found = _TRACEPARENT.fullmatch(call.context.traceparent or "")
         if found is not None and int(found[1], 16) and int(found[2], 16):
             is_sampled = int(found[3], 16) & 1
@@ -86,14 +94,25 @@ class Tracer:
             return _Parent(self._random.randbytes(16), b"")
         return None
 
-    def take(self, bytes_max: int) -> bytes:
-        """The spans that wait, as one request to a collector; empty when there are none."""
+    async def wait_batch(self) -> None:
+        """Wait until `BATCH_SPANS` spans are queued."""
+        self._has_batch = trio.Event()
+        if len(self._spans) >= BATCH_SPANS:
+            self._has_batch.set()
+        await self._has_batch.wait()
+
+    @property
+    def queued(self) -> int:
+        return len(self._spans)
+
+    def take(self, bytes_max: int) -> tuple[bytes, int]:
+        """Remove the oldest spans from the queue. Return them as an export request, and their number."""
         taken: list[bytes] = []
         size = 0
-        while self._spans and size + len(self._spans[0]) <= bytes_max:
+        while self._spans and size < bytes_max:
             size += len(self._spans[0])
             taken.append(self._spans.popleft())
-        return self._request(taken) if taken else b""
+        return self._request(taken), len(taken)
 
     def _request(self, spans: Iterable[bytes]) -> bytes:
         """An ExportTraceServiceRequest."""
