@@ -181,7 +181,7 @@ class ClientExchange:
                 return event  # type: ignore[return-value] # the two sentinels are handled above
 
     def _translated(self, error: h11.RemoteProtocolError) -> BadResponse | ServerGone:
-        """h11 tells a closed connection and a broken message by the same class; its buffer tells them apart."""
+        """h11 raises the same exception for a closed connection and a malformed message."""
         if self._h11.trailing_data[1]:
-            return ServerGone(f"the server closed the connection in the middle of its response: {error}")
+            return ServerGone("the server closed the connection before sending a complete response")
         return BadResponse(f"the server's response is not HTTP/1.1: {error}")
