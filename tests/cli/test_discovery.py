@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import socketserver
 import ssl
 import threading
@@ -10,18 +11,22 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import dns.asyncresolver
 import dns.message
+import dns.name
 import dns.rrset
 import pytest
 import trio
 import trustme
+from click.testing import CliRunner
 
 from tests.harness.servers import Server, cluster_of, free_ports, lone_member, running
 from tests.process.client import call, put
 from tests.tls.authority import Authority
+from trioetcd.cli import main
 from trioetcd.cli.discovery.discover import discover
 from trioetcd.cli.discovery.endpoints import discover_endpoints
-from trioetcd.cli.discovery.srv import find_members
+from trioetcd.cli.discovery.srv import find_members, look_up
 from trioetcd.client import connect
 from trioetcd.config import ConfigError, MemberConfig, StartRefused
 from trioetcd.config.build import member_config
@@ -30,13 +35,15 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.sources import gather
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import null_logger
+from trioetcd.tls.certificate import Certificate
+from trioetcd.tls.names import may_connect_from
 
 DOMAIN = "example.test"
 SRV = f"_etcd-server._tcp.{DOMAIN}."
 
 
 class Nameserver:
-    """Answers SRV queries on a port of loopback with the records of `records`, by name."""
+    """A DNS server on loopback that answers from `records`."""
 
     def __init__(self) -> None:
         self.records: dict[str, list[str]] = {}
@@ -48,9 +55,11 @@ class Nameserver:
                 query = dns.message.from_wire(data)
                 name = query.question[0].name.to_text()
                 response = dns.message.make_response(query)
-                if name in records:
-                    response.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *records[name]))
-                else:
+                if records.get(name):
+                    response.answer.append(
+                        dns.rrset.from_text(name, 60, "IN", query.question[0].rdtype, *records[name])
+                    )
+                elif name not in records:
                     response.set_rcode(dns.rcode.NXDOMAIN)
                 sock.sendto(response.to_wire(), self.client_address)
 
@@ -67,6 +76,20 @@ def nameserver() -> Iterator[Nameserver]:
     server.server.shutdown()
     thread.join()
     server.server.server_close()
+
+
+@pytest.fixture
+def system_dns(nameserver: Nameserver, monkeypatch: pytest.MonkeyPatch) -> Nameserver:
+    """Replaces /etc/resolv.conf with the test's server and the search domain `DOMAIN`."""
+
+    def configure(resolver: dns.asyncresolver.Resolver, _file: str) -> None:
+        resolver.port = nameserver.server.server_address[1]
+        resolver.nameservers = ["127.0.0.1"]
+        resolver.search = [dns.name.from_text(DOMAIN)]
+
+    monkeypatch.setattr(dns.asyncresolver.Resolver, "read_resolv_conf", configure)
+    monkeypatch.setattr(dns.asyncresolver, "default_resolver", None)
+    return nameserver
 
 
 def config_of(**flags: str) -> MemberConfig:
@@ -99,7 +122,7 @@ async def test_members_are_named_by_their_records(nameserver: Nameserver) -> Non
     [
         (
             {},
-            r"--discovery-srv=example\.test found no member \(_etcd-server-ssl\._tcp\.example\.test\. .*; expected SRV",
+            r"--discovery-srv=example\.test found no member \(_etcd-server-ssl\._tcp\.example\.test: .*; expected SRV",
         ),
         (
             {SRV: ["0 0 1 localhost."]},
@@ -115,6 +138,50 @@ async def test_records_that_are_not_there(
     config = config_of(discovery_srv=DOMAIN, discovery_srv_nameserver=nameserver.address)
     with pytest.raises(StartRefused, match=reason):
         await find_members(config, config.discovery, log=null_logger())  # type: ignore[arg-type] # it is one by SRV
+
+
+async def test_search_domains_apply_unless_the_domain_ends_in_a_dot(system_dns: Nameserver) -> None:
+    system_dns.records[f"_etcd-server._tcp.etcd.{DOMAIN}."] = ["0 0 2380 localhost."]
+    system_dns.records["_etcd-server._tcp.etcd."] = []  # an empty answer must not end the search
+    (record,) = await look_up(config_of(discovery_srv="etcd").discovery)
+    assert str(record.url) == "http://localhost:2380"
+    with pytest.raises(StartRefused, match="found no member"):
+        await look_up(config_of(discovery_srv="etcd.").discovery)
+
+
+async def test_a_record_with_the_target_dot_is_not_a_member(system_dns: Nameserver) -> None:
+    system_dns.records[f"_etcd-server-ssl._tcp.{DOMAIN}."] = ["0 0 0 ."]
+    with pytest.raises(StartRefused, match="declared unavailable"):
+        await look_up(SrvDiscovery(DOMAIN))
+    system_dns.records[SRV] = ["0 0 2380 localhost."]
+    assert [str(record.url) for record in await look_up(SrvDiscovery(DOMAIN))] == ["http://localhost:2380"]
+
+
+async def test_the_peer_address_check_considers_every_ptr_record(
+    system_dns: Nameserver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system_dns.records["1.2.0.192.in-addr.arpa."] = ["pod.client.test.", "pod.a.peer.test."]
+    monkeypatch.setattr(socket, "getnameinfo", lambda *_: ("pod.client.test", "0"))
+    for pattern, is_accepted in {"*.client.test": True, "*.peer.test": True, "*.eer.test": False}.items():
+        certificate = Certificate(b"", b"", "", (pattern,), (), frozenset())
+        assert await may_connect_from(certificate, "192.0.2.1") == is_accepted
+
+
+@pytest.mark.process
+def test_secure_discovery_uses_the_tls_options_of_the_command(system_dns: Nameserver, tmp_path: Path) -> None:
+    authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
+    ca, certificate, key = (file.path for file in (authority.file, *authority.issue("localhost")))
+    flags = [f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={ca}", "--tls-max-version=TLS1.2"]
+    member = lone_member("trioetcd", tmp_path, extra=flags)
+    (port,) = free_ports(1)
+    member.command = [*member.command, f"--listen-client-urls={member.client_url},https://127.0.0.1:{port}"]
+    put_key = ["put", "k", "v", "-d", DOMAIN, "--insecure-discovery=false", f"--cert={certificate}", f"--key={key}"]
+    with running(member):
+        system_dns.records[f"_etcd-client._tcp.{DOMAIN}."] = [f"0 0 {member.client_port} localhost."]
+        assert "found no member with TLS" in CliRunner().invoke(main, [*put_key, f"--cacert={ca}"]).stderr
+        system_dns.records[f"_etcd-client-ssl._tcp.{DOMAIN}."] = [f"0 0 {port} localhost."]
+        assert CliRunner().invoke(main, [*put_key, f"--cacert={ca}"]).stdout == "OK\n"
+        assert "trusted CA" in CliRunner().invoke(main, put_key).stderr
 
 
 async def test_a_proxy_finds_members_whose_certificates_are_good(nameserver: Nameserver, tmp_path: Path) -> None:

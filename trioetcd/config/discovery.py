@@ -56,7 +56,7 @@ def discovery_of(settings: Settings) -> Discovery | None:
         raise ConfigError(f"{given} are given, which both say who the members are; leave one of them")
     if domain:
         return SrvDiscovery(
-            domain=domain.rstrip("."),
+            domain=domain,
             service_suffix=settings.text("discovery-srv-name"),
             nameserver=_nameserver(settings.text("discovery-srv-nameserver")),
         )

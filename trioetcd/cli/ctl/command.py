@@ -73,7 +73,7 @@ async def open_client(settings: Settings, endpoints: Sequence[str]) -> AsyncIter
 
 
 async def _with_discovered(settings: Settings) -> Settings:
-    """The settings with the endpoints that SRV records name."""
+    """Replace the endpoints with those in SRV records. Certificates are verified later, when the client connects."""
     from trioetcd.cli.discovery import endpoints as discovery  # noqa: PLC0415 # few need it
     from trioetcd.config import StartRefused  # noqa: PLC0415
     from trioetcd.config.discovery import SrvDiscovery  # noqa: PLC0415
@@ -82,11 +82,16 @@ async def _with_discovered(settings: Settings) -> Settings:
     assert settings.srv is not None
     try:
         records = await discovery.discover_endpoints(
-            SrvDiscovery(*settings.srv), authorities=None, is_insecure=settings.takes_insecure_srv, log=null_logger()
+            SrvDiscovery(*settings.srv), authorities=None, is_insecure=True, log=null_logger()
         )
     except StartRefused as error:
         raise Refusal(str(error)) from error
-    return replace(settings, endpoints=tuple(str(one.url) for one in records))
+    endpoints = tuple(str(one.url) for one in records if settings.takes_insecure_srv or one.url.is_secure)
+    if not endpoints:
+        raise Refusal(
+            f"--discovery-srv={settings.srv[0]} found no member with TLS; --insecure-discovery=true allows plaintext"
+        )
+    return replace(settings, endpoints=endpoints)
 
 
 def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = True) -> Callable[..., None]:

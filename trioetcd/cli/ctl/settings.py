@@ -151,7 +151,7 @@ def take_settings(arguments: dict[str, Any]) -> Settings:
             is_clear=given["insecure_transport"],
         ),
         token=given["auth_jwt_token"],
-        srv=(given["discovery_srv"].rstrip("."), given["discovery_srv_name"]) if given["discovery_srv"] else None,
+        srv=(given["discovery_srv"], given["discovery_srv_name"]) if given["discovery_srv"] else None,
         takes_insecure_srv=given["insecure_discovery"],
     )
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import dns.asyncresolver
 import dns.exception
+import dns.name
 import dns.rdatatype
 import dns.resolver
 import trio
@@ -93,27 +94,47 @@ class Record(NamedTuple):
 
 
 async def look_up(discovery: SrvDiscovery, services: Mapping[str, str] = _SERVICES) -> list[Record]:
-    """The records of services, by their URLs' schemes. Raises `StartRefused` where there are none."""
+    """Return the records of `services`, which maps URL schemes to names. Raises `StartRefused` if there are none."""
     resolver = _make_resolver(discovery)
     records, failures = list[Record](), []
     for scheme, service in services.items():
         suffix = f"-{discovery.service_suffix}" if discovery.service_suffix else ""
-        name = f"{service}{suffix}._tcp.{discovery.domain}."
+        name = f"{service}{suffix}._tcp.{discovery.domain}"
         try:
-            answer = await resolver.resolve(name, dns.rdatatype.SRV, lifetime=QUERY_SECONDS)
+            answer = await _search(resolver, name)
         except dns.exception.DNSException as error:
-            failures.append(f"{name} {' '.join(str(error).split())}")
-        else:
-            records += [
-                Record(Url(scheme, one.target.to_text(omit_final_dot=True), one.port), one.priority, one.weight)
-                for one in answer
-            ]
+            failures.append(f"{name}: {' '.join(str(error).split())}")
+            continue
+        for one in answer:
+            if one.target == dns.name.root:  # RFC 2782
+                failures.append(f'{name}: the service is declared unavailable by the target "."')
+            else:
+                url = Url(scheme, one.target.to_text(omit_final_dot=True), one.port)
+                records.append(Record(url, one.priority, one.weight))
     if not records:
         raise StartRefused(
             f"--discovery-srv={discovery.domain} found no member ({'; '.join(failures)}); expected SRV records, one "
             "for each member, with the host and port of its URL"
         )
     return records
+
+
+async def _search(resolver: dns.asyncresolver.Resolver, text: str) -> dns.resolver.Answer:
+    """Query SRV records, applying `search` and `ndots` from resolv.conf unless the name ends in a dot.
+
+    Like Go, this continues after any failure. dnspython's own search stops at a name that has only other record types,
+    which is every name in a search domain with a wildcard record.
+    """
+    searched = (
+        [] if text.endswith(".") else [f"{text}.{domain.to_text(omit_final_dot=True)}" for domain in resolver.search]
+    )
+    failures = {}
+    for name in [text, *searched] if text.count(".") >= (resolver.ndots or 1) else [*searched, text]:
+        try:
+            return await resolver.resolve(name, dns.rdatatype.SRV, lifetime=QUERY_SECONDS, search=False)
+        except dns.exception.DNSException as error:
+            failures[name] = error
+    raise failures[text]
 
 
 def _make_resolver(discovery: SrvDiscovery) -> dns.asyncresolver.Resolver:

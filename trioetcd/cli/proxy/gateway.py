@@ -81,7 +81,7 @@ async def _discovered(options: GatewayOptions, *, log: Logger) -> Sequence[Endpo
 
     ca_file = options.trusted_ca_file
     records = await discover_endpoints(
-        SrvDiscovery(options.discovery_srv.rstrip("."), options.discovery_srv_name),
+        SrvDiscovery(options.discovery_srv, options.discovery_srv_name),
         authorities=NamedFile("--trusted-ca-file", Path(ca_file)) if ca_file else None,
         is_insecure=options.insecure_discovery,
         log=log,

@@ -132,7 +132,7 @@ async def _endpoints(options: Mapping[str, Any], log: Logger) -> Sequence[str]:
     from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
 
     records = await discover_endpoints(
-        SrvDiscovery(options["discovery_srv"].rstrip("."), options["discovery_srv_name"]),
+        SrvDiscovery(options["discovery_srv"], options["discovery_srv_name"]),
         authorities=NamedFile("--cacert", Path(options["cacert"])) if options["cacert"] else None,
         is_insecure=options["insecure_discovery"],
         log=log,
