@@ -14,7 +14,7 @@ from tests.harness.tiers import require
 from trioetcd.cli.production.profiler import Profiler
 from trioetcd.frontend import Cors
 from trioetcd.frontend.pprof import encode_profile, pprof_rows
-from trioetcd.node.monitoring.profiling import Place, ProfilerBusy
+from trioetcd.node.monitoring.profiling import CodeLocation, ProfilerBusy
 
 
 async def busy_with_one_thing() -> None:
@@ -60,11 +60,11 @@ async def test_one_profile_at_a_time() -> None:
 async def test_the_pages(serve) -> None:
     asked: list[float] = []
 
-    async def sample(seconds: float) -> dict[tuple[Place, ...], int]:
+    async def sample(seconds: float) -> dict[tuple[CodeLocation, ...], int]:
         asked.append(seconds)
         if seconds == 7:
             raise ProfilerBusy
-        return {(Place("f", "f.py", 2, 1),): 3}
+        return {(CodeLocation("f", "f.py", 2, 1),): 3}
 
     rows = pprof_rows(sample=sample, command_line=("trioetcd", "serve"), cors=Cors())
     async with serve(more=rows) as server:

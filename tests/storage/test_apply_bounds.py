@@ -17,7 +17,7 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks, watch_hub
 from trioetcd.storage.mvcc.slices import SliceSize, run_whole
-from trioetcd.storage.mvcc.watchers import WatchStream
+from trioetcd.storage.mvcc.watch_stream import WatchStream
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]
@@ -145,6 +145,6 @@ def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine
     monkeypatch.setattr(checks, "COPIED_BYTES_MAX", 10 * VALUE_BYTES)
     puts = [m.PutRequest(key, ignore_value=True) for key in KEYS]
     assert checks.check_txn(txn(txn(*puts)))
-    assert checks.check_work(machine.store, txn(txn(*puts[:9]))) == 9
+    checks.check_work(machine.store, txn(txn(*puts[:9])))
     with pytest.raises(ApiError, match="at most 1000000 bytes with ignore_value"):
         checks.check_work(machine.store, txn(txn(*puts[:11])))

@@ -17,9 +17,9 @@ from trioetcd.storage import leases
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import Committed, StateMachine, Tell
 from trioetcd.storage.mvcc import watch_hub
+from trioetcd.storage.mvcc.containers import SortedKeys
 from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, first_step, run_whole
-from trioetcd.storage.mvcc.untracked import SortedKeys
-from trioetcd.storage.mvcc.watchers import WatchDelivery, WatchStream
+from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
 
 KEYS = [b"k%02d" % number for number in range(40)]

@@ -20,7 +20,7 @@ from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.leading import take_leading
 
 
-class Place(NamedTuple):
+class CommandSpec(NamedTuple):
     """A command's module and its name there, and what the list of commands says of it."""
 
     module: str
@@ -32,51 +32,51 @@ _CTL: Final = "trioetcd.cli.ctl"
 _FILES: Final = "trioetcd.cli.files"
 _MEMBER: Final = "trioetcd.cli.member"
 _PROXY: Final = "trioetcd.cli.proxy"
-SECTIONS: Final[dict[str, dict[str, Place]]] = {
+SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
     "Members and their files": {
-        "serve": Place(f"{_MEMBER}.serve_command", "serve", "Run one member."),
-        "join": Place(f"{_MEMBER}.join_command", "join", "Run one member, which joins a cluster that runs."),
-        "cluster": Place(
+        "serve": CommandSpec(f"{_MEMBER}.serve_command", "serve", "Run one member."),
+        "join": CommandSpec(f"{_MEMBER}.join_command", "join", "Run one member, which joins a cluster that runs."),
+        "cluster": CommandSpec(
             f"{_MEMBER}.cluster_command", "cluster", "Run a cluster on this machine, for trying things out."
         ),
-        "grpc-proxy": Place(
+        "grpc-proxy": CommandSpec(
             f"{_PROXY}.grpc_proxy_command", "grpc_proxy", "Serve many clients with few requests to the members."
         ),
-        "gateway": Place(f"{_PROXY}.gateway_command", "gateway", "Pass TCP connections on to the members."),
-        "config": Place(f"{_MEMBER}.config_command", "config", "Look at a member's configuration."),
-        "recover": Place(f"{_FILES}.stopped", "recover", "How a cluster goes on that lost its quorum."),
-        "utl": Place(f"{_FILES}.utl", "utl", "Work on a member's files, without a member."),
+        "gateway": CommandSpec(f"{_PROXY}.gateway_command", "gateway", "Pass TCP connections on to the members."),
+        "config": CommandSpec(f"{_MEMBER}.config_command", "config", "Look at a member's configuration."),
+        "recover": CommandSpec(f"{_FILES}.stopped", "recover", "How a cluster goes on that lost its quorum."),
+        "utl": CommandSpec(f"{_FILES}.utl", "utl", "Work on a member's files, without a member."),
     },
     "Keys": {
-        "get": Place(f"{_CTL}.keys", "get", "Get a key, or a range of keys."),
-        "put": Place(f"{_CTL}.keys", "put", "Write a key."),
-        "del": Place(f"{_CTL}.keys", "delete", "Delete a key, or a range of keys."),
-        "txn": Place(f"{_CTL}.txn_text", "txn", "Do a transaction that standard input describes."),
-        "watch": Place(f"{_CTL}.watch", "watch", "Print events as they happen."),
-        "lease": Place(f"{_CTL}.leases", "lease", "Leases: grant, revoke, look at, keep alive."),
-        "compaction": Place(f"{_CTL}.keys", "compaction", "Drop old history."),
-        "du": Place(f"{_CTL}.du", "usage", "Which keys take the room."),
-        "export": Place(f"{_CTL}.export_import", "export", "Write keys and leases as JSON lines."),
-        "import": Place(f"{_CTL}.export_import", "import_", "Read them, into any etcd."),
-        "make-mirror": Place(f"{_CTL}.mirror", "make_mirror", "Copy keys to another cluster, and follow them."),
-        "lock": Place(f"{_CTL}.locks", "lock", "Hold a lock, while a command runs or until interrupted."),
-        "elect": Place(f"{_CTL}.locks", "elect", "Lead an election, or observe it."),
+        "get": CommandSpec(f"{_CTL}.keys", "get", "Get a key, or a range of keys."),
+        "put": CommandSpec(f"{_CTL}.keys", "put", "Write a key."),
+        "del": CommandSpec(f"{_CTL}.keys", "delete", "Delete a key, or a range of keys."),
+        "txn": CommandSpec(f"{_CTL}.txn_text", "txn", "Do a transaction that standard input describes."),
+        "watch": CommandSpec(f"{_CTL}.watch", "watch", "Print events as they happen."),
+        "lease": CommandSpec(f"{_CTL}.leases", "lease", "Leases: grant, revoke, look at, keep alive."),
+        "compaction": CommandSpec(f"{_CTL}.keys", "compaction", "Drop old history."),
+        "du": CommandSpec(f"{_CTL}.du", "usage", "Which keys take the room."),
+        "export": CommandSpec(f"{_CTL}.export_import", "export", "Write keys and leases as JSON lines."),
+        "import": CommandSpec(f"{_CTL}.export_import", "import_", "Read them, into any etcd."),
+        "make-mirror": CommandSpec(f"{_CTL}.mirror", "make_mirror", "Copy keys to another cluster, and follow them."),
+        "lock": CommandSpec(f"{_CTL}.locks", "lock", "Hold a lock, while a command runs or until interrupted."),
+        "elect": CommandSpec(f"{_CTL}.locks", "elect", "Lead an election, or observe it."),
     },
     "The cluster": {
-        "member": Place(f"{_CTL}.members", "member", "The members: add, remove, replace, update, list, promote."),
-        "top": Place(f"{_CTL}.top", "top", "The members at work, live."),
-        "endpoint": Place(f"{_CTL}.endpoints", "endpoint", "Health, status and hashes of members."),
-        "move-leader": Place(f"{_CTL}.members", "move_leader", "Hand leadership to another member."),
-        "alarm": Place(f"{_CTL}.endpoints", "alarm", "Alarms: list, disarm."),
-        "defrag": Place(f"{_CTL}.endpoints", "defrag", "Give back the room of what was deleted."),
-        "snapshot": Place(f"{_CTL}.snapshot", "snapshot", "Save the state of a member to a file."),
-        "downgrade": Place(f"{_CTL}.endpoints", "downgrade", "Downgrades of the cluster."),
-        "check": Place(f"{_CTL}.check.group", "check", "A cluster under load, or the files of a member."),
+        "member": CommandSpec(f"{_CTL}.members", "member", "The members: add, remove, replace, update, list, promote."),
+        "top": CommandSpec(f"{_CTL}.top", "top", "The members at work, live."),
+        "endpoint": CommandSpec(f"{_CTL}.endpoints", "endpoint", "Health, status and hashes of members."),
+        "move-leader": CommandSpec(f"{_CTL}.members", "move_leader", "Hand leadership to another member."),
+        "alarm": CommandSpec(f"{_CTL}.endpoints", "alarm", "Alarms: list, disarm."),
+        "defrag": CommandSpec(f"{_CTL}.endpoints", "defrag", "Give back the room of what was deleted."),
+        "snapshot": CommandSpec(f"{_CTL}.snapshot", "snapshot", "Save the state of a member to a file."),
+        "downgrade": CommandSpec(f"{_CTL}.endpoints", "downgrade", "Downgrades of the cluster."),
+        "check": CommandSpec(f"{_CTL}.check.group", "check", "A cluster under load, or the files of a member."),
     },
     "Users": {
-        "auth": Place(f"{_CTL}.auth", "auth", "Turn authentication on and off."),
-        "user": Place(f"{_CTL}.auth", "user", "Users, their passwords and roles."),
-        "role": Place(f"{_CTL}.auth", "role", "Roles, and what they permit."),
+        "auth": CommandSpec(f"{_CTL}.auth", "auth", "Turn authentication on and off."),
+        "user": CommandSpec(f"{_CTL}.auth", "user", "Users, their passwords and roles."),
+        "role": CommandSpec(f"{_CTL}.auth", "role", "Roles, and what they permit."),
     },
 }
 _PLACES: Final = {name: place for section in SECTIONS.values() for name, place in section.items()}

@@ -17,7 +17,7 @@ from trioetcd.frontend.pages import Page
 from trioetcd.frontend.routes import Route
 from trioetcd.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, Place, ProfilerBusy, SampleStacks
+from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy, SampleStacks
 
 SECONDS_DEFAULT: Final = 30
 SECONDS_MAX: Final = 600
@@ -131,9 +131,9 @@ class Profile:
     period: int = int64(12)
 
 
-def encode_profile(stacks: Mapping[tuple[Place, ...], int], *, seconds: int) -> bytes:
+def encode_profile(stacks: Mapping[tuple[CodeLocation, ...], int], *, seconds: int) -> bytes:
     """The profile of these samples."""
-    strings, functions, locations = _Table(""), _Table[tuple[str, str, int]](), _Table[Place]()
+    strings, functions, locations = _Table(""), _Table[tuple[str, str, int]](), _Table[CodeLocation]()
     samples = ValueType(strings.index("samples"), strings.index("count"))
     time = ValueType(strings.index("cpu"), strings.index("nanoseconds"))
     profile = Profile(

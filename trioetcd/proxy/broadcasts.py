@@ -23,7 +23,7 @@ from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent
-from trioetcd.storage.mvcc.watchers import INVALID_ID
+from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
 if TYPE_CHECKING:
     from trioetcd.proxy.watches import WatchSession

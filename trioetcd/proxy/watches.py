@@ -25,7 +25,7 @@ from trioetcd.node.service.watch import WatchMessage
 from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery
-from trioetcd.storage.mvcc.watchers import INVALID_ID
+from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
 _PENDING_REQUESTS_MAX: Final = 1_000
 _QUEUED_BYTES_MAX: Final = 10 << 20

@@ -13,6 +13,8 @@ from trioetcd.storage.v2.request import V2Request
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES: Final = 64
+COPIES_MAX: Final = 16
+"""Limit on `copied_values` for requests that share a log entry, and for entries that share an apply step."""
 _GROWING_METHODS: Final = frozenset({"PUT", "POST"})
 
 
@@ -31,6 +33,21 @@ def growth_bytes(op: object) -> int:
 
 def _branch_bytes(ops: Iterable[m.RequestOp]) -> int:
     return sum(growth_bytes(op.request_put or op.request_txn) for op in ops)
+
+
+def copied_values(op: object) -> int:
+    """Count the stored values that applying a request may copy. Each can be far larger than the request itself."""
+    if type(op) is m.TxnRequest:
+        count = 0
+        for one in op.success + op.failure:
+            if one.request_put is not None:
+                count += one.request_put.ignore_value
+            elif one.request_txn is not None:
+                count += copied_values(one.request_txn)
+        return count
+    if type(op) is m.PutRequest:
+        return op.ignore_value
+    return type(op) is V2Request  # events and failed comparisons contain the previous value
 
 
 def is_refused_when_full(op: object) -> bool:

@@ -21,8 +21,7 @@ import msgpack
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.mvcc.shards import SHARDS, Shards
-from trioetcd.storage.mvcc.untracked import SortedKeys, untracked
+from trioetcd.storage.mvcc.containers import SHARDS, Shards, SortedKeys, untracked
 from trioetcd.storage.schema import LEASE_PREFIX, id_key, prefix_end, unsigned_id
 from trioetcd.storage.writes import PendingWrites
 

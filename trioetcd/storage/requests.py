@@ -102,9 +102,6 @@ class RaftRequest(NamedTuple):
     auth_revision: int = 0
 
 
-LogRequest = RaftRequest
-
-
 class Proposal(NamedTuple):
     """The requests of one entry. The proposer finds its waiters by `id`; 0 means that nobody on this member waits."""
 

@@ -21,6 +21,7 @@ from trioetcd.node.consensus.proposals import (
 )
 from trioetcd.node.parking import Signal
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
+from trioetcd.storage.v2.request import V2Request
 
 TIMEOUT_SECONDS = 7.0
 
@@ -273,3 +274,15 @@ async def test_a_request_that_no_record_of_the_log_holds_is_refused(monkeypatch:
     with pytest.raises(ApiError, match="request is too large"):
         await proposals.submit(RaftRequest(m.TxnRequest(success=[empty] * 100)))
     assert proposals.status().waiting == 0
+
+
+COPY = m.PutRequest(b"k", ignore_value=True)
+NESTED_COPY = m.TxnRequest(failure=[m.RequestOp(request_txn=m.TxnRequest(success=[m.RequestOp(request_put=COPY)]))])
+
+
+@pytest.mark.parametrize("op", [COPY, NESTED_COPY, V2Request(method="PUT", path=b"/k", refresh=True)])
+async def test_an_entry_holds_few_requests_that_copy_stored_values(op: object) -> None:
+    proposals = make_proposals()
+    for _ in range(40):
+        proposals.enqueue(RaftRequest(op), Held())
+    assert [len(batch.requests) for batch in batches_of(proposals)] == [16, 16, 8]

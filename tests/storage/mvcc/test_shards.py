@@ -11,10 +11,9 @@ import pytest
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.leases import Lease, LeaseTable
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.containers import SHARDS, SortedKeys
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.revision import revision
-from trioetcd.storage.mvcc.shards import SHARDS
-from trioetcd.storage.mvcc.untracked import SortedKeys
 
 KEYS = [b"key/%06d" % number for number in range(25_000)]
 STEP_BYTES_MAX = 32 << 10  # one dict of these keys takes 1.3 MB

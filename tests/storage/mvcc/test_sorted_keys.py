@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from trioetcd.storage.mvcc.untracked import SortedKeys
+from trioetcd.storage.mvcc.containers import SortedKeys
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -12,7 +12,7 @@ from types import CodeType, FrameType
 
 import trio
 
-from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, Place, ProfilerBusy
+from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy
 
 
 class Profiler:
@@ -21,7 +21,7 @@ class Profiler:
     def __init__(self) -> None:
         self._stacks: Counter[tuple[tuple[CodeType, int], ...]] | None = None
 
-    async def sample(self, seconds: float) -> Counter[tuple[Place, ...]]:
+    async def sample(self, seconds: float) -> Counter[tuple[CodeLocation, ...]]:
         """Count how often each stack was seen, innermost first. Raises `ProfilerBusy` while another profile is made."""
         if self._stacks is not None:
             raise ProfilerBusy
@@ -46,5 +46,5 @@ class Profiler:
             self._stacks[tuple(steps)] += 1
 
 
-def _place(code: CodeType, line: int) -> Place:
-    return Place(code.co_qualname, code.co_filename, line, code.co_firstlineno)
+def _place(code: CodeType, line: int) -> CodeLocation:
+    return CodeLocation(code.co_qualname, code.co_filename, line, code.co_firstlineno)

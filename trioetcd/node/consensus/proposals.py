@@ -13,8 +13,6 @@ from __future__ import annotations
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
-from itertools import islice
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
@@ -23,10 +21,11 @@ from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import make
+from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.requests import (
     PROPOSAL_BYTES_MAX,
-    LogRequest,
     Proposal,
+    RaftRequest,
     decode_proposal,
     encode_request,
     join_proposal,
@@ -58,10 +57,9 @@ class ProposalsStatus(NamedTuple):
     failed: int
 
 
-_Waiting = tuple[LogRequest, bytes, Waiter, float]
+_Waiting = tuple[RaftRequest, bytes, Waiter, float]
 """A request, its bytes in the entry, who waits for its result, and since when. Plain tuples are made in a tenth of the
 instructions of objects, and `zip` turns them into the columns of a batch."""
-_IS_WAITING: Final = attrgetter("is_waiting")
 
 
 class Batch(NamedTuple):
@@ -69,7 +67,7 @@ class Batch(NamedTuple):
 
     id: int
     data: bytes
-    requests: tuple[LogRequest, ...]
+    requests: tuple[RaftRequest, ...]
     waiters: tuple[Waiter, ...]
     submitted_at: tuple[float, ...]
 
@@ -103,7 +101,7 @@ class Proposals:
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
         """Of each applied batch, the wait of its oldest request."""
 
-    async def submit(self, request: LogRequest, *, bounded: bool = True) -> object:
+    async def submit(self, request: RaftRequest, *, bounded: bool = True) -> object:
         """Replicate and apply a request; return its response.
 
         Raises `ApiError`: the refusal that apply decided on, a request that is too large, too many at once, or a
@@ -114,7 +112,7 @@ class Proposals:
         self.enqueue(request, parked, bounded=bounded)
         return await parked.wait()
 
-    def enqueue(self, request: LogRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # keyword-only costs 300 instructions
+    def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # keyword-only costs 300 instructions
         """As `submit`, for a waiter that gets the result, or the error; what is refused at once is raised."""
         if bounded and len(self._waiting) >= self._waiting_max:
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
@@ -125,7 +123,7 @@ class Proposals:
         if not self._work.is_set:
             self._work.set()
 
-    def _check_size(self, request: LogRequest, encoded: bytes) -> None:
+    def _check_size(self, request: RaftRequest, encoded: bytes) -> None:
         """Refuse what is larger than `--max-request-bytes`; the exact size is computed only when it may be."""
         size_bytes = encoded_size(request.op) + _ENVELOPE_BYTES
         if size_bytes > self._request_bytes_max or len(encoded) > PROPOSAL_BYTES_MAX:
@@ -144,17 +142,9 @@ class Proposals:
 
         What is cancelled by now is left out.
         """
-        waiting = self._waiting
-        if not waiting:
+        if not self._waiting or not (taken := self._take_some()):
             return None
-        requests, encoded, waiters, submitted_at = zip(*islice(waiting, BATCH_REQUESTS_MAX), strict=True)
-        is_all = len(waiting) <= BATCH_REQUESTS_MAX and sum(map(len, encoded)) <= BATCH_BYTES_MAX
-        if is_all and all(map(_IS_WAITING, waiters)):  # as nearly always
-            waiting.clear()
-        elif taken := self._take_some():
-            requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
-        else:
-            return None
+        requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
         batch_id = self._next_id()
         batch = make(Batch, (batch_id, join_proposal(batch_id, encoded), requests, waiters, submitted_at))
         self._in_flight[batch_id] = batch
@@ -164,15 +154,16 @@ class Proposals:
         """Take the first requests that are still waited for, as many as an entry holds."""
         waiting = self._waiting
         taken: list[_Waiting] = []
-        size_bytes = 0
+        size_bytes = copies = 0
         while waiting and len(taken) < BATCH_REQUESTS_MAX:
-            _, encoded, waiter, _ = waiting[0]
+            request, encoded, waiter, _ = waiting[0]
             if not waiter.is_waiting:
                 waiting.popleft()
                 self._failed += 1  # as etcd counts those whose clients went away, or set a deadline that passed
                 continue
             size_bytes += len(encoded)
-            if taken and size_bytes > BATCH_BYTES_MAX:
+            copies += copied_values(request.op)
+            if taken and (size_bytes > BATCH_BYTES_MAX or copies > COPIES_MAX):
                 break
             taken.append(waiting.popleft())
         return taken

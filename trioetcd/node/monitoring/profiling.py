@@ -9,7 +9,7 @@ PERIOD_SECONDS: Final = 0.01
 """The processor time for which one sample stands."""
 
 
-class Place(NamedTuple):
+class CodeLocation(NamedTuple):
     """A line of a function."""
 
     function: str
@@ -22,5 +22,5 @@ class ProfilerBusy(Exception):
     """Another profile is being made."""
 
 
-SampleStacks = Callable[[float], Awaitable[Mapping[tuple[Place, ...], int]]]
+SampleStacks = Callable[[float], Awaitable[Mapping[tuple[CodeLocation, ...], int]]]
 """Samples for so many seconds: how often each stack was seen, innermost place first. Raises `ProfilerBusy`."""

@@ -16,7 +16,7 @@ from trioetcd.node.service.headers import Headers
 from trioetcd.node.upkeep.leaderless import LeaderlessStreams
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery, split_delivery
-from trioetcd.storage.mvcc.watchers import WatchStream
+from trioetcd.storage.mvcc.watch_stream import WatchStream
 
 _SHOWN_UNCHANGED = frozenset(
     map(ApiError.of, (ErrorKind.INVALID_AUTH_TOKEN, ErrorKind.AUTH_OLD_REVISION, ErrorKind.USER_EMPTY))

@@ -186,8 +186,8 @@ def _add_put(key: bytes, puts: set[bytes], deletes: KeySpans) -> None:
     puts.add(key)
 
 
-def check_work(store: Versions, request: m.TxnRequest) -> int:
-    """Refuse a writing transaction that would stall every member. Return the number of its `ignore_value` puts."""
+def check_work(store: Versions, request: m.TxnRequest) -> None:
+    """Refuse a writing transaction that would stall every member."""
     work = _Work(store)
     work.add_txn(request)
     if work.keys_read > KEYS_READ_MAX:
@@ -211,7 +211,6 @@ def check_work(store: Versions, request: m.TxnRequest) -> int:
                 f"etcdserver: a transaction may rewrite at most {COPIED_BYTES_MAX} bytes with ignore_value: "
                 "split it into smaller transactions",
             )
-    return len(work.copied_keys)
 
 
 class _Work:

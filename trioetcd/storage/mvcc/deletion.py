@@ -15,9 +15,9 @@ from collections.abc import Iterator, Sequence
 
 from sortedcontainers import SortedSet
 
+from trioetcd.storage.mvcc.containers import SortedKeys
 from trioetcd.storage.mvcc.index import KeyIndex, bounds
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION
-from trioetcd.storage.mvcc.untracked import SortedKeys
 
 
 class PendingDeletion:

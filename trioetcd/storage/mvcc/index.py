@@ -6,7 +6,7 @@ the common questions (the newest revision of a key, the number of keys in a rang
 compaction looks only at keys that have something to remove.
 
 Keys and numbers are no containers, and lists of them are untracked, so the cyclic garbage collector looks at nothing
-but one pointer a key that has earlier revisions. The dicts are sharded (`shards.py`).
+but one pointer a key that has earlier revisions. The dicts are sharded (`containers.py`).
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ from itertools import islice
 from typing import TypeVar
 from zlib import crc32
 
+from trioetcd.storage.mvcc.containers import SHARDS, Shards, SortedKeys, empty_shards, sort_in_slices, untracked
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE, position_after
-from trioetcd.storage.mvcc.shards import SHARDS, Shards, empty_shards
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.sort_runs import drain
-from trioetcd.storage.mvcc.untracked import SortedKeys, sort_in_slices, untracked
 
 T = TypeVar("T")
 

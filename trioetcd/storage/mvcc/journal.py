@@ -11,8 +11,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
+from trioetcd.storage.mvcc.containers import untracked
 from trioetcd.storage.mvcc.revision import TOMBSTONE
-from trioetcd.storage.mvcc.untracked import untracked
 
 ENTRIES_MAX: Final = 50_000
 """Limit for creations and for deletions. At the limit, the oldest fifth is dropped."""

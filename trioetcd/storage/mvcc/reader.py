@@ -25,12 +25,12 @@ from trioetcd.api import messages as m
 from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.storage.mvcc.compaction import Compaction
+from trioetcd.storage.mvcc.containers import untracked
 from trioetcd.storage.mvcc.encodings import ENCODERS
 from trioetcd.storage.mvcc.records import decode_record, decode_without_value, read_head
 from trioetcd.storage.mvcc.revision import main_of, position_after
 from trioetcd.storage.mvcc.slices import Allowance, Steps, Unfinished, first_step
 from trioetcd.storage.mvcc.sort_runs import sort_runs
-from trioetcd.storage.mvcc.untracked import untracked
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
 
 T = TypeVar("T")

@@ -97,7 +97,10 @@ def apply_put(
     store.commit()
     if allowance is None:
         return None
-    return start_read(store, _put_response(Reader(store, allowance), request, before))
+    response = m.PutResponse(m.ResponseHeader(0, 0, store.revision))
+    if not request.prev_kv:
+        return response
+    return start_read(store, _add_previous(Reader(store, allowance), response, request.key, before))
 
 
 def apply_delete_range(
@@ -179,8 +182,9 @@ def _holds_now(store: Versions, compare: m.Compare) -> bool:
     rev = store.index.newest(compare.key)
     if not rev:
         return _holds_for_missing(compare)
-    # The index has the mod revision, so comparing it needs no record.
-    return _holds(compare, m.KeyValue(b"", 0, rev >> MAIN_SHIFT) if compare.target == _MOD else store.load(rev))
+    if compare.target == _MOD and (holds := _OPERATORS.get(compare.result)):  # the index has it: no record is read
+        return holds(rev >> MAIN_SHIFT, compare.mod_revision or 0)
+    return _holds(compare, store.load(rev))
 
 
 def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Steps[bool]:
@@ -278,18 +282,18 @@ def _txn_response(
         if op.request_range is not None:
             response.response_range = yield from reader.range(op.request_range, before)
         elif op.request_put is not None:
-            response.response_put = yield from _put_response(reader, op.request_put, before)
+            response.response_put = m.PutResponse(m.ResponseHeader(0, 0, before >> MAIN_SHIFT))
+            if op.request_put.prev_kv:
+                yield from _add_previous(reader, response.response_put, op.request_put.key, before)
         elif op.request_delete_range is not None:
             response.response_delete_range = yield from _delete_response(reader, op.request_delete_range, before, after)
     return m.TxnResponse(m.ResponseHeader(0, 0, revision), succeeded, responses)
 
 
-def _put_response(reader: Reader, request: m.PutRequest, before: int) -> Steps[m.PutResponse]:
-    response = m.PutResponse(m.ResponseHeader(0, 0, before >> MAIN_SHIFT))
-    if request.prev_kv:
-        kvs: Any = (yield from reader.range(m.RangeRequest(request.key), before)).kvs
-        if kvs:
-            response.prev_kv = kvs[0] if isinstance(kvs, list) else kvs  # encoders accept a `StoredKvs` here too
+def _add_previous(reader: Reader, response: m.PutResponse, key: bytes, before: int) -> Steps[m.PutResponse]:
+    kvs: Any = (yield from reader.range(m.RangeRequest(key), before)).kvs
+    if kvs:
+        response.prev_kv = kvs[0] if isinstance(kvs, list) else kvs  # encoders accept a `StoredKvs` here too
     return response
 
 

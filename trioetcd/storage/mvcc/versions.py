@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -18,6 +18,7 @@ from trioetcd.storage.engine.protocol import LargeBatch
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT, RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
+from trioetcd.storage.mvcc.containers import SortedKeys
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
 from trioetcd.storage.mvcc.index import FROM_KEY
@@ -41,18 +42,14 @@ from trioetcd.storage.mvcc.revision import (
 )
 from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.mvcc.slices import SliceSize
-from trioetcd.storage.mvcc.untracked import SortedKeys
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32
 """The part of a slice that is rather deleted at once: every look at a key goes through all pending deletions."""
 
 
-class Change(NamedTuple):
-    """One change of one key. `previous` is the revision of the value it replaced, or NO_REVISION."""
-
-    kv: m.KeyValue
-    previous: int
+Change = tuple[m.KeyValue, int]
+"""A new version or tombstone, and the revision of the value it replaced (or NO_REVISION)."""
 
 
 class RecordView:
@@ -157,7 +154,7 @@ class Versions:
         counts.puts += 1
         counts.put_bytes += len(key) + len(value)
         if self.is_watched:
-            self.changes.append(Change(m.KeyValue(key, create, main, version + 1, value, lease), previous))
+            self.changes.append((m.KeyValue(key, create, main, version + 1, value, lease), previous))
 
     def _write(self, rev: int, record: bytes) -> None:
         self._writes.values[record_key(rev)] = record
@@ -244,7 +241,7 @@ class Versions:
         self._leases.detach(key)
         self._write(rev, encode_tombstone(main, key))
         if self.is_watched:
-            self.changes.append(Change(m.KeyValue(key, 0, main), previous))
+            self.changes.append((m.KeyValue(key, 0, main), previous))
 
     def commit(self) -> int:
         """End a request: what it changed is one revision. Returns the revision that the store is at now."""

@@ -81,7 +81,7 @@ class V2Store(Part):
             event = change()
         except V2Error as refusal:
             self.counts[f"{action}Fail"] += 1
-            return refusal
+            return refusal.with_traceback(None)  # its frames would keep the batch alive until a garbage collection
         self.counts[f"{action}Success"] += 1
         return event
 

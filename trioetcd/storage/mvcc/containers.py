@@ -1,9 +1,11 @@
-"""Lists that Python's cyclic garbage collector passes over.
+"""Containers that hold millions of keys without pausing the member.
 
-A list of keys or of revisions cannot be part of a cycle, for it holds nothing that refers to anything. Python itself
-passes over tuples and dicts of such; it looks through every list, though. With 800,000 keys that came since the start,
-a collection took 30 ms for the sorted keys alone, while all requests waited; so the lists by which an index of keys
-grows are taken out (`PyObject_GC_UnTrack` of the C API, which a list's own end calls as well; 0.2 us).
+Sharded dicts. A full dict rehashes all its items at once, which takes 60 to 145 ms at 700,000 keys. So a key is stored
+in `shards[crc32(key) % SHARDS]`. `hash` would make the iteration order, and thus simulations, differ between processes,
+and a wrapper class would cost more than the lookup.
+
+Untracked lists. A list of keys or revisions cannot be part of a reference cycle, but the garbage collector still scans
+it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the collector.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import ctypes
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from sortedcontainers import SortedList
 
@@ -24,10 +26,19 @@ _untrack.restype = None
 
 
 T = TypeVar("T", bytes, int)
+V = TypeVar("V")
+
+SHARDS: Final = 251  # 40,000 keys each at ten million keys
+
+Shards = tuple[dict[bytes, V], ...]
+
+
+def empty_shards() -> Shards[V]:
+    return tuple({} for _ in range(SHARDS))
 
 
 def untracked(items: list[T]) -> list[T]:
-    """The same list, which nothing but numbers, or nothing but keys, may ever be put in."""
+    """Hide a list from the garbage collector and return it. It must never hold containers."""
     _untrack(items)
     return items
 
@@ -58,7 +69,9 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         return keys
 
     def _expand(self, pos: int) -> None:
-        """After a key was added to a part: if the part is too long, the list is given one more, right behind it."""
+        """`SortedList` calls this after an insertion, to split a long part and update its positional index."""
+        if not self._index and len(self._lists[pos]) <= 2 * self._load:
+            return
         parts = len(self._lists)
         super()._expand(pos)
         if len(self._lists) > parts:
