@@ -226,7 +226,6 @@ class _Tree:
             dialer=self._environment.dialer,
             wall_clock=self._environment.wall_seconds,
             log=self._log,
-            reader=self._reader,
         )
 
     def _own_peer_urls(self) -> tuple[str, ...]:

@@ -86,29 +86,26 @@ def fields(**changes: object) -> tuple[object, ...]:
     ("frame", "reason"),
     [
         (msgpack.packb((2, ())), "version 2"),
-        (msgpack.packb((True, ())), None),
-        (msgpack.packb((1, (), 3)), "array of 2 fields"),
-        (msgpack.packb([1, {}]), "tuple was expected"),
+        (msgpack.packb((True, ())), "got `bool`"),
+        (msgpack.packb((1, (), 3)), "of length 2"),
+        (msgpack.packb([1, {}]), "Expected `array`"),
         (msgpack.packb((1, {"a": 1})), "msgpack"),
-        (msgpack.packb((1, (fields()[:-1],))), "13 fields"),
-        (msgpack.packb((1, (fields(term=-1),))), "2\\^64-1"),
-        (msgpack.packb((1, (fields(term=1.5),))), "2\\^64-1"),
-        (msgpack.packb((1, (fields(term=True),))), "2\\^64-1"),
-        (msgpack.packb((1, (fields(reject=1),))), "bool was expected"),
+        (msgpack.packb((1, (fields()[:-1],))), "of length 13"),
+        (msgpack.packb((1, (fields(term=-1),))), ">= 0"),
+        (msgpack.packb((1, (fields(term=1.5),))), "Expected `int`"),
+        (msgpack.packb((1, (fields(term=True),))), "Expected `int`"),
+        (msgpack.packb((1, (fields(reject=1),))), "Expected `bool`"),
         (msgpack.packb((1, (fields(context="text"),))), "msgpack"),
-        (msgpack.packb((1, (fields(type=int(MessageType.HUP)),))), "type of message"),
-        (msgpack.packb((1, (fields(type=99),))), "type of message"),
-        (msgpack.packb((1, (fields(entries=((1, 1, 9, b""),)),))), "type of entry"),
-        (msgpack.packb((1, (fields(entries=((1, 1, 0, None),)),))), "data of an entry"),
-        (msgpack.packb((1, (fields(snapshot=((), b"")),))), "metadata"),
+        (msgpack.packb((1, (fields(type=int(MessageType.HUP)),))), "local message type"),
+        (msgpack.packb((1, (fields(type=99),))), "enum value 99"),
+        (msgpack.packb((1, (fields(entries=((1, 1, 9, b""),)),))), "enum value 9"),
+        (msgpack.packb((1, (fields(entries=((1, 1, 0, None),)),))), "Expected `bytes`"),
+        (msgpack.packb((1, (fields(snapshot=((), b"")),))), "of length 3"),
         (b"\xdd\xff\xff\xff\xff", "msgpack"),
         (b"\x92\x01" + b"\xdd\x00\x00\x00\x05" * 2000, "msgpack"),
     ],
 )
-def test_refusals_name_what_was_wrong(frame: bytes, reason: str | None) -> None:
-    if reason is None:
-        assert decode_frame(frame) == []  # `True == 1`: harmless in a version
-        return
+def test_refusals_name_what_was_wrong(frame: bytes, reason: str) -> None:
     with pytest.raises(DamagedFrame, match=reason):
         decode_frame(frame)
 
@@ -124,3 +121,17 @@ def test_a_frame_over_the_limit_is_refused_unread(monkeypatch: pytest.MonkeyPatc
 def test_the_estimated_size_is_near_the_real_one(message: Message) -> None:
     real = len(encode_frame([message]))
     assert framing.message_size(message) >= real / 3
+
+
+def test_integers_padded_to_eight_bytes_are_decoded() -> None:
+    """Release 0.2.0 writes its most frequent frames that way."""
+    numbers = b"".join(b"\xcf" + number.to_bytes(8, "big") for number in (1, 2, 3, 0, 7, 0))
+    frame = b"\x92\x01\x91\x9d\x04" + numbers + b"\x00\xc2\x00\xc4\x00\x90\xc0"
+    assert decode_frame(frame) == [Message(MessageType.APP_RESP, to=1, from_=2, term=3, index=7)]
+
+
+@relaxed
+@given(st.lists(messages, max_size=4))
+def test_frames_are_plain_msgpack(batch: list[Message]) -> None:
+    frame = encode_frame(batch)
+    assert msgpack.packb(msgpack.unpackb(frame)) == frame

@@ -42,7 +42,7 @@ async def talk(answer) -> tuple[list[bytes], Exception | None]:
 
     async def use(frames) -> None:
         while True:
-            got.append(await frames.receive())
+            got.extend(await frames.receive())
 
     async def client() -> None:
         stream = GuardedStream(ours, receive_seconds=5, send_seconds=5)
@@ -117,12 +117,12 @@ async def test_a_server_reads_what_comes_with_the_request() -> None:
     got: list[bytes] = []
 
     async def use(frames) -> None:
-        got.append(await frames.receive())
+        got.extend(await frames.receive())
 
     request = (
         b"GET /t HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     )
-    await theirs.send_all(request + on_the_wire(HEARTBEAT_FRAME))
+    await theirs.send_all(request + b"\x82\x83" + bytes(4) + HEARTBEAT_FRAME)
     await run_server_stream(GuardedStream(ours, receive_seconds=5, send_seconds=5), headers=[], use=use)
     assert got == [HEARTBEAT_FRAME]

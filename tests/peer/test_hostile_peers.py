@@ -8,14 +8,14 @@ from itertools import product
 import pytest
 import trio
 import trio.testing
+from wsproto.connection import CLIENT, SERVER
 
-from trioetcd.http11.websocket import frame_head
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.errors import PeerFailure
-from trioetcd.peer.framing import FRAME_BYTES_MAX, HEARTBEAT_FRAME, decode_frame, encode_frame
+from trioetcd.peer.framing import HEARTBEAT_FRAME, decode_frame, encode_frame
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.headers import PeerIdentity, write_headers
-from trioetcd.peer.websocket import FrameReceiver, FrameStream, run_client_stream, run_server_stream
+from trioetcd.peer.websocket import FrameStream, run_client_stream, run_server_stream
 
 
 async def serve(listener, behave) -> None:
@@ -74,14 +74,13 @@ BAD_FRAMES = [
     (b"\x82\x03\x92\x01\xc0", "a damaged frame came"),
     (b"\x82\x00", "a damaged frame came"),
     (b"\x82" + bytes([len(HEARTBEAT_FRAME) + 1]) + HEARTBEAT_FRAME + b"\0", "a damaged frame came"),
-    (b"\x81\x04text", "began with 8104"),
-    (b"\x02\x01a", "began with 0201"),  # the first of several fragments
-    (b"\x82\x81mask" + HEARTBEAT_FRAME, "began with 8281"),
-    (b"\x89\x00", "began with 8900"),  # a ping
-    (b"\x88\x02\x03\xe8", "began with 8802"),  # a close
-    (b"\xc2\x01a", "began with c201"),  # compressed, which was not agreed on
-    (b"\x82\x7f" + (FRAME_BYTES_MAX + 1).to_bytes(8, "big"), f"a frame of {FRAME_BYTES_MAX + 1} bytes came"),
-    (b"\x82\x7f" + b"\xff" * 8, "bytes came: at most"),
+    (b"\x81\x04text", "TextMessage"),
+    (b"\x02\x01a", "expected CONTINUATION"),  # the first of several fragments
+    (b"\x82\x81mask" + HEARTBEAT_FRAME, "unexpected masked frame"),
+    (b"\x89\x00", "Ping"),  # a ping
+    (b"\x88\x02\x03\xe8", "CloseConnection"),  # a close
+    (b"\xc2\x01a", "Reserved bit"),  # compressed, which was not agreed on
+    (b"\x82\x7f" + b"\xff" * 8, "non-zero MSB"),
 ]
 
 
@@ -168,13 +167,13 @@ async def test_a_stream_that_breaks_anywhere_is_dialled_again(autojump_clock, cl
 async def test_frames_of_any_size_arrive_whole_in_any_pieces(size, piece_bytes) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     guard = {"receive_seconds": 5, "send_seconds": 5}
-    reader = FrameStream(GuardedStream(ours, **guard), response_headers={}, received=b"")
+    reader = FrameStream(GuardedStream(ours, **guard), side=CLIENT, response_headers={}, received=b"")
     wire = bytearray()
     sent = [bytes([number]) * size for number in range(3)]
 
     async def write() -> None:
         ours_too, wire_end = trio.testing.memory_stream_pair()
-        writer = FrameStream(GuardedStream(ours_too, **guard), response_headers={}, received=b"")
+        writer = FrameStream(GuardedStream(ours_too, **guard), side=SERVER, response_headers={}, received=b"")
         for frame in sent:
             await writer.send(frame)
         await ours_too.send_eof()
@@ -187,25 +186,21 @@ async def test_frames_of_any_size_arrive_whole_in_any_pieces(size, piece_bytes) 
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(write)
-        assert [await reader.receive() for _ in sent] == sent
+        received = []
+        while len(received) < len(sent):
+            received += await reader.receive()
+        assert received == sent
         with pytest.raises(PeerFailure, match="closed the connection"):
             await reader.receive()
 
 
-@pytest.mark.parametrize("size", [0, 1, 125, 126, 127, 65_535, 65_536])
-@pytest.mark.parametrize("piece_bytes", [1, 130, 1 << 20])
-async def test_frames_are_delivered_in_the_turn_in_which_they_came(size, piece_bytes) -> None:
-    stream = GuardedStream(trio.testing.memory_stream_pair()[0], receive_seconds=5, send_seconds=5)
-    delivered: list[bytes] = []
-    receiver = FrameReceiver(FrameStream(stream, response_headers={}, received=b""), delivered.append)
-    wire = frame_head(2, size) + b"x" * size
-    for number in range(1, 4):
-        for start in range(0, len(wire), max(piece_bytes, size // 9)):
-            assert not receiver.data_received(wire[start : start + max(piece_bytes, size // 9)])
-        assert delivered == [b"x" * size] * number
-    receiver.data_received(wire + wire[:1])
-    receiver.data_received(wire[1:])
-    assert delivered == [b"x" * size] * 5
+async def test_a_frame_over_the_limit_ends_the_stream_before_it_is_complete(monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.peer.websocket.FRAME_BYTES_MAX", 100_000)
+    ours, theirs = trio.testing.memory_stream_pair()
+    stream = GuardedStream(ours, receive_seconds=5, send_seconds=5)
+    await theirs.send_all(b"\x82\x7f" + (1 << 40).to_bytes(8, "big") + bytes(100_001))
+    with pytest.raises(PeerFailure, match="limit of 100000 bytes"):
+        await FrameStream(stream, side=CLIENT, response_headers={}, received=b"").receive()
 
 
 async def test_frames_that_come_with_the_handshake_are_not_lost(autojump_clock, cluster, nursery, make) -> None:
@@ -267,7 +262,7 @@ async def test_a_newer_stream_takes_the_place_of_the_older(autojump_clock, clust
 
     async def use(frames) -> None:
         one.transport.send([make.app(1)])
-        got.extend(decode_frame(await frames.receive()))
+        got.extend([one for frame in await frames.receive() for one in decode_frame(frame)])
 
     stream = GuardedStream(await cluster.network.host("m2").dial(one.url), receive_seconds=9, send_seconds=9)
     await run_client_stream(stream, host="m1", target="/raft/stream/append/2", headers=headers, use=use)

@@ -123,3 +123,23 @@ async def test_another_cluster_is_refused(pair, cluster, autojump_clock):
         answer = await post(cluster, "/leases", request, fields)
         assert (answer.status, answer.body) == (412, reason)
     assert (await post(cluster, "/leases", request, [(b"X-Raft-To", b"xyz")])).status == 400
+
+
+async def test_forwarded_calls_reuse_one_connection_until_it_has_been_idle(pair, cluster, autojump_clock, monkeypatch):
+    forwarder, _ = pair
+    connections, request = set(), ClientConnection.request
+
+    async def record(connection, method, target, *arguments, **options):
+        if target.startswith("/leases"):
+            connections.add(connection)
+        return await request(connection, method, target, *arguments, **options)
+
+    monkeypatch.setattr(ClientConnection, "request", record)
+    for idle_seconds, expected in ((0, 1), (1, 1), (40, 2), (0, 2)):
+        await trio.sleep(idle_seconds)
+        assert await forwarder.keep_alive(2, 7) == 60
+        assert len(connections) == expected
+    cluster.network.drop_connections("m1", "m2")
+    with pytest.raises(ForwardFailed):
+        await forwarder.keep_alive(2, 7)
+    assert await forwarder.keep_alive(2, 7) == 60

@@ -36,7 +36,7 @@ class Reader:
     async def run(self, stream: trio.abc.Stream, *, pause_seconds: float = 0.0) -> None:
         async def use(frames) -> None:
             while True:
-                self.received += decode_frame(await frames.receive())
+                self.received += [one for frame in await frames.receive() for one in decode_frame(frame)]
                 self.frames += 1
                 await trio.sleep(pause_seconds)
 
@@ -103,7 +103,7 @@ async def test_a_stream_that_is_replaced_loses_its_rest_and_says_so_once(autojum
     async def use(frames) -> None:
         assert one.handler.unreachable == [2]
         one.transport.send([make.app(3), make.app(4)])
-        got.extend(decode_frame(await frames.receive()))
+        got.extend([one for frame in await frames.receive() for one in decode_frame(frame)])
 
     stream = GuardedStream(await cluster.network.host("elsewhere").dial(one.url), receive_seconds=9, send_seconds=9)
     await run_client_stream(stream, host="m1", target="/raft/stream/append/2", headers=HEADERS, use=use)

@@ -488,14 +488,8 @@ async def test_what_is_sent_whole_while_the_socket_is_full_stays_in_order(reader
 class Brisk:
     """A lone client that asks again while it is answered, `requests` times; and somebody else who wants his turns."""
 
-    def __init__(self, reader: EpollReader, *, requests: int, is_client: bool = True) -> None:
-        if is_client:
-            ((self.stream, self._theirs),) = pairs(reader, 1)
-        else:
-            ours, self._theirs = socket.socketpair()
-            ours.setblocking(False)
-            self.stream = LeanSocketStream(ours)
-            self.stream.share(reader)
+    def __init__(self, reader: EpollReader, *, requests: int) -> None:
+        ((self.stream, self._theirs),) = pairs(reader, 1)
         self._left = requests
         self._begun = trio.Event()
         self.served = 0
@@ -545,13 +539,6 @@ async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of
     assert brisk.served == 100
     # The tasks of one turn run in any order, so between two turns of one there may be two of another.
     assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "and everybody else has a turn now and then"
-
-
-async def test_after_what_another_member_sent_there_is_no_polling(reader: EpollReader) -> None:
-    brisk = Brisk(reader, requests=100, is_client=False)
-    await brisk.run()
-    assert brisk.served == 100
-    assert brisk.served_between_turns_max <= 2  # see above
 
 
 async def test_nothing_is_lingered_for_while_a_request_waits_for_others(reader: EpollReader) -> None:

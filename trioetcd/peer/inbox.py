@@ -25,16 +25,6 @@ class Inbox:
 
     def deliver(self, messages: Sequence[Message], *, sender: int) -> None:
         """Step what passes. `sender` was checked with the request; messages that it forwards name their origin."""
-        if len(messages) == 1:  # nearly always, and of its sender
-            only = messages[0]
-            if (
-                only.to == self._local_id
-                and only.from_ == sender
-                and only.type is not SNAP
-                and not self._handler.is_removed(sender)
-            ):
-                self._handler.process(messages)
-                return
         accepted = []
         for message in messages:
             reason = self.refusal_of(message, sender)

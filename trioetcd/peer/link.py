@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.http11 import ClientConnection, Headers, Response
+from trioetcd.http11 import ClientConnection, HeaderList, Headers, Response
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.environment import Dialer
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure, PeerGone, PeerRefused, describe
@@ -17,7 +17,6 @@ from trioetcd.peer.headers import PeerIdentity, host_header, is_peer_url, read_n
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.status import Activity, PeerCounters
-from trioetcd.sockets import EpollReader
 
 DIAL_SECONDS: Final = 2.0
 """The time for a connection: etcd's with its default election timeout, 1 s and one election."""
@@ -25,6 +24,9 @@ DIAL_SECONDS: Final = 2.0
 IO_SECONDS: Final = 5.0
 """The time after which a peer that sends nothing, or takes nothing, is given up (etcd's ConnReadTimeout,
 ConnWriteTimeout)."""
+
+_REUSE_SECONDS: Final = 10.0
+"""How long an idle connection may be reused. The peer closes it after 30 seconds."""
 
 _RESPONSE_BYTES_MAX: Final = 64 * 1024
 _REASON_CHARACTERS_MAX: Final = 200
@@ -44,11 +46,8 @@ class Link:
         dialer: Dialer,
         log: Logger,
         throttle: Throttle,
-        reader: EpollReader | None = None,
     ) -> None:
-        """`reader` waits for the streams on which the peer sends."""
         self.peer_id = peer_id
-        self.reader = reader
         self.local = local
         self.handler = handler
         self.inbox = inbox
@@ -62,6 +61,8 @@ class Link:
         self.clock_difference_seconds: float | None = None
         self._opened = trio.Event()  # by the peer: its next stream to this member
         self._dialer = dialer
+        self._idle: tuple[GuardedStream, ClientConnection] | None = None
+        self._is_closed = False
         self._known_urls = tuple(urls)
         self._refusing: set[str] = set()  # of its URLs, those where nobody listened when last they were tried
         self._urls = self._known_urls  # in the order of trying: what last worked is first
@@ -130,6 +131,39 @@ class Link:
             raise PeerFailure(stream.failure or describe(error)) from error
         finally:
             await trio.aclose_forcefully(stream)
+
+    async def call(self, target: str, headers: HeaderList, body: bytes, *, receive_seconds: float) -> Response:
+        """POST a request and keep the connection for the next one, which saves a TLS handshake.
+
+        Raises `PeerFailure`, also if the peer has closed the kept connection; callers retry.
+        """
+        kept, self._idle = self._idle, None
+        if kept is not None and trio.current_time() - kept[0].received_at > _REUSE_SECONDS:
+            await trio.aclose_forcefully(kept[0])
+            kept = None
+        if kept is None:
+            stream, host = await self.connect()
+            kept = stream, ClientConnection(stream, host=host)
+        stream, connection = kept
+        stream.receive_seconds = receive_seconds
+        try:
+            return await connection.request("POST", target, [*self.headers, *headers], body)
+        except NETWORK_ERRORS as error:
+            raise PeerFailure(stream.failure or describe(error)) from error
+        finally:
+            await self._keep_or_close(stream, connection)
+
+    async def _keep_or_close(self, stream: GuardedStream, connection: ClientConnection) -> None:
+        if connection.reusable and self._idle is None and not self._is_closed:
+            self._idle = stream, connection
+        else:
+            await trio.aclose_forcefully(stream)
+
+    async def aclose(self) -> None:
+        """Close the connection that `call` has kept."""
+        kept, self._idle, self._is_closed = self._idle, None, True
+        if kept is not None:
+            await trio.aclose_forcefully(kept[0])
 
     async def post(self, target: str, body: bytes) -> None:
         """POST a body on a connection of its own; raises `PeerFailure`, `PeerRefused` for any status but 204."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import aclosing
 from typing import Final
 
 import trio
@@ -35,20 +36,6 @@ class Peer:
         self._snapshots = SnapshotSender(link=link, slots=slots)
         self._prober = Prober(link=link, wall_clock=wall_clock)
         self._scope = trio.CancelScope()
-
-    def send_now(self, message: Message) -> bool:
-        """Send an urgent message past the queue, if nothing is in it; False if it is for `send`.
-
-        A follower's answer to a lone write takes half of the instructions so.
-        """
-        is_append = message.type is APP
-        if message.may_wait or message.type is SNAP:
-            return False
-        writer = self._writers.get(_APPEND if is_append else _MESSAGE)
-        if writer is None or not writer.send_alone(message):
-            return False
-        self.link.counters.sent_appends += is_append
-        return True
 
     def send(self, message: Message, due: list[StreamWriter]) -> bool:
         """Queue a message on an open stream, or else the pipeline; False when it was dropped, as the queue is full.
@@ -108,7 +95,7 @@ class Peer:
     async def run(self) -> None:
         """Keep the connections until `stop` is called, or the task is cancelled."""
         with self._scope:
-            async with trio.open_nursery() as nursery:
+            async with aclosing(self.link), trio.open_nursery() as nursery:
                 for _ in range(WORKERS):
                     nursery.start_soon(self._pipeline.run_worker)
                 nursery.start_soon(self._snapshots.run)

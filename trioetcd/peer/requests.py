@@ -1,4 +1,4 @@
-"""Requests to another member, each on a connection of its own."""
+"""HTTP requests to another member."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ async def forward(
     peer = transport.peer(leader_id)
     if peer is None:
         raise ForwardFailed(f"member {leader_id:x} is no peer of this one")
-    fields = [*peer.link.headers, *headers, _CLOSE]
     try:
-        async with peer.link.connection(receive_seconds=silence_seconds) as connection:
-            return await connection.request("POST", path, fields, body)
+        return await peer.link.call(path, headers, body, receive_seconds=silence_seconds)
     except PeerFailure as failure:
         raise ForwardFailed(str(failure)) from failure

@@ -19,7 +19,7 @@ import trio
 
 from trioetcd.node.parking import Signal
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
-from trioetcd.peer.framing import FRAME_BYTES_TARGET, HEARTBEAT_FRAME, DamagedFrame, decode_frame, encode_frame
+from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.link import IO_SECONDS, Link
 from trioetcd.peer.mailbox import Mailbox
@@ -90,21 +90,26 @@ class StreamReader:
         link.activity.up(self._kind.value)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(frames.watch_silence, IO_SECONDS)
-            await frames.receive_all(self._deliver, reader=link.reader)
+            while True:
+                self._deliver(await frames.receive())
 
-    def _deliver(self, frame: bytes) -> None:
+    def _deliver(self, frames: Sequence[bytes]) -> None:
+        """Deliver the messages of these frames together, so that they share one Raft round."""
         link = self._link
         counters = link.counters
-        counters.received_bytes += len(frame)
+        messages: list[Message] = []
         try:
-            messages = decode_frame(frame)
+            for frame in frames:
+                counters.received_bytes += len(frame)
+                messages += decode_frame(frame)
         except DamagedFrame as damage:
             counters.received_failures += 1
             raise PeerFailure(f"a damaged frame came on the {self._kind.value} stream: {damage}") from damage
-        if self._is_append:
-            counters.received_appends += len(messages)
-        if messages:
-            link.inbox.deliver(messages, sender=link.peer_id)
+        finally:
+            if self._is_append:
+                counters.received_appends += len(messages)
+            if messages:
+                link.inbox.deliver(messages, sender=link.peer_id)
 
 
 class StreamWriter:
@@ -150,16 +155,10 @@ class StreamWriter:
         self.is_due, self.waits_since = False, math.inf
         if frames is None:
             return
-        while not self._in_flight and (batch := self.mailbox.take_nowait(bytes_target=FRAME_BYTES_TARGET)):
+        while not (self._rest or self._in_flight) and (
+            batch := self.mailbox.take_nowait(bytes_target=FRAME_BYTES_TARGET)
+        ):
             self._send(frames, batch)
-
-    def send_alone(self, message: Message) -> bool:
-        """Send a message as a frame of its own, without the queue; False if anything is before it."""
-        frames = self._frames
-        if frames is None or self._in_flight or self.mailbox.waiting:
-            return False
-        self._send(frames, (message,))
-        return True
 
     def _send(self, frames: FrameStream, batch: Sequence[Message]) -> None:
         """Send a frame with these messages; afterwards they are in flight if it is not sent."""
@@ -198,8 +197,7 @@ class StreamWriter:
                 self._rest, self._in_flight = b"", 0
                 self.send_now()
             else:
-                await frames.send(HEARTBEAT_FRAME)
-                self._link.counters.sent_bytes += len(HEARTBEAT_FRAME)
+                self._send(frames, ())  # the link heartbeat
 
     async def _beat(self) -> None:
         # A task of its own costs nothing while messages flow; a deadline a frame would.

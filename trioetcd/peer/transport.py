@@ -21,7 +21,6 @@ from trioetcd.peer.snapshot import SnapshotSlots
 from trioetcd.peer.status import PeerCounters
 from trioetcd.peer.stream import StreamWriter
 from trioetcd.raft.types import Message
-from trioetcd.sockets import EpollReader
 
 LOG_INTERVAL_SECONDS: Final = 10.0
 """A repeated fault of a peer is logged once in this time."""
@@ -49,11 +48,8 @@ class Transport:
         dialer: Dialer,
         wall_clock: Callable[[], float],
         log: Logger,
-        reader: EpollReader | None = None,
     ) -> None:
-        """`reader` waits for the streams on which peers send; without one each has a task that does."""
         self.local = local
-        self._reader = reader
         self.throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=trio.current_time)
         self.inbox = Inbox(local_id=local.member_id, handler=handler, log=log, throttle=self.throttle)
         self._handler = handler
@@ -70,8 +66,6 @@ class Transport:
 
         Messages without a peer, and those for a full queue, are dropped; the latter are reported once a call and peer.
         """
-        if len(messages) == 1 and (only := self._peers.get(messages[0].to)) is not None and only.send_now(messages[0]):
-            return
         full: set[int] = set()
         due: list[StreamWriter] = []
         for message in messages:
@@ -167,7 +161,6 @@ class Transport:
             dialer=self._dialer,
             log=self._log,
             throttle=self.throttle,
-            reader=self._reader,
         )
         peer = Peer(link=link, slots=self._slots, wall_clock=self._wall_clock, is_member=is_member)
         self._peers[member_id] = peer

@@ -1,13 +1,10 @@
-"""WebSocket streams of frames; the only place that knows trio-websocket.
+"""WebSocket connections between members. Each binary message carries one frame of `framing`.
 
-The library does the handshakes, and no more. Its way of reading (a task of its own, a parser of events, a channel)
-takes two steps of the scheduler and about 40 microseconds a message, and a write on three members waits for two of
-these one after the other. Members send each other nothing but whole binary messages, unmasked from the server to the
-client, so these few bytes are written and read here (RFC 6455 section 5.2). Whatever else comes ends the stream.
+trio-websocket performs the handshake. After that, its protocol library, wsproto, is driven directly by the stream's
+own tasks, which saves two scheduler turns per message. Any message that is not binary ends the stream.
 
-A stream ends with its connection being closed at once: a closing handshake would only be one more thing to wait for.
-What the library raises on a peer's bytes, and what it does not say at all (a connection that ends in the middle of its
-handshake), is turned into `PeerFailure` here.
+A stream is closed without a closing handshake, so that a dead peer cannot delay it. Library errors and connections
+that end during the handshake are reported as `PeerFailure`.
 """
 
 from __future__ import annotations
@@ -21,13 +18,13 @@ import trio
 from trio_websocket import ConnectionRejected, WebSocketConnection
 from trio_websocket import wrap_client_stream as _wrap_client_stream
 from trio_websocket import wrap_server_stream as _wrap_server_stream
+from wsproto.connection import CLIENT, SERVER, Connection, ConnectionState, ConnectionType
+from wsproto.events import BytesMessage
 
 from trioetcd.http11 import HeaderList, Headers
-from trioetcd.http11.websocket import SHORT_BYTES_MAX, frame_head
 from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream
-from trioetcd.sockets import EpollReader, LeanSocketStream
 
 HANDSHAKE_SECONDS: Final = 7.0
 """The time for a handshake: above the silence that a stream bears, which gives the better reason. It is for peers that
@@ -40,11 +37,7 @@ _HEAD_END: Final = b"\r\n\r\n"
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 """The limit for a handshake, with the body of a refusal; h11 allows a quarter of it for a head."""
 _OPENING: Final = re.compile(rb"GET |HTTP/1\.\d 101\b")
-_BINARY: Final = 2
-_WHOLE_BINARY: Final = 0x82
-_SHORT_HEADS: Final = tuple([frame_head(_BINARY, size) for size in range(SHORT_BYTES_MAX + 1)])
-_SIZE_OF_16_BITS: Final = 126
-_SIZE_OF_64_BITS: Final = 127  # and above it a mask
+_OPEN: Final = ConnectionState.OPEN
 
 _T = TypeVar("_T")
 
@@ -57,20 +50,25 @@ class FrameStream:
         received: what came behind the handshake.
     """
 
-    def __init__(self, stream: GuardedStream, *, response_headers: Headers, received: bytes) -> None:
+    def __init__(
+        self, stream: GuardedStream, *, response_headers: Headers, received: bytes, side: ConnectionType
+    ) -> None:
         self.response_headers = response_headers
         self._stream = stream
-        self._received = bytearray(received)
-        self._now = trio.lowlevel.current_clock().current_time  # `trio.current_time` takes three times as long
+        self._connection = Connection(side, trailing_data=received)
+        self._partial = bytearray()  # the start of a message that has not fully arrived
+        self._failure: PeerFailure | None = None  # raised after the frames that preceded it are returned
+        self._early = self._take_frames()
 
     async def send(self, frame: bytes) -> None:
         """Send one frame, as the server of this connection."""
-        await self.send_rest(frame_head(_BINARY, len(frame)) + frame)
+        await self.send_rest(self.send_nowait(frame))
 
     def send_nowait(self, frame: bytes) -> bytes | memoryview:
         """Send as much of a frame as the socket takes; what is left is for `send_rest`, before any other frame."""
-        size = len(frame)
-        data = (_SHORT_HEADS[size] if size <= SHORT_BYTES_MAX else frame_head(_BINARY, size)) + frame
+        if self._connection.state is not _OPEN:
+            raise PeerFailure("the other side closed the WebSocket")
+        data = self._connection.send(BytesMessage(frame))
         try:
             sent = self._stream.send_nowait(data)
         except _LOST as error:
@@ -84,73 +82,39 @@ class FrameStream:
         except _LOST as error:
             raise _failure(error, self._stream) from error
 
-    async def receive_all(self, deliver: Callable[[bytes], None], *, reader: EpollReader | None) -> None:
-        """Deliver each frame until the connection is lost, which raises.
-
-        A socket is given to `reader`, which calls `deliver` in the turn in which a frame came, without waking a task.
-        """
-        below = self._stream.below
-        if reader is None or not isinstance(below, LeanSocketStream):
-            while True:
-                deliver(await self.receive())
-        receiver = FrameReceiver(self, deliver)
-        receiver.take_frames()  # what came behind the handshake
-        below.share(reader)
-        try:
-            while not receiver.has_ended:
-                await below.receive_inline(receiver)
-        except _LOST as error:
-            raise _failure(error, self._stream) from error
-        raise PeerFailure("the other side closed the connection")
-
-    def feed(self, data: bytes) -> bytes | None:
-        """Take what was received. Mostly it is just one frame, which is returned; else `take` gives the frames."""
-        self._stream.received_at = self._now()
-        size = len(data) - 2
-        if size > 0 and not self._received and data[0] == _WHOLE_BINARY:
-            if size == data[1] < _SIZE_OF_16_BITS:
-                return data[2:]
-            if size > _SIZE_OF_16_BITS == data[1] and size - 2 == data[2] * 256 + data[3]:
-                return data[4:]
-        self._received += data
-        return None
-
-    async def receive(self) -> bytes:
-        """Wait for a frame. A checkpoint only when none has come."""
-        while (frame := self.take()) is None:
+    async def receive(self) -> list[bytes]:
+        """Wait for at least one frame, and return all that have arrived."""
+        frames, self._early = self._early, []
+        while not frames:
+            if self._failure is not None:
+                raise self._failure
             try:
                 data = await self._stream.receive_some(_RECEIVE_BYTES)
             except _LOST as error:
                 raise _failure(error, self._stream) from error
             if not data:
                 raise PeerFailure("the other side closed the connection")
-            self._received += data
-        return frame
+            self._connection.receive_data(data)
+            frames = self._take_frames()
+        return frames
 
-    def take(self) -> bytes | None:
-        """The next frame of what was received, if it is there."""
-        received = self._received
-        if len(received) < 2:
-            return None
-        kind, size, start = received[0], received[1], 2
-        if kind != _WHOLE_BINARY or size > _SIZE_OF_64_BITS:
-            raise PeerFailure(
-                f"a WebSocket message began with {bytes(received[:2]).hex()}: only whole binary ones without a mask "
-                "(82, and a length up to 7f) are sent between members"
-            )
-        if size >= _SIZE_OF_16_BITS:
-            start = 4 if size == _SIZE_OF_16_BITS else 10
-            if len(received) < start:
-                return None
-            size = int.from_bytes(received[2:start], "big")
-        if size > FRAME_BYTES_MAX:
-            raise PeerFailure(f"a frame of {size} bytes came: at most {FRAME_BYTES_MAX} are taken")
-        end = start + size
-        if len(received) < end:
-            return None
-        frame = bytes(received[start:end])
-        del received[:end]
-        return frame
+    def _take_frames(self) -> list[bytes]:
+        frames = []
+        for event in self._connection.events():
+            if not isinstance(event, BytesMessage):
+                self._failure = PeerFailure(f"expected a binary WebSocket message, got {event!r:.200}")
+                break
+            if len(self._partial) + len(event.data) > FRAME_BYTES_MAX:
+                self._failure = PeerFailure(f"a frame is larger than the limit of {FRAME_BYTES_MAX} bytes")
+                break
+            if not event.message_finished:
+                self._partial += event.data
+            elif self._partial:
+                frames.append(b"".join((self._partial, event.data)))
+                self._partial.clear()
+            else:
+                frames.append(bytes(event.data))
+        return frames
 
     async def watch_silence(self, seconds: float) -> None:
         """Take over the deadline for what is received, for all of it at once; raises once it has passed."""
@@ -160,31 +124,6 @@ class FrameStream:
         while (deadline := stream.received_at + seconds) > trio.current_time():  # noqa: ASYNC110 # an event a frame costs more
             await trio.sleep_until(deadline)
         raise PeerFailure(f"nothing came for {seconds:g} s")
-
-
-class FrameReceiver:
-    """Takes what a reader received. An `InlineReceiver`."""
-
-    def __init__(self, frames: FrameStream, deliver: Callable[[bytes], None]) -> None:
-        self.has_ended = False
-        self._frames = frames
-        self._deliver = deliver
-
-    def data_received(self, data: bytes) -> bool:
-        """Deliver the frames that are whole now; True at the end of what the other side sends."""
-        if not data:
-            self.has_ended = True
-            return True
-        if (frame := self._frames.feed(data)) is None:
-            self.take_frames()
-        else:
-            self._deliver(frame)
-        return False
-
-    def take_frames(self) -> None:
-        """Deliver what is there."""
-        while (frame := self._frames.take()) is not None:
-            self._deliver(frame)
 
 
 Use = Callable[[FrameStream], Awaitable[None]]
@@ -209,7 +148,7 @@ async def run_client_stream(stream: GuardedStream, *, host: str, target: str, he
         )
         return connection
 
-    await _run(stream, open_client, use)
+    await _run(stream, open_client, CLIENT, use)
 
 
 async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: Use) -> None:
@@ -220,13 +159,13 @@ async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: 
         connection: WebSocketConnection = await request.accept(extra_headers=list(headers))
         return connection
 
-    await _run(stream, open_server, use)
+    await _run(stream, open_server, SERVER, use)
 
 
-async def _run(stream: GuardedStream, open_connection: Open, use: Use) -> None:
+async def _run(stream: GuardedStream, open_connection: Open, side: ConnectionType, use: Use) -> None:
     failure: PeerFailure | None = None
     try:
-        frames = await _shake_hands(stream, open_connection)
+        frames = await _shake_hands(stream, open_connection, side)
         await use(frames)
     except* PeerFailure as group:
         failure = _first(group, PeerFailure)
@@ -236,7 +175,7 @@ async def _run(stream: GuardedStream, open_connection: Open, use: Use) -> None:
         raise failure
 
 
-async def _shake_hands(stream: GuardedStream, open_connection: Open) -> FrameStream:
+async def _shake_hands(stream: GuardedStream, open_connection: Open, side: ConnectionType) -> FrameStream:
     """Let the library do the handshake, and take the connection back from it."""
     lent = _Lent(stream)
     failure: PeerFailure | None = None
@@ -258,7 +197,7 @@ async def _shake_hands(stream: GuardedStream, open_connection: Open) -> FrameStr
         )
     if failure is not None:
         raise failure
-    return FrameStream(stream, response_headers=fields, received=lent.beyond)
+    return FrameStream(stream, response_headers=fields, received=lent.beyond, side=side)
 
 
 class _Lent(trio.abc.HalfCloseableStream):

@@ -64,7 +64,6 @@ class EpollReader:
         self._watched = 0
         self._waiting: dict[int, trio.lowlevel.Task] = {}
         self._serving: dict[int, Callable[[], bool]] = {}  # of those that wait
-        self._members: set[int] = set()  # sockets of other members
         self._ready: set[int] = set()
         self._urgent: set[int] = set()
         self._ended: set[int] = set()
@@ -88,13 +87,8 @@ class EpollReader:
             return None
         return cls(busy_poll=busy_poll, stopwatch=stopwatch)
 
-    def add(self, fd: int, *, is_client: bool = True) -> None:
-        """Register a socket, until `remove`, which must come before it is closed.
-
-        A client asks again soon after an answer, which is polled for. What other members send has no such rhythm.
-        """
-        if not is_client:
-            self._members.add(fd)
+    def add(self, fd: int) -> None:
+        """Register a socket, until `remove`, which must come before it is closed."""
         self._epoll.register(fd, select.EPOLLIN | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET)
         self._watched += 1
 
@@ -102,7 +96,6 @@ class EpollReader:
         """Forget a socket; a task that waits for it is woken with ClosedResourceError."""
         self._epoll.unregister(fd)
         self._watched -= 1
-        self._members.discard(fd)
         self._ready.discard(fd)
         self._urgent.discard(fd)
         self._ended.discard(fd)
@@ -207,7 +200,7 @@ class EpollReader:
         """Serve all sockets; True when that was one, no task was woken, and it pays to poll for the next."""
         self._has_woken = False
         self._serve_all(ready)
-        return not (self._has_woken or self.calls.count) and len(ready) == 1 and ready[0][0] not in self._members
+        return not (self._has_woken or self.calls.count) and len(ready) == 1
 
     def _serve_all(self, ready: Sequence[tuple[int, int]]) -> None:
         outbox = self.outbox
@@ -240,7 +233,7 @@ class EpollReader:
                 self._urgent.add(fd)
         if fd not in self._waiting:
             self._ready.add(fd)
-        elif fd in self._ended and fd not in self._members:
+        elif fd in self._ended:
             pace(partial(self.wake, fd))  # its task is about to end, as thousands may be
         else:
             self.wake(fd)

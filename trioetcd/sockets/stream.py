@@ -67,12 +67,6 @@ class LeanSocketStream(InlineStream):
             sock.close()
             raise
 
-    def share(self, reader: EpollReader) -> None:
-        """Let `reader` wait for this connection with another member from now on, as it does for many others."""
-        assert self._reader is None, "a connection has one reader"
-        self._reader, self.calls = reader, reader.calls
-        reader.add(self._fd, is_client=False)
-
     @property
     def is_shared(self) -> bool:
         """True if a reader waits for it, so that requests may be started and answered without waking its task."""
