@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import pytest
+
 from tests.raft.helpers import TestGroup, TestMember, kinds
 from trioetcd.raft import ConfState, Entry, HardState, Message, MessageType, ReadOnlyOption, ReadState
 from trioetcd.raft.read_only import ReadQueue
@@ -172,3 +174,38 @@ def test_queue_keeps_the_first_of_two_requests_with_one_context() -> None:
     assert queue.acknowledge(1, b"a") == {1: True}
     assert [(read.index, read.request.from_) for read in queue.release(b"a")] == [(3, 2)]
     assert queue.release(b"a") == []
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "expected"),
+    [
+        ((1, 2, 3), (), MessageType.READ_INDEX_RESP),
+        ((1, 2, 3, 4), (), MessageType.HEARTBEAT),
+        ((1, 3, 4), (2,), MessageType.HEARTBEAT),
+    ],
+)
+def test_the_requester_counts_toward_the_quorum_of_its_own_read_only(voters, learners, expected) -> None:
+    leader = TestGroup(voters, learners=learners).elect(1)
+    leader.node.read_index(b"earlier")
+    leader.work()
+    leader.node.step(read_request(b"r", from_=2))
+    assert set(kinds(leader.work())) == {expected}
+    assert not leader.reads
+
+
+def test_a_requester_in_a_later_term_ignores_the_deposed_leaders_response() -> None:
+    follower = TestMember(2, ConfState(voters=(1, 2, 3)))
+    follower.step(Message(MessageType.HEARTBEAT, to=2, from_=3, term=2))
+    entries = read_request(b"r").entries
+    follower.step(Message(MessageType.READ_INDEX_RESP, to=2, from_=1, term=1, index=1, entries=entries))
+    assert not follower.reads
+
+
+def test_reads_probe_for_a_lost_append_once_per_heartbeat_interval() -> None:
+    leader = TestGroup((1, 2, 3)).elect(1)
+    leader.node.propose(b"lost")
+    leader.node.tick()
+    leader.work()
+    for expected in ([MessageType.APP], []):
+        leader.node.step(Message(MessageType.HEARTBEAT_RESP, to=1, from_=2, term=1, context=b"r"))
+        assert kinds(leader.work()) == expected

@@ -54,9 +54,11 @@ def handle_heartbeat_response(core: Core, message: Message) -> None:
     if progress is None:
         return
     progress.recent_active = True
-    progress.probe_sent = False
-    # A probed follower is sent an append even if it is level: its answer lets it be sent ahead again.
-    if progress.match < core.log.last_index() or progress.state is ProgressState.PROBE:
-        send_append(core, message.from_)
+    # Probe for lost appends once per heartbeat interval, not once per read: most appends are just awaiting an fsync.
+    if progress.beat_sent or not message.context:
+        progress.beat_sent = progress.probe_sent = False
+        # A probed follower gets an append even if it is up to date, because its response resumes replication.
+        if progress.match < core.log.last_index() or progress.state is ProgressState.PROBE:
+            send_append(core, message.from_)
     if message.context:
         confirm_reads(core, message.from_, message.context)

@@ -24,6 +24,7 @@ from trioetcd.raft.log import RaftLog
 from trioetcd.raft.read_only import ReadQueue
 from trioetcd.raft.tracker import Tracker
 from trioetcd.raft.types import (
+    APP_RESP,
     NO_NODE,
     HardState,
     Message,
@@ -95,11 +96,11 @@ class Core:
         else:
             self.messages.append(message)
 
-    def acknowledge_append(self, to: int, index: int) -> None:
-        """Queue the answer that this member's log matches the leader's up to `index`."""
-        self.messages_after_save.append(
-            Message(MessageType.APP_RESP, to=to, from_=self.id, term=self.term, index=index)
-        )
+    def acknowledge_append(self, to: int, index: int, *, may_wait: bool = False) -> None:
+        """Queue the response that this member's log matches the leader's up to `index`."""
+        response = Message(APP_RESP, to, self.id, self.term, 0, index)
+        response.may_wait = may_wait
+        self.messages_after_save.append(response)
 
     # -- terms and roles ----------------------------------------------------------------------------------------
 

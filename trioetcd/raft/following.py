@@ -15,9 +15,10 @@ def handle_append(core: Core, message: Message) -> None:
         # An old message: what it could say is known to match already.
         core.acknowledge_append(message.from_, log.committed)
         return
+    is_commit_notice = not message.entries and message.commit > log.committed  # the leader expects no news
     last_new = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last_new is not None:
-        core.acknowledge_append(message.from_, last_new)
+        core.acknowledge_append(message.from_, last_new, may_wait=is_commit_notice)
         return
     hint, hint_term = log.find_conflict_by_term(min(message.index, log.last_index()), message.log_term)
     core.send(

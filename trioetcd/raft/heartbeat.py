@@ -26,6 +26,8 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
 
 def handle_beat(core: Core, _message: Message) -> None:
     """Send heartbeats; they ask again for the latest read's confirmation, and so for all before it."""
+    for progress in core.tracker.progress.values():
+        progress.beat_sent = True
     broadcast_heartbeat(core, core.read_queue.last_context())
 
 

@@ -30,6 +30,7 @@ class Progress:
     """One follower as the leader sees it; moved only by the leader's handlers."""
 
     __slots__ = (
+        "beat_sent",
         "inflights",
         "is_learner",
         "match",
@@ -51,6 +52,7 @@ class Progress:
         self.recent_active = recent_active  # heard from since the last quorum check; always true of the leader
         self.probe_sent = False  # no more appends until an answer or a heartbeat's answer; see `paused`
         self.wants_commit = False  # at once, though notices are delayed: it forwards proposals, or missed one
+        self.beat_sent = False  # a periodic heartbeat was sent since the last heartbeat response
         self.inflights = inflights
         self.is_learner = is_learner
 

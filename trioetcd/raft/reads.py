@@ -1,8 +1,11 @@
-"""Linearizable reads without a log entry: ReadIndex (thesis 6.4), safe or by lease.
+"""Linearizable reads without a log entry: ReadIndex (thesis 6.4), confirmed by a quorum or by the leader's lease.
 
-A read needs a quorum's confirmation. All members are asked, but at once only those that confirmed the read before
-(`Message.may_wait`). Mostly the others are asked for many reads together; if one of the quorum is held up, another
-confirms a moment later, and takes its place.
+A read is safe if, after it began, a quorum was still in the leader's term. Two members show that without a heartbeat:
+the leader, by handling the request, and the requester, by accepting the response (it ignores those of earlier terms).
+If these are a quorum, as for a follower in a cluster of three, the leader responds immediately.
+
+Otherwise the leader sends heartbeats. Only those to the members that confirmed the previous read are urgent
+(`Message.may_wait`). If one of these members is slow, another confirms a moment later and takes its place.
 """
 
 from __future__ import annotations
@@ -39,9 +42,8 @@ def release_reads_before_commit(core: Core) -> None:
 
 def _confirm_or_answer(core: Core, request: Message) -> None:
     lease = core.config.read_only_option is ReadOnlyOption.LEASE_BASED
-    # A removed leader goes on leading, but the only voter left may have elected itself and committed more.
-    alone = core.tracker.is_singleton and core.id in core.tracker.configuration.incoming
-    if lease or alone:
+    # Only voters count: a removed leader keeps leading, but the remaining voters may have elected another.
+    if lease or core.tracker.vote_result({core.id: True, request.from_: True}) is VoteResult.WON:
         _answer(core, request, core.log.committed)
         return
     context = request.entries[0].data
@@ -75,4 +77,5 @@ def forward_read_index(core: Core, message: Message) -> None:
 def handle_read_index_response(core: Core, message: Message) -> None:
     """The leader's answer to a request that this follower passed on."""
     if len(message.entries) == 1:
+        core.log.maybe_commit(message.index, message.term)  # the read need not wait for a commit notice
         core.read_states.append(ReadState(message.index, message.entries[0].data))

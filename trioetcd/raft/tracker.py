@@ -107,8 +107,3 @@ class Tracker:
         """True if a quorum was heard from since the last check (thesis 6.2)."""
         active = {member: p.recent_active for member, p in self.progress.items() if not p.is_learner}
         return self.vote_result(active) is VoteResult.WON
-
-    @property
-    def is_singleton(self) -> bool:
-        """True if one voter decides alone."""
-        return len(self.configuration.incoming) == 1 and not self.configuration.outgoing

@@ -306,7 +306,7 @@ BUGS: tuple[Bug, ...] = (
     Bug(
         name="read-without-quorum",
         breaks="a leader answers reads without asking whether it still leads",
-        patches=((Tracker, "is_singleton", property(lambda tracker: True)),),
+        patches=((reads, "_confirm_or_answer", lambda core, read: reads._answer(core, read, core.log.committed)),),
     ),
     Bug(
         name="read-before-own-commit",
