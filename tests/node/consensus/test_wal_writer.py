@@ -1,0 +1,24 @@
+"""How a WAL batch merges the Readys that arrive during one fsync."""
+
+from __future__ import annotations
+
+import pytest
+
+from trioetcd.node.consensus.wal_writer import WalBatch
+from trioetcd.raft.types import APP_RESP, Entry, Message
+
+
+@pytest.mark.parametrize(("index", "kept"), [(3, []), (5, []), (6, [5]), (8, [5, 6, 7])])
+def test_entries_of_a_later_leader_replace_the_tail(index, kept):
+    batch = WalBatch()
+    batch.add_entries([Entry(1, 5), Entry(1, 6), Entry(1, 7)])
+    batch.add_entries([Entry(2, index)])
+    assert batch.entries == [*(Entry(1, one) for one in kept), Entry(2, index)]
+
+
+def test_the_highest_acknowledgement_and_the_latest_rejection_of_each_term_are_held():
+    batch = WalBatch()
+    for term, reject in ((1, False), (1, True), (2, False)):
+        batch.hold(Message(APP_RESP, to=1, term=term, index=index, reject=reject) for index in (5, 9, 7))
+    held = [(message.term, message.reject, message.index) for message in batch.messages.values()]
+    assert held == [(1, False, 9), (1, True, 7), (2, False, 9)]

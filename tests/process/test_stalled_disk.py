@@ -1,0 +1,53 @@
+"""A real member whose fsync calls do not return."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.harness.calls import call, status, wait_for, wait_leader
+from tests.harness.servers import ServerError, cluster_of, http_connection, running
+from tests.harness.tiers import Unavailable, require
+
+pytestmark = pytest.mark.process
+
+KEY = {"key": "aw=="}
+
+
+@contextmanager
+def stalled(server, strace):
+    syncs = "fsync,fdatasync"
+    command = [strace, "-f", "-o", os.devnull, "-e", f"trace={syncs}", "-e", f"inject={syncs}:delay_exit=100s"]
+    with subprocess.Popen([*command, "-p", str(server.pid)], stderr=subprocess.PIPE, text=True) as tracer:
+        try:
+            if "attached" not in (line := tracer.stderr.readline()):
+                raise Unavailable(f"strace may not attach to a running process here: {line}")
+            yield
+        finally:
+            tracer.kill()
+
+
+def test_a_stalled_leader_steps_down_and_keeps_serving(tmp_path):
+    strace = require("strace")
+    servers = cluster_of("trioetcd", tmp_path, count=3)
+    with running(*servers):
+        old = wait_leader(servers)
+        others = [server for server in servers if server is not old]
+        lease = {"ID": call(old, "/v3/lease/grant", {"TTL": 60})["ID"]}
+        call(old, "/v3/kv/put", KEY)
+        with stalled(old, strace):
+            with pytest.raises(ServerError, match="timed out"):
+                call(old, "/v3/kv/put", KEY, seconds_max=20)
+            revision = call(wait_leader(others), "/v3/kv/put", KEY)["header"]["revision"]
+            assert status(old)["header"]["revision"] == "2"
+            assert call(old, "/v3/kv/range", KEY | {"serializable": True})["count"] == "1"
+            assert call(old, "/v3/lease/keepalive", lease)["result"]["TTL"] == "60"
+            with closing(http_connection(old.address, tls=None, seconds_max=5)) as connection:
+                connection.request("GET", "/metrics")
+                assert b"etcd_server_is_leader 0" in connection.getresponse().read()
+        wait_for(
+            lambda: status(old)["header"]["revision"] == revision or None, "the member to catch up", seconds_max=20
+        )
