@@ -41,11 +41,6 @@ class SecureStream(LeanSocketStream):
         if reader is not None:
             reader.more_may_be_there(self._fd)  # data may have arrived with the last handshake message
 
-    def share(self, reader: EpollReader) -> None:
-        """Register with `reader`, which must also check for data that is already buffered."""
-        super().share(reader)
-        reader.more_may_be_there(self._fd)
-
     async def _wait_input(self) -> None:
         if self._secure_socket.has_received:
             await trio.lowlevel.checkpoint()
