@@ -83,7 +83,7 @@ async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load,
         await page.click("document.querySelector('#value')")
         await page.write("eu-north\n")
         await page.click("document.querySelector('.key button.main')")
-        await page.wait("document.querySelector('.told').textContent === 'Saved.'")
+        await page.wait("document.querySelector('.status').textContent === 'Saved.'")
         assert everything(server)[1]["config/region"][0] == "eu-north\n"
 
         await page.click("document.querySelector('#value')")
@@ -99,24 +99,23 @@ async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load,
         await page.wait("document.querySelector('#value').value === 'us-east'")
         history = await page.value("[...document.querySelectorAll('.history code')].map(e => e.textContent)")
         assert history == ["us-east", "eu-north\n", "eu-west"]
-        await picture(page, "ui-keys", after_seconds=30)
 
         await page.click("document.querySelector('nav a[href=\"#/cluster\"]')")
         await page.wait("[...document.querySelectorAll('.plot')].length > 3")
-        for name in ("m1", "99 %"):  # the median of a member's writes, and what nearly all keep below
+        for name in ("m1", "p99"):
             await page.wait(
-                "[...[...document.querySelectorAll('.plot')].find(p => p.textContent.startsWith('Time of a write'))"
+                "[...[...document.querySelectorAll('.plot')].find(p => p.textContent.startsWith('Write latency'))"
                 f".querySelectorAll('.legend li')].some(li => li.textContent.startsWith({name!r}) && "
                 "parseFloat(li.lastChild.textContent) > 0)"
             )
+        await picture(page, "ui-cluster", after_seconds=30)
         cluster[2].kill()
         await page.wait("document.querySelector('.member.down h3')?.textContent === 'm3'")
         red, green, blue = await page.value(
             "getComputedStyle(document.querySelector('.member.down .role')).backgroundColor.match(/\\d+/g).map(Number)"
         )
         assert red > 2 * max(green, blue)
-        await page.wait("document.querySelector('#state').textContent.startsWith('1 member of 3 down')")
-        await picture(page, "ui-cluster", after_seconds=5)
+        await page.wait("document.querySelector('#state').textContent.startsWith('1 of 3 members down')")
         assert await page.value("document.querySelectorAll('img[src=x]').length") == 0
         assert page.problems == []
     cluster[2].spawn()
@@ -137,7 +136,7 @@ async def test_bytes_survive_the_page(cluster: list[Server], tmp_path) -> None:
         await page.click("document.querySelector('#value')")
         await page.write("00 01 0d fe")
         await page.click("document.querySelector('.key button.main')")
-        await page.wait("document.querySelector('.told').textContent === 'Saved.'")
+        await page.wait("document.querySelector('.status').textContent === 'Saved.'")
         assert call(server, "/v3/kv/range", {"key": "YgD/XA=="})["kvs"][0]["value"] == "AAEN/g=="
         lost = await page.value("""(async () => {
             const { showKey, parseKey, toHex, parseHex, asText, fromText } = await import("./bytes.js");
@@ -151,6 +150,79 @@ async def test_bytes_survive_the_page(cluster: list[Server], tmp_path) -> None:
             }).length;
         })()""")
         assert lost == 0
+        assert page.problems == []
+
+
+def texts(selector: str) -> str:
+    return f"[...document.querySelectorAll({selector!r})].map(e => e.textContent)"
+
+
+def link(text: str) -> str:
+    return f"[...document.querySelectorAll('a, button')].find(e => e.textContent.startsWith({text!r}))"
+
+
+async def test_folders_are_counted_paged_and_updated(cluster: list[Server], tmp_path) -> None:
+    server = cluster[0]
+    keys = [f"/f/{folder}/{number:03}" for folder, size in (("a", 450), ("b", 2), ("c", 300)) for number in range(size)]
+    for start in range(0, len(keys), 100):
+        call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys[start:][:100]]})
+    put(server, "/f/a0", "the first key after the folder")
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look()
+        await page.open(f"{server.client_url}/ui/#/keys")
+        await page.click(link("/f/753 keys"))
+        await page.wait(f"{texts('.keys a')}.join() === '/f/a/450 keys,/f/a0v1,/f/b/2 keys,/f/c/300 keys'")
+        call(server, "/v3/kv/deleterange", {"key": b64("/f/a/400"), "range_end": b64("/f/c")})
+        put(server, "/f/c/000", "updated")
+        put(server, "/f/d/e/f", "created")
+        await page.wait(f"{texts('.keys a')}.join() === '/f/a/400 keys,/f/c/300 keys,/f/d/1 key'")
+        await page.click(link("/f/c/300"))
+        await page.wait(f"{texts('.found')}[0] === '300 keys, showing the first 200 rows'")
+        await page.click(link("Show more"))
+        await page.wait(f"{texts('.keys a')}.length === 300")
+        await page.click("document.querySelectorAll('.path a')[1]")
+        await page.wait(f"{texts('.keys a')}.length === 3")
+        assert page.problems == []
+
+
+async def test_versions_are_compared(cluster: list[Server], tmp_path) -> None:
+    server = cluster[0]
+    for key in ("flags/dark-mode", "flags/new-cart", "locks/deploy", "region", "routes/api", "routes/web", "version"):
+        put(server, f"shop/{key}", "1")
+    for version, replicas in ((7, 2), (7, 3), (8, 5)):
+        put(server, "shop/checkout", f'{{"name":"checkout","version":{version},"port":8080,"replicas":{replicas}}}')
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look(height=760)
+        await page.open(f"{server.client_url}/ui/#/keys?prefix=shop/&key=shop/checkout")
+        await page.click(link("Diff"))
+        await page.wait("document.querySelector('.diff')")
+        changed = await page.value(texts("ins, del"))
+        assert changed == ['- "version":7,', '+ "version":8,', '- "replicas":3}', '+ "replicas":5}']
+        await picture(page, "ui-keys", after_seconds=1)
+        assert await page.value("""import("./diff.js").then(({ diffLines }) => {
+            const samples = Array.from({ length: 64 }, (_, n) => [...n.toString(2).slice(1)]);
+            samples.push(Array(3000).fill("x"), Array(3000).fill("y"));
+            const without = (lines, sign) => lines.filter((line) => line[0] !== sign).map((line) => line[1]).join();
+            return samples.every((a) => samples.every((b) =>
+                without(diffLines(a, b), "+") === a.join() && without(diffLines(a, b), "-") === b.join()));
+        })""")
+        assert page.problems == []
+
+
+async def test_leases_link_to_their_keys(cluster: list[Server], tmp_path) -> None:
+    server, lease = cluster[0], str(0x694D7A1B2C3D4E5F)
+    call(server, "/v3/lease/grant", {"ID": lease, "TTL": "600"})
+    call(server, "/v3/kv/put", {"key": b64(f"leased/{HOSTILE}"), "lease": lease})
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look()
+        await page.open(f"{server.client_url}/ui/#/leases")
+        await page.click(link("694d7a1b2c3d4e5f"))
+        await page.wait(f"{texts('.side .found')}[0].endsWith('left of 10 min, 1 key')")
+        await picture(page, "ui-leases", after_seconds=1)
+        await page.click(link(f"leased/{HOSTILE}"))
+        await page.click("document.querySelector('.facts a')")
+        call(server, "/v3/lease/revoke", {"ID": lease})
+        await page.wait(f"{texts('.found')}.join() === '0 leases,expired or revoked, 0 keys'")
         assert page.problems == []
 
 

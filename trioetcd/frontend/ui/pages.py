@@ -1,4 +1,4 @@
-"""Serves the files of the page, and the overview."""
+"""Serves the dashboard's static files and the cluster overview."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _POLICY: Final = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 )
-_GUARDS: Final[HeaderList] = (
+_SECURITY_HEADERS: Final[HeaderList] = (
     (b"Content-Security-Policy", _POLICY),
     (b"X-Content-Type-Options", b"nosniff"),
     (b"Referrer-Policy", b"no-referrer"),
@@ -45,7 +45,7 @@ class _File(NamedTuple):
 
 
 class StaticFiles:
-    """The files below `/ui/`, from memory."""
+    """Serves the files under `/ui/` from memory."""
 
     is_stream = False
 
@@ -55,7 +55,6 @@ class StaticFiles:
         self._not_found = prepare_head(404, TEXT)
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Answer with the file."""
         file = self._files.get(request.path)
         if file is None:
             await connection.respond_prepared(self._not_found, b"404 page not found\n")
@@ -64,17 +63,16 @@ class StaticFiles:
 
 
 class OverviewPage:
-    """The overview of the cluster as JSON, for users alone while auth is on."""
+    """Serves the cluster overview as JSON. Requires a token if authentication is enabled."""
 
     is_stream = False
 
     def __init__(self, overview: GetOverview) -> None:
         self._overview = overview
-        self._ok = prepare_head(200, (*JSON, *_GUARDS))
+        self._ok = prepare_head(200, (*JSON, *_SECURITY_HEADERS))
         self._errors = ErrorHeads(Cors(()))
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Answer, or refuse in the words of the API."""
         try:
             overview = await self._overview(call_context(request.headers, anonymous))
         except ApiError as error:
@@ -85,7 +83,6 @@ class OverviewPage:
 
 
 def ui_routes(*, overview: GetOverview) -> dict[str, Route]:
-    """The rows for the table of routes."""
     return {
         PATH: Route(StaticFiles(), _GET, b"GET"),
         PATH + "overview": Route(OverviewPage(overview), _GET, b"GET"),
@@ -97,7 +94,7 @@ def _static_files() -> list[Any]:
 
 
 def _load(name: str, body: bytes) -> _File:
-    return _File(prepare_head(200, ((b"Content-Type", _TYPES[_suffix(name)]), *_GUARDS)), body)
+    return _File(prepare_head(200, ((b"Content-Type", _TYPES[_suffix(name)]), *_SECURITY_HEADERS)), body)
 
 
 def _suffix(name: str) -> str:

@@ -78,6 +78,7 @@ class MemberOverview:
             "watchers": store.watchers,
             "slow_watchers": store.slow_watchers,
             "database_bytes": store.size_bytes,
+            "database_in_use_bytes": store.size_in_use_bytes,
             "quota_bytes": server.quota_bytes,
             "counts": {
                 "requests": self._metrics.rpcs.started_count,
@@ -174,4 +175,4 @@ class ClusterOverview:
                 return {"error": str(error)}
             except HasNoOverview:
                 return {"is_silent": True}
-        return {"error": f"no answer within {ASK_SECONDS:g} s"}
+        return {"error": f"no response within {ASK_SECONDS:g} s"}

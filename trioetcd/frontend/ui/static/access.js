@@ -1,17 +1,17 @@
-// What the user who is logged in may do, so that the page offers no more. The member decides all the same.
+// The current user's permissions, used to hide unavailable actions. The server enforces them regardless.
 
 import { call } from "./api.js";
 import { compare, fromBase64 } from "./bytes.js";
 
 const EVERYTHING = { mayWrite: () => true, readable: null };
 
-/** `mayWrite(key)`, and the ranges that may be read: null for all of them. */
+/** Return `mayWrite(key)` and the readable ranges, which are null if every key is readable. */
 export async function accessOf(cluster) {
   if (!cluster.auth) return EVERYTHING;
   const { roles = [] } = await call("auth/user/get", { name: cluster.user });
   if (roles.includes("root")) return EVERYTHING;
-  const answers = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
-  const permissions = answers.flatMap((answer) => answer.perm ?? []).map((one) => ({
+  const replies = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
+  const permissions = replies.flatMap((reply) => reply.perm ?? []).map((one) => ({
     kind: one.permType ?? "READ",
     key: fromBase64(one.key),
     end: fromBase64(one.range_end),

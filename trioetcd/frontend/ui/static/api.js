@@ -1,4 +1,4 @@
-// The member's own API. Paths are relative, so that the page also works behind a proxy that adds a path.
+// Client for the member's JSON API. Paths are relative, so the page works behind a proxy that adds a prefix.
 
 const TOKEN = "trioetcd-token";
 
@@ -9,7 +9,7 @@ export class ApiError extends Error {
     this.code = code;
   }
 
-  /** Whether logging in (again) helps. */
+  /** Whether the user must log in, or log in again. */
   get needsLogin() {
     return this.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(this.message);
   }
@@ -23,29 +23,29 @@ const headers = () => {
 async function checked(response) {
   if (response.ok) return response;
   const text = await response.text();
-  let answer = {};
+  let reply = {};
   try {
-    answer = JSON.parse(text);
+    reply = JSON.parse(text);
   } catch {
-    // a proxy's page, or plain text
+    // Not JSON: the body itself is used as the message.
   }
-  const error = new ApiError(answer.message ?? answer.error?.message ?? (text.trim() || response.statusText), response.status, answer.code);
+  const error = new ApiError(reply.message ?? reply.error?.message ?? (text.trim() || response.statusText), response.status, reply.code);
   if (error.needsLogin) window.dispatchEvent(new CustomEvent("login-needed"));
   throw error;
 }
 
-/** A GET that answers JSON. */
+/** Fetch a JSON document. */
 export async function get(path, signal) {
   return (await checked(await fetch(`../${path}`, { headers: headers(), signal, cache: "no-store" }))).json();
 }
 
-/** One call of the gateway: `call("kv/range", {key})`. */
+/** Call the JSON gateway, for example `call("kv/range", {key})`. */
 export async function call(method, request, signal) {
   const body = JSON.stringify(request);
   return (await checked(await fetch(`../v3/${method}`, { method: "POST", body, headers: headers(), signal }))).json();
 }
 
-/** Watch until `signal` ends it: yields the results as they come. */
+/** Yield watch responses until `signal` aborts. */
 export async function* watch(request, signal) {
   const body = JSON.stringify({ create_request: request });
   const response = await checked(await fetch("../v3/watch", { method: "POST", body, headers: headers(), signal }));
@@ -58,9 +58,9 @@ export async function* watch(request, signal) {
     rest = lines.pop();
     for (const line of lines) {
       if (!line) continue;
-      const answer = JSON.parse(line);
-      if (answer.error) throw new ApiError(answer.error.message, response.status, answer.error.grpc_code);
-      yield answer.result;
+      const reply = JSON.parse(line);
+      if (reply.error) throw new ApiError(reply.error.message, response.status, reply.error.grpc_code);
+      yield reply.result;
     }
   }
 }

@@ -1,23 +1,24 @@
-// The frame: which view is shown, the state of the cluster on top, log in and out, light and dark.
+// The application shell: routing, cluster status, login and theme.
 
 import { ApiError, login, logout } from "./api.js";
 import { ClusterView, summary } from "./cluster.js";
-import { h, say } from "./dom.js";
+import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
+import { LeasesView } from "./leases.js";
 import { poll } from "./poll.js";
 import { TasksView } from "./tasks.js";
 
 const find = (id) => document.getElementById(id);
-const views = { cluster: new ClusterView(), keys: new KeysView(), tasks: new TasksView() };
+const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), tasks: new TasksView() };
 const main = find("main");
-let showing = null; // an AbortController: what the present view does ends with it
+let showing = null; // an AbortController for the current view's requests
 let polling = new AbortController();
-let elsewhere = []; // [name, address] of this page at other members
-let isAsking = false; // whether the form to log in is shown
+let elsewhere = []; // [name, URL] of the dashboard on the other members
+let isAsking = false; // whether the login form is shown
 
 const ALARMS = {
-  NOSPACE: "The database is full: writes are refused. Delete or compact, defragment, then disarm the alarm.",
-  CORRUPT: "The members' data differ: writes are refused. See which member is wrong before anything else.",
+  NOSPACE: "The database is full, so writes are rejected. Delete keys and compact, or raise the quota. If the alarm stays active, disarm it.",
+  CORRUPT: "The members' data is inconsistent, so writes are rejected. Compare their hashes to find the corrupt member.",
 };
 
 function route() {
@@ -50,14 +51,14 @@ function show() {
 
 const notices = new Map();
 
-/** Show a notice, with links behind its text, or with no kind take it back. */
+/** Show a notice followed by links. A null `kind` removes it. */
 function notice(id, kind, text, links = []) {
   const shown = notices.get(id);
   if (!kind) {
     shown?.remove();
     notices.delete(id);
   } else if (shown) {
-    say(shown.firstChild, text);
+    setText(shown.firstChild, text);
   } else {
     const element = h("p", { class: `notice ${kind}` }, h("span", {}, text), ...links.map(([name, href]) => h("a", { href }, name)));
     notices.set(id, element);
@@ -65,14 +66,14 @@ function notice(id, kind, text, links = []) {
   }
 }
 
-function told(cluster, error) {
+function onOverview(cluster, error) {
   const state = find("state");
   if (error) {
     if (isAsking) return;
     state.className = "state bad";
-    say(state, "This member does not answer");
+    setText(state, "This member is not responding");
     main.classList.add("stale");
-    notice("gone", "warn", "This is how it was. Other members may have this page:", elsewhere);
+    notice("gone", "warn", "Showing the last known state. Try the dashboard on another member:", elsewhere);
     return;
   }
   main.classList.remove("stale");
@@ -81,9 +82,9 @@ function told(cluster, error) {
     .flatMap((member) => member.client_urls.filter((url) => /^https?:/.test(url)).map((url) => [member.name, `${url}/ui/`]));
   const [kind, text] = summary(cluster);
   state.className = `state ${kind}`;
-  say(state, text);
+  setText(state, text);
   find("logout").hidden = !cluster.auth;
-  say(find("logout"), `Log out ${cluster.user}`);
+  setText(find("logout"), `Log out ${cluster.user}`);
   for (const name of Object.keys(ALARMS)) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
     notice(name, raised ? "bad" : null, ALARMS[name]);
@@ -95,7 +96,7 @@ function told(cluster, error) {
 function begin() {
   show();
   polling = new AbortController();
-  poll(told, polling.signal);
+  poll(onOverview, polling.signal);
 }
 
 function askToLogIn() {
@@ -112,19 +113,19 @@ function askToLogIn() {
     try {
       await login(name.value, password.value);
     } catch (error) {
-      say(failure, error.message);
+      setText(failure, error.message);
       return;
     }
     isAsking = false;
     begin();
   } },
-  h("h2", {}, "Log in"), h("p", {}, "This cluster serves its users alone."),
+  h("h2", {}, "Log in"), h("p", {}, "Authentication is required."),
   h("div", { class: "field" }, h("label", { for: "user" }, "User"), name),
   h("div", { class: "field" }, h("label", { for: "password" }, "Password"), password),
   failure, h("button", { class: "main" }, "Log in"));
   const state = find("state");
   state.className = "state";
-  say(state, "Not logged in");
+  setText(state, "Not logged in");
   main.replaceChildren(form);
   name.focus();
 }
@@ -134,7 +135,7 @@ const THEMES = ["auto", "light", "dark"];
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   localStorage.setItem("trioetcd-theme", theme);
-  say(find("theme"), { auto: "Theme: system", light: "Theme: light", dark: "Theme: dark" }[theme]);
+  setText(find("theme"), { auto: "Theme: system", light: "Theme: light", dark: "Theme: dark" }[theme]);
 }
 
 setTheme(localStorage.getItem("trioetcd-theme") ?? "auto");
@@ -152,6 +153,6 @@ find("skip").addEventListener("click", (event) => {
 window.addEventListener("login-needed", askToLogIn);
 window.addEventListener("hashchange", show);
 window.addEventListener("beforeunload", (event) => {
-  if (views.keys.pane.hasDraft || views.keys.pane.drafts.size) event.preventDefault(); // the browser asks
+  if (views.keys.pane.hasDraft || views.keys.pane.drafts.size) event.preventDefault(); // the browser asks for confirmation
 });
 begin();

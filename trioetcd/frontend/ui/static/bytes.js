@@ -1,4 +1,4 @@
-// Keys and values are bytes. Whatever they hold is shown so that it can be read, and typed again, without loss.
+// Lossless conversions between bytes and text that can be displayed and typed.
 
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -16,10 +16,10 @@ export function toBase64(bytes) {
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 const escaped = (bytes) => Array.from(bytes, (byte) => `\\x${hex(byte)}`).join("");
 
-// What cannot be seen, or changes how the rest is seen: controls, marks of direction, odd spaces, lone surrogates.
-const UNSEEN = /[\p{C}\p{Z}]/u;
+// Invisible or misleading characters: controls, bidirectional marks, unusual spaces and lone surrogates.
+const INVISIBLE = /[\p{C}\p{Z}]/u;
 
-/** A key as one line of text. `\x00` stands for a byte, `\\` for a backslash; all else is itself. */
+/** Format a key as one line, with `\x00` for an unprintable byte and `\\` for a backslash. */
 export function showKey(bytes) {
   let shown = "";
   for (let at = 0; at < bytes.length; ) {
@@ -28,13 +28,13 @@ export function showKey(bytes) {
     at += length;
     const character = decodeOne(part);
     if (character === "\\") shown += "\\\\";
-    else if (character === null || (character !== " " && UNSEEN.test(character))) shown += escaped(part);
+    else if (character === null || (character !== " " && INVISIBLE.test(character))) shown += escaped(part);
     else shown += character;
   }
   return shown;
 }
 
-/** The bytes of what `showKey` shows, or of what a person typed. */
+/** The inverse of `showKey`. */
 export function parseKey(text) {
   const parts = [];
   const pattern = /\\x([0-9a-fA-F]{2})|\\\\|[^\\]+|\\/g;
@@ -60,31 +60,31 @@ function decodeOne(bytes) {
   }
 }
 
-/** The text of a value, or null where an editor of text would lose something of it (other line ends, control bytes). */
+/** Decode a value, or return null if a text area would alter it (carriage returns, control bytes). */
 export function asText(bytes) {
   const text = decodeOne(bytes);
   return text === null || /[\u0000-\u0008\u000b-\u001f\u007f-\u009f]/.test(text) ? null : text;
 }
 
-/** `68 69 0a`, sixteen bytes a line. */
+/** Format as `68 69 0a`, 16 bytes per line. */
 export function toHex(bytes) {
   const lines = [];
   for (let at = 0; at < bytes.length; at += 16) lines.push(Array.from(bytes.subarray(at, at + 16), hex).join(" "));
   return lines.join("\n");
 }
 
-/** The reverse; throws an Error that says what is wrong. */
+/** The inverse of `toHex`. Throws on invalid input. */
 export function parseHex(text) {
   const digits = text.replace(/\s+/g, "");
   const wrong = digits.match(/[^0-9a-fA-F]/);
-  if (wrong) throw new Error(`“${wrong[0]}” is no hexadecimal digit`);
-  if (digits.length % 2) throw new Error("a byte has two hexadecimal digits, and the last one has one");
+  if (wrong) throw new Error(`“${wrong[0]}” is not a hexadecimal digit.`);
+  if (digits.length % 2) throw new Error("The number of hexadecimal digits must be even.");
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 }
 
 export const fromText = (text) => encoder.encode(text);
 
-/** The end of the range of all keys that begin with these bytes. */
+/** The range end that selects all keys with this prefix. */
 export function prefixEnd(prefix) {
   const end = prefix.slice();
   for (let at = end.length - 1; at >= 0; at--) {
@@ -93,7 +93,7 @@ export function prefixEnd(prefix) {
       return end.subarray(0, at + 1);
     }
   }
-  return Uint8Array.of(0); // "from here on"
+  return Uint8Array.of(0); // no upper bound
 }
 
 export function compare(one, other) {

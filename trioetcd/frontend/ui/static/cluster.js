@@ -1,16 +1,16 @@
 // The cluster: a card for each member, and plots of the last three minutes.
 
-import { count, duration, figure, h, plural, say, size } from "./dom.js";
+import { count, duration, figure, h, plural, setText, size } from "./dom.js";
 import { Plot } from "./plot.js";
 import { change } from "./poll.js";
 
 const PLOTS = {
-  requests: { title: "Requests", unit: "a second", about: "Calls that each member was asked, from clients" },
-  writes: { title: "Writes", unit: "a second", about: "Puts and deletions that each member applied: the same everywhere, unless one falls behind" },
-  write_ms: { title: "Time of a write", unit: "ms", about: "Time from a client's request until it is in the logs of a majority and applied: the median, and dashed what 99 % keep below" },
-  sync_ms: { title: "Sync of the log", unit: "ms", about: "Time that the disk takes to make a record last: the median, and dashed what 99 % keep below" },
-  round_trip_ms: { title: "Way to the leader and back", unit: "ms", about: "Mean round trip between the leader and each other member", keeps: true },
-  behind: { title: "Behind the leader", unit: "entries", about: "Entries of the log that a member has not confirmed yet, as the leader knows it" },
+  requests: { title: "Requests", unit: "per second", about: "Client requests received by each member" },
+  writes: { title: "Writes", unit: "per second", about: "Puts and deletes applied by each member; the rates differ only if a member lags" },
+  write_ms: { title: "Write latency", unit: "ms", about: "Time to commit and apply a write: p50 (solid) and p99 (dashed)" },
+  sync_ms: { title: "WAL fsync latency", unit: "ms", about: "Time to sync the write-ahead log: p50 (solid) and p99 (dashed)" },
+  round_trip_ms: { title: "Round-trip time to leader", unit: "ms", about: "Mean round trip between the leader and each other member", keeps: true },
+  behind: { title: "Replication lag", unit: "entries", about: "Log entries that a member has not yet acknowledged to the leader" },
 };
 
 export class ClusterView {
@@ -22,12 +22,12 @@ export class ClusterView {
     this.plots = Object.fromEntries(Object.entries(PLOTS).map(([name, what]) => [name, new Plot(what)]));
     this.members = h("ul", { class: "members" });
     this.element = h("div", {},
-      h("h2", { class: "unseen" }, "Members"), this.members,
-      h("h2", { class: "unseen" }, "Last three minutes"),
+      h("h2", { class: "sr-only" }, "Members"), this.members,
+      h("h2", { class: "sr-only" }, "Last three minutes"),
       h("div", { class: "plots" }, ...Object.values(this.plots).map((plot) => plot.element)));
   }
 
-  /** Take an overview. */
+  /** Update the cards and plots from a new overview. */
   update(cluster) {
     const now = Date.now();
     const leader = leaderOf(cluster);
@@ -42,7 +42,7 @@ export class ClusterView {
       if (overview?.clock_seconds !== before?.clock_seconds || !overview) {
         for (const [plot, view] of Object.entries(this.plots)) {
           view.add(member.id, name, color, values[plot] ?? null, now, Boolean(overview));
-          view.add(`${member.id} 99`, "99 %", color, values[`${plot}_99`] ?? null, now, Boolean(overview));
+          view.add(`${member.id} 99`, "p99", color, values[`${plot}_99`] ?? null, now, Boolean(overview));
         }
       }
       this.card(member, color).update(member, leader, cluster.id);
@@ -70,20 +70,20 @@ export class ClusterView {
   }
 }
 
-/** The ID of the member that leads, by the newest term that anyone tells; null when it is down, or there is none. */
+/** The leader's ID in the highest reported term, or null if there is no leader or it is down. */
 function leaderIdOf(cluster) {
-  const told = cluster.members.map((member) => member.overview).filter((overview) => overview?.leader);
-  const newest = told.reduce((best, one) => (one.term >= (best?.term ?? 0) ? one : best), null);
+  const reports = cluster.members.map((member) => member.overview).filter((overview) => overview?.leader);
+  const newest = reports.reduce((best, one) => (one.term >= (best?.term ?? 0) ? one : best), null);
   return cluster.members.find((member) => member.id === newest?.leader && !isDown(member))?.id ?? null;
 }
 
-/** What the leader tells of itself. */
+/** The leader's overview. */
 function leaderOf(cluster) {
   const id = leaderIdOf(cluster);
   return cluster.members.find((member) => member.id === id)?.overview ?? null;
 }
 
-/** What only the leader can tell of another member. */
+/** A member's replication lag and round-trip time, as the leader measures them. */
 function seenByLeader(member, leader, before) {
   if (!leader || leader.id === member.id) return { behind: leader ? 0 : null, round_trip_ms: null };
   const [trips, earlier] = [leader.round_trips[member.id], before?.round_trips?.[member.id]];
@@ -104,7 +104,7 @@ class Card {
     this.facts = {};
     this.list = h("dl", {});
     this.part = h("span");
-    this.meter = h("span", { class: "meter", role: "meter", "aria-label": "Database, as a part of its quota", "aria-valuemin": 0, "aria-valuemax": 100 }, this.part);
+    this.meter = h("span", { class: "meter", role: "meter", "aria-label": "Database quota used", "aria-valuemin": 0, "aria-valuemax": 100 }, this.part);
     this.disk = h("p", { class: "disk" }, this.meter, h("span"));
     this.element = h("li", { class: `member panel color-${color}` }, h("header", {}, this.name, this.role), this.health, this.list, this.disk);
   }
@@ -114,54 +114,55 @@ class Card {
       this.facts[name] = h("dd");
       this.list.append(h("div", {}, h("dt", {}, name), this.facts[name]));
     }
-    say(this.facts[name], text);
+    setText(this.facts[name], text);
   }
 
   update(member, leader, own) {
     const overview = member.overview;
-    say(this.name, member.name || "not started yet");
+    setText(this.name, member.name || "not started yet");
     this.name.title = `${member.id}${member.client_urls.length ? ` at ${member.client_urls.join(", ")}` : ""}`;
     this.element.classList.toggle("down", isDown(member));
     this.element.classList.toggle("leads", Boolean(overview) && leader?.id === member.id);
     const role = member.is_learner ? "learner" : leader?.id === member.id ? "leader" : "follower";
-    say(this.role, isDown(member) ? "down" : role);
+    setText(this.role, isDown(member) ? "down" : role);
     this.list.hidden = this.disk.hidden = !overview;
     if (member.is_silent) {
-      say(this.health, "Up; its version tells no more");
+      setText(this.health, "Up; this version does not report details");
       return;
     }
     if (!overview) {
       this.downSince ??= Date.now();
-      say(this.health, `Not reached for ${duration((Date.now() - this.downSince) / 1000)}: ${member.error}`);
+      setText(this.health, `Unreachable for ${duration((Date.now() - this.downSince) / 1000)}: ${member.error}`);
       return;
     }
     this.downSince = null;
     const behind = leader?.behind[member.id] ?? 0;
-    const lag = !overview.leader ? "Knows no leader" : role === "leader" ? "Leads" : behind > 1000 ? `${plural(behind, "entry", "entries")} behind` : "Keeps up";
-    say(this.health, `${lag}, up for ${duration(overview.up_seconds)}${member.id === own ? ", serves this page" : ""}`);
+    const lag = !overview.leader ? "No leader" : role === "leader" ? "Healthy" : behind > 1000 ? `${plural(behind, "entry", "entries")} behind` : "In sync";
+    setText(this.health, `${lag}, up for ${duration(overview.up_seconds)}${member.id === own ? ", serving this page" : ""}`);
     this.fact("Term", count(overview.term));
     this.fact("Revision", count(overview.revision));
-    this.fact("Applied", count(overview.applied_index));
+    this.fact("Applied index", count(overview.applied_index));
     this.fact("Keys", count(overview.keys));
     this.fact("Watchers", count(overview.watchers));
-    this.fact("Waiting", count(overview.proposals_pending));
-    const part = overview.quota_bytes ? overview.database_bytes / overview.quota_bytes : 0;
+    this.fact("Pending writes", count(overview.proposals_pending));
+    const used = overview.database_in_use_bytes ?? overview.database_bytes; // members before 0.3.0 report only the latter
+    const part = overview.quota_bytes ? used / overview.quota_bytes : 0;
     this.part.style.width = `${Math.min(100, 100 * part)}%`;
     this.part.className = part >= 0.85 ? "bad" : part >= 0.7 ? "warn" : "";
     this.meter.setAttribute("aria-valuenow", (100 * part).toFixed(1));
     this.meter.hidden = !overview.quota_bytes;
-    const quota = overview.quota_bytes ? ` of ${size(overview.quota_bytes)}, ${figure(100 * part)} %` : "";
-    say(this.disk.lastChild, `${size(overview.database_bytes)}${quota}`);
+    const quota = overview.quota_bytes ? ` of ${size(overview.quota_bytes)}, ${figure(100 * part)}%` : "";
+    setText(this.disk.lastChild, `${size(used)}${quota}`);
     this.element.title = `${overview.program}, etcd API ${overview.version}`;
   }
 }
 
-/** The state of the cluster in a few words, and whether it is good, tolerable or bad. */
+/** Return the severity and a short description of the cluster's health. */
 export function summary(cluster) {
   const voters = cluster.members.filter((member) => !member.is_learner);
   const down = cluster.members.filter(isDown);
   const up = voters.filter((member) => !isDown(member)).length;
   if (!leaderIdOf(cluster)) return ["bad", up > voters.length / 2 ? "Electing a leader" : `No quorum: ${up} of ${voters.length} members are up`];
-  if (down.length) return ["warn", `${plural(down.length, "member")} of ${cluster.members.length} down, requests are served`];
+  if (down.length) return ["warn", `${down.length} of ${cluster.members.length} members down, quorum intact`];
   return ["good", cluster.members.length === 1 ? "The member is up" : `All ${cluster.members.length} members are up`];
 }

@@ -1,6 +1,6 @@
-// Elements from values. Text is always set as text: nothing here, or anywhere in this page, parses HTML.
+// DOM and formatting helpers. The dashboard never parses a string as HTML.
 
-/** An element with properties (`class`, `aria-*`, `on*`, any DOM property) and children: nodes, or text. */
+/** Create an element from properties (`class`, `aria-*`, `on*` or any DOM property) and child nodes or text. */
 export function h(tag, properties = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(properties)) {
@@ -15,7 +15,7 @@ export function h(tag, properties = {}, ...children) {
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An SVG element with attributes. */
+/** Create an SVG element. */
 export function svg(tag, attributes = {}, ...children) {
   const element = document.createElementNS(SVG, tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
@@ -23,9 +23,29 @@ export function svg(tag, attributes = {}, ...children) {
   return element;
 }
 
-/** Set text only where it differs, so that selections and screen readers are left alone. */
-export function say(element, text) {
+/** Set text only if it changed, so that selections and screen readers are not disturbed. */
+export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
+}
+
+/** Make a list's children match `names`. Existing elements are reused, which preserves focus and scroll position. */
+export function reconcile(list, names, make) {
+  const known = new Map(Array.from(list.children, (element) => [element.dataset.name, element]));
+  let next = list.firstElementChild;
+  for (const name of names) {
+    let element = known.get(name);
+    known.delete(name);
+    if (element && element === next) {
+      next = next.nextElementSibling;
+      continue;
+    }
+    if (!element) {
+      element = make(name);
+      element.dataset.name = name;
+    }
+    list.insertBefore(element, next);
+  }
+  for (const element of known.values()) element.remove();
 }
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -33,7 +53,7 @@ const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 /** 12,345 */
 export const count = (number) => whole.format(number);
 
-/** Three digits that matter: 0.042, 1.37, 25.1, 1,204. */
+/** Format with about three significant digits: 0.042, 1.37, 25.1, 1,204. */
 export function figure(number) {
   if (number === 0) return "0";
   const size = Math.abs(number);

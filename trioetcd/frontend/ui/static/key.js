@@ -1,23 +1,25 @@
-// One key: its value to read and edit, what it was before, and what becomes of it while somebody looks.
+// The pane for one key: value editor, history and live updates.
 
 import { call } from "./api.js";
 import { asText, compare, fromBase64, fromText, parseHex, parseKey, showKey, toBase64, toHex } from "./bytes.js";
-import { count, duration, h, say, size } from "./dom.js";
+import { renderDiff } from "./diff.js";
+import { count, duration, h, setText, size } from "./dom.js";
+import { showLease } from "./leases.js";
 
 const HISTORY_STEP = 10;
 const HISTORY_LINES = 200;
 const PREVIEW_CHARACTERS = 120;
-const FLUSH_MS = 100; // a key may change faster than anybody can read
+const FLUSH_MS = 100; // limits redraws for a frequently updated key
 
 export class KeyPane {
   constructor({ close, open }) {
     this.open = open;
     this.key = null;
-    this.events = []; // of this key, not shown yet
-    this.kv = null; // as it stands in the cluster, as far as is known here
-    this.base = null; // what the editor's text began as
+    this.events = []; // watch events that are not displayed yet
+    this.kv = null; // the latest known version
+    this.base = null; // the version that the edit is based on
     this.access = { mayWrite: () => false };
-    this.drafts = new Map(); // shown key -> { format, text, base }: what was typed and not saved
+    this.drafts = new Map(); // displayed key -> { format, text, base } of an unsaved edit
     this.name = h("h3", { class: "key-name", tabIndex: -1 });
     this.newKey = h("input", { id: "new-key", spellcheck: false, autocomplete: "off" });
     this.naming = h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), this.newKey);
@@ -25,12 +27,13 @@ export class KeyPane {
     this.text = h("textarea", { id: "value", spellcheck: false, oninput: () => this.refresh() });
     this.formats = Object.fromEntries(["text", "hex"].map((format) => [format,
       h("input", { type: "radio", name: "format", value: format, onchange: () => this.reformat(format) })]));
-    this.told = h("p", { class: "told", role: "status" });
-    this.theirs = h("button", { type: "button", hidden: true, onclick: () => this.take(this.kv) }, "Take the newest value");
+    this.status = h("p", { class: "status", role: "status" });
+    this.theirs = h("button", { type: "button", hidden: true, onclick: () => this.take(this.kv) }, "Load latest value");
     this.save = h("button", { class: "main" }, "Save");
     this.remove = h("button", { type: "button", class: "danger", onclick: () => this.askToDelete() }, "Delete");
     this.past = h("ol", { class: "history" });
     this.older = h("button", { type: "button", onclick: () => this.loadOlder() }, "Show older");
+    this.diff = h("section", { hidden: true });
     this.history = h("section", {}, h("h4", {}, "History"), this.past, this.older);
     this.element = h("section", { class: "panel key" },
       h("header", {}, this.name, h("button", { type: "button", class: "quiet", "aria-label": "Close this key", onclick: close }, "Close")),
@@ -41,10 +44,10 @@ export class KeyPane {
       } },
       this.naming,
       h("div", { class: "value-head" }, h("label", { for: "value" }, "Value"),
-        h("fieldset", {}, h("legend", { class: "unseen" }, "Show the value as"),
-          h("label", {}, this.formats.text, "Text"), h("label", {}, this.formats.hex, "Bytes"))),
-      this.text, h("div", { class: "buttons" }, this.save, this.remove, this.theirs), this.told),
-      this.history);
+        h("fieldset", {}, h("legend", { class: "sr-only" }, "Show the value as"),
+          h("label", {}, this.formats.text, "Text"), h("label", {}, this.formats.hex, "Hex"))),
+      this.text, h("div", { class: "buttons" }, this.save, this.remove, this.theirs), this.status),
+      this.history, this.diff);
   }
 
   setAccess(access) {
@@ -58,14 +61,14 @@ export class KeyPane {
     this.leave();
     this.key = key;
     this.naming.hidden = true;
-    say(this.name, showKey(key));
+    setText(this.name, showKey(key));
     this.past.replaceChildren();
     this.take(null);
-    const answer = await this.read({});
-    if (this.key !== key || !answer) return;
-    const kv = answer.kvs?.[0] ?? null;
+    const reply = await this.read({});
+    if (this.key !== key || !reply) return;
+    const kv = reply.kvs?.[0] ?? null;
     this.take(kv);
-    say(this.told, kv ? "" : "There is no such key. Saving creates it.");
+    setText(this.status, kv ? "" : "This key does not exist. Saving creates it.");
     if (kv) this.remember(kv);
     this.history.hidden = !kv;
     this.oldest = kv;
@@ -73,7 +76,7 @@ export class KeyPane {
     if (kv) await this.loadOlder();
   }
 
-  /** Go on with what was typed here before another key was opened. */
+  /** Restore this key's unsaved edit, if there is one. */
   takeDraft() {
     const draft = this.drafts.get(showKey(this.key));
     if (!draft) return;
@@ -81,28 +84,29 @@ export class KeyPane {
     this.formats[draft.format].checked = true;
     this.text.value = draft.text;
     const isOld = draft.base?.mod_revision !== this.kv?.mod_revision;
-    if (isOld) this.conflict(this.kv, "It was changed since you typed this.");
-    else say(this.told, "This is not saved yet.");
+    if (isOld) this.conflict(this.kv, "The key has changed since you made this edit.");
+    else setText(this.status, "You have unsaved changes.");
     this.refresh();
   }
 
-  /** Open an empty editor for a key that is to be named. */
+  /** Open an empty editor for a new key. */
   create(prefix) {
     this.leave();
     this.naming.hidden = false;
     this.newKey.value = prefix;
-    say(this.name, "New key");
-    say(this.told, "");
+    setText(this.name, "New key");
+    setText(this.status, "");
     this.past.replaceChildren();
     this.history.hidden = true;
     this.take(null);
     this.newKey.focus();
   }
 
-  /** Another key is opened, or none: keep what is typed and not saved. */
+  /** Close the key and keep any unsaved edit as a draft. */
   leave() {
     if (this.hasDraft) this.drafts.set(showKey(this.key), { format: this.format, text: this.text.value, base: this.base });
     this.key = null;
+    this.diff.hidden = true;
   }
 
   get hasDraft() {
@@ -113,14 +117,14 @@ export class KeyPane {
     try {
       return await call("kv/range", { key: toBase64(this.key), ...request });
     } catch (error) {
-      say(this.told, error.message);
+      setText(this.status, error.message);
       return null;
     }
   }
 
   // -- the value
 
-  /** Put a value into the editor; null is none. */
+  /** Load a version into the editor, or clear it if `kv` is null. */
   take(kv) {
     this.kv = kv;
     this.base = kv;
@@ -152,13 +156,13 @@ export class KeyPane {
     try {
       const bytes = format === "hex" ? fromText(this.text.value) : parseHex(this.text.value);
       const text = format === "hex" ? toHex(bytes) : asText(bytes);
-      if (text === null) throw new Error("These bytes are no text that can be edited without loss.");
+      if (text === null) throw new Error("This value contains bytes that cannot be edited as text.");
       this.text.value = text;
       if (isSame) this.stored = text;
-      say(this.told, "");
+      setText(this.status, "");
     } catch (error) {
       this.formats[format === "hex" ? "text" : "hex"].checked = true;
-      say(this.told, error.message);
+      setText(this.status, error.message);
     }
   }
 
@@ -166,14 +170,15 @@ export class KeyPane {
     const kv = this.kv;
     this.facts.hidden = !kv;
     if (!kv) return;
-    const lease = kv.lease && kv.lease !== "0" ? `, on lease ${BigInt.asUintN(64, BigInt(kv.lease)).toString(16).padStart(16, "0")}` : "";
-    say(this.facts, `Version ${count(kv.version)}, changed at revision ${count(kv.mod_revision)}, created at ${count(kv.create_revision)}, ${size(fromBase64(kv.value).length)}${lease}`);
-    if (lease) this.describeLease(kv);
+    setText(this.facts, `Version ${count(kv.version)}, changed at revision ${count(kv.mod_revision)}, created at ${count(kv.create_revision)}, ${size(fromBase64(kv.value).length)}`);
+    if (kv.lease && kv.lease !== "0") this.describeLease(kv);
   }
 
   async describeLease(kv) {
+    const id = showLease(kv.lease);
+    this.facts.append(", lease ", h("a", { href: `#/leases?id=${id}` }, id));
     const { TTL } = await call("lease/timetolive", { ID: kv.lease }).catch(() => ({}));
-    if (TTL && kv === this.kv) this.facts.append(` for ${duration(Number(TTL))} more`);
+    if (TTL && kv === this.kv) this.facts.append(` (${duration(Number(TTL))} left)`);
   }
 
   refresh() {
@@ -182,31 +187,31 @@ export class KeyPane {
     this.save.hidden = !mayWrite;
     this.remove.hidden = !mayWrite || !this.kv;
     this.save.disabled = Boolean(this.kv) && this.text.value === this.stored;
-    if (this.remove.textContent !== "Delete") say(this.remove, "Delete");
+    if (this.remove.textContent !== "Delete") setText(this.remove, "Delete");
   }
 
   // -- changes
 
-  /** Save, if the key is still as it was when it was read: nobody's change is lost. */
+  /** Save with compare-and-swap, so that a concurrent change is not overwritten. */
   async store() {
     let key;
     let value;
     try {
       [key, value] = [this.key ?? parseKey(this.newKey.value), toBase64(this.bytes)];
     } catch (error) {
-      say(this.told, error.message);
+      setText(this.status, error.message);
       return;
     }
     const encoded = toBase64(key);
-    const answer = await this.attempt("kv/txn", {
+    const reply = await this.attempt("kv/txn", {
       compare: [{ key: encoded, target: "MOD", result: "EQUAL", mod_revision: this.base?.mod_revision ?? "0" }],
       success: [{ request_put: { key: encoded, value, lease: this.base?.lease ?? "0" } }],
       failure: [{ request_range: { key: encoded } }],
     });
-    if (!answer) return;
-    if (!answer.succeeded) {
-      const theirs = answer.responses[0].response_range.kvs?.[0] ?? null;
-      this.conflict(theirs, this.key === null ? "There is such a key already." : "It was changed meanwhile, and nothing is saved.");
+    if (!reply) return;
+    if (!reply.succeeded) {
+      const theirs = reply.responses[0].response_range.kvs?.[0] ?? null;
+      this.conflict(theirs, this.key === null ? "This key already exists." : "Not saved: another client changed the key.");
       return;
     }
     if (this.key === null) {
@@ -215,14 +220,14 @@ export class KeyPane {
     }
     const now = await this.read({});
     if (now?.kvs) this.accept(now.kvs[0]);
-    say(this.told, "Saved.");
+    setText(this.status, "Saved.");
   }
 
   async attempt(method, request) {
     try {
       return await call(method, request);
     } catch (error) {
-      say(this.told, error.message);
+      setText(this.status, error.message);
       return null;
     }
   }
@@ -232,19 +237,19 @@ export class KeyPane {
     this.base = theirs;
     this.theirs.hidden = theirs === null;
     this.describe();
-    say(this.told, `${text} Save again to put yours in its place.`);
+    setText(this.status, `${text} Saving now overwrites it.`);
   }
 
   async askToDelete() {
     if (this.remove.textContent === "Delete") {
-      say(this.remove, "Delete for good?");
+      setText(this.remove, "Confirm delete");
       return;
     }
-    if (await this.attempt("kv/deleterange", { key: toBase64(this.key) })) say(this.told, "Deleted.");
+    if (await this.attempt("kv/deleterange", { key: toBase64(this.key) })) setText(this.status, "Deleted.");
     this.refresh();
   }
 
-  /** A watch told of a change. */
+  /** Handle a watch event. */
   changed(key, event) {
     if (this.key === null || compare(this.key, key) !== 0) return;
     this.events.push(event);
@@ -264,18 +269,18 @@ export class KeyPane {
     else if (kv.mod_revision !== this.kv?.mod_revision) this.accept(kv);
   }
 
-  /** Take a newer value, unless somebody is editing: then say that there is one. */
-  accept(kv, told = kv) {
-    this.remember(told, kv === null);
+  /** Display a newer version, or report a conflict if there is an unsaved edit. */
+  accept(kv, event = kv) {
+    this.remember(event, kv === null);
     const isEdited = this.text.value !== this.stored && !(kv && this.isSaved(kv));
     if (isEdited) {
-      this.conflict(kv, kv ? "It was changed just now." : "It was deleted just now.");
+      this.conflict(kv, kv ? "Another client changed the key." : "The key was deleted.");
       return;
     }
     const [kept, from, to] = [document.activeElement === this.text, this.text.selectionStart, this.text.selectionEnd];
     this.take(kv);
     if (kept) this.text.setSelectionRange(from, to);
-    say(this.told, kv ? `Changed at revision ${count(kv.mod_revision)}.` : "It was deleted just now. Saving creates it anew.");
+    setText(this.status, kv ? `Changed at revision ${count(kv.mod_revision)}.` : "The key was deleted. Saving recreates it.");
   }
 
   isSaved(kv) {
@@ -286,9 +291,9 @@ export class KeyPane {
     }
   }
 
-  // -- the past
+  // -- history
 
-  /** A line of the history; the newest are on top. */
+  /** Add a version to the history list, newest first. */
   remember(kv, isDeletion = false) {
     const revision = Number(kv.mod_revision);
     const lines = Array.from(this.past.children);
@@ -299,6 +304,7 @@ export class KeyPane {
     const line = h("li", { revision, kv },
       h("span", { class: "revision" }, count(revision)),
       isDeletion ? h("span", { class: "deleted" }, "deleted") : h("code", { class: text === null ? "bytes" : "" }, preview || "empty"),
+      Number(kv.version) > 1 && h("button", { type: "button", class: "link", "aria-label": `Show the changes in revision ${revision}`, onclick: () => this.showDiff(kv) }, "Diff"),
       !isDeletion && h("button", { type: "button", class: "link", "aria-label": `Edit the value of revision ${revision}`, onclick: () => {
         this.fill(bytes);
         this.refresh();
@@ -311,25 +317,37 @@ export class KeyPane {
     this.offerOlder();
   }
 
-  /** Step back from version to version, as far as history is kept. */
+  /** Compare a version with the previous one. */
+  async showDiff(kv) {
+    const key = this.key;
+    const previous = (await this.read({ revision: String(BigInt(kv.mod_revision) - 1n) }))?.kvs?.[0];
+    if (this.key !== key) return;
+    this.diff.hidden = !previous;
+    if (!previous) return;
+    this.diff.replaceChildren(h("h4", {}, `Changes from revision ${count(previous.mod_revision)} to ${count(kv.mod_revision)}`),
+      h("div", { class: "diff", tabIndex: 0 }, ...renderDiff(fromBase64(previous.value), fromBase64(kv.value))));
+    this.diff.scrollIntoView({ block: "nearest" });
+  }
+
+  /** Load earlier versions until the key's creation or the compact revision. */
   async loadOlder() {
     const key = this.key;
     for (let step = 0; step < HISTORY_STEP && this.hasOlder; step++) {
       const revision = String(Number(this.oldest.mod_revision) - 1);
-      const answer = await call("kv/range", { key: toBase64(key), revision }).catch(() => null);
+      const reply = await call("kv/range", { key: toBase64(key), revision }).catch(() => null);
       if (this.key !== key) return;
-      if (!answer?.kvs) {
+      if (!reply?.kvs) {
         this.older.hidden = true;
-        this.past.append(h("li", { class: "end", revision: 0 }, "What was before is compacted."));
+        this.past.append(h("li", { class: "end", revision: 0 }, "Earlier versions have been compacted."));
         return;
       }
-      this.oldest = answer.kvs[0];
+      this.oldest = reply.kvs[0];
       this.remember(this.oldest);
     }
     this.offerOlder();
   }
 
-  /** Whether the key had another value before the oldest one here; that of a deletion did. */
+  /** Whether a version precedes the oldest one listed. A deletion has version 0 and always follows one. */
   get hasOlder() {
     return Number(this.oldest?.version ?? 0) !== 1;
   }

@@ -1,21 +1,24 @@
-// The keys that begin with some text, as they change, and the one that is open beside them.
+// The key browser: a live list of the keys and folders under a prefix.
 
 import { accessOf } from "./access.js";
-import { call, watch } from "./api.js";
-import { compare, fromBase64, parseKey, prefixEnd, showKey, toBase64 } from "./bytes.js";
-import { count, h, plural, say } from "./dom.js";
+import { watch } from "./api.js";
+import { compare, fromBase64, parseKey, showKey } from "./bytes.js";
+import { count, h, plural, reconcile, setText } from "./dom.js";
+import { folderOf, listFolder, rangeOf } from "./folders.js";
 import { KeyPane } from "./key.js";
 
-const PAGE_KEYS = 200;
+const PAGE_ROWS = 200;
 const FEED_LINES = 40;
-const DRAW_MS = 250; // a busy cluster changes more than anybody can read
+const DRAW_MS = 250; // limits redraws on a busy cluster
 const RETRY_MS = 1000;
 
 export class KeysView {
   constructor() {
     this.title = "Keys";
     this.prefix = "";
-    this.rows = new Map(); // shown key -> { key, revision, version }
+    this.rows = new Map(); // as `listFolder` returns them
+    this.limit = PAGE_ROWS;
+    this.path = h("p", { class: "path", role: "navigation", "aria-label": "Parent folders" });
     this.feed = [];
     this.cluster = null;
     this.access = { mayWrite: () => false, readable: null };
@@ -26,7 +29,7 @@ export class KeysView {
     this.problem = h("div", { class: "problem", hidden: true });
     this.changes = h("ol", { class: "feed" });
     this.latest = h("section", { class: "panel latest" }, h("h3", {}, "Latest changes"),
-      h("p", { class: "hint" }, "Choose a key to see its value and history. Changes appear here as they happen."), this.changes);
+      h("p", { class: "hint" }, "Select a key to see its value and history. Changes appear here as they happen."), this.changes);
     this.pane = new KeyPane({ close: () => this.go({ key: null }), open: (key) => this.go({ key }) });
     this.side = h("div", { class: "side" }, this.latest);
     this.element = h("div", { class: "browser" },
@@ -35,10 +38,10 @@ export class KeysView {
           event.preventDefault();
           this.go({ prefix: this.field.value, key: null });
         } },
-        h("div", { class: "field" }, h("label", { for: "prefix" }, "Keys that begin with"), this.field),
+        h("div", { class: "field" }, h("label", { for: "prefix" }, "Key prefix"), this.field),
         h("button", {}, "Find"),
         this.create = h("button", { type: "button", onclick: () => this.go({ key: "", isNew: true }) }, "New key")),
-        this.found, this.problem, this.list, this.more),
+        this.path, this.found, this.problem, this.list, this.more),
       this.side);
   }
 
@@ -58,7 +61,7 @@ export class KeysView {
     this.pane.setAccess(this.access);
   }
 
-  /** Follow the keys until the view is left; a hidden page lets go of its connection, of which browsers have few. */
+  /** Watch the keys while the view is open. A hidden tab releases its connection, since browsers allow few per host. */
   async show(query, signal) {
     this.navigate(query);
     while (!signal.aborted) {
@@ -72,7 +75,7 @@ export class KeysView {
       signal.addEventListener("abort", stop);
       document.addEventListener("visibilitychange", hide);
       try {
-        await this.follow(this.prefix, this.following.signal);
+        await this.follow(parseKey(this.prefix), this.following.signal);
       } catch (error) {
         if (!this.following.signal.aborted) this.explain(error);
       } finally {
@@ -88,9 +91,14 @@ export class KeysView {
     if (prefix !== this.prefix) {
       this.prefix = prefix;
       this.feed = [];
-      this.following?.abort(); // `show` follows the new ones
+      this.limit = PAGE_ROWS;
+      this.rows.clear();
+      this.list.replaceChildren();
+      this.following?.abort(); // `show` restarts with the new prefix
     }
     this.field.value = prefix;
+    this.path.replaceChildren(h("a", { href: "#/keys" }, "All keys"), ...Array.from(prefix.matchAll(/.[^/]*\/?/g), (part) =>
+      h("a", { href: `#/keys?${new URLSearchParams({ prefix: prefix.slice(0, part.index) + part[0] })}` }, part[0])));
     const [key, isNew] = [query.get("key"), query.has("new")];
     this.side.replaceChildren(key === null && !isNew ? this.latest : this.pane.element);
     this.element.classList.toggle("open", key !== null || isNew);
@@ -103,65 +111,40 @@ export class KeysView {
       this.pane.create(this.prefix);
     } else {
       this.pane.leave();
-      this.rowOf(before)?.focus(); // where the reader was
+      this.rowOf(before)?.focus(); // return focus to the key that was open
     }
     this.mark(key);
   }
 
-  range(prefix, from = null) {
-    const key = parseKey(prefix);
-    const all = Uint8Array.of(0);
-    return { key: toBase64(from ?? (key.length ? key : all)), range_end: toBase64(key.length ? prefixEnd(key) : all) };
-  }
-
   async follow(prefix, signal) {
-    const answer = await call("kv/range", { ...this.range(prefix), limit: PAGE_KEYS, keys_only: true }, signal);
-    this.rows.clear();
-    this.take(answer);
+    const { rows, total, next, revision } = await listFolder(prefix, this.limit, signal);
+    Object.assign(this, { rows, total, next });
     this.problem.hidden = true;
-    const start = String(Number(answer.header.revision) + 1);
-    for await (const result of watch({ ...this.range(prefix), start_revision: start }, signal)) {
-      if (result.canceled) throw new Error(result.cancel_reason || "the watch was ended");
-      for (const event of result.events ?? []) this.changed(event);
+    this.draw();
+    for await (const result of watch({ ...rangeOf(prefix), start_revision: String(BigInt(revision) + 1n) }, signal)) {
+      if (result.canceled) throw new Error(result.cancel_reason || "The watch was canceled.");
+      for (const event of result.events ?? []) this.changed(event, prefix);
     }
   }
 
-  take(answer) {
-    for (const kv of answer.kvs ?? []) this.put(kv);
-    this.total = Number(answer.count ?? 0);
-    this.isMore = Boolean(answer.more);
-    this.last = answer.kvs?.length ? fromBase64(answer.kvs.at(-1).key) : null;
-    this.draw();
+  /** Reload with a higher limit, so that all rows and folder sizes come from one revision. */
+  loadMore() {
+    this.limit *= 2;
+    this.following.abort();
   }
 
-  async loadMore() {
-    const next = Uint8Array.of(...this.last, 0);
-    const shown = this.rows.size;
-    const answer = await call("kv/range", { ...this.range(this.prefix, next), limit: PAGE_KEYS, keys_only: true });
-    this.take({ ...answer, count: Number(answer.count ?? 0) + shown });
-  }
-
-  put(kv) {
-    const key = fromBase64(kv.key);
-    const shown = showKey(key);
-    const before = this.rows.get(shown);
-    this.rows.set(shown, { key, version: kv.version, revision: kv.mod_revision, isFresh: Boolean(before) && before.revision !== kv.mod_revision });
-  }
-
-  changed(event) {
+  changed(event, prefix) {
     const key = fromBase64(event.kv.key);
     const shown = showKey(key);
     const isDeletion = event.type === "DELETE";
-    const isKnown = this.rows.has(shown);
-    if (isDeletion) {
-      this.total -= 1;
-      this.rows.delete(shown);
-    } else {
-      if (event.kv.version === "1") this.total += 1;
-      if (isKnown || !this.isMore || compare(key, this.last) < 0) {
-        this.put(event.kv);
-        this.rows.get(shown).isFresh = true;
-      }
+    const growth = isDeletion ? -1 : Number(event.kv.version === "1");
+    this.total += growth;
+    if (this.next === null || compare(key, this.next) < 0) {
+      const folder = folderOf(key, prefix);
+      const name = folder ? showKey(folder) : shown;
+      const row = folder ? { key: folder, size: (this.rows.get(name)?.size ?? 0) + growth } : { key, version: event.kv.version };
+      if (isDeletion && !row.size) this.rows.delete(name);
+      else this.rows.set(name, { ...row, isFresh: true });
     }
     this.feed.unshift({ shown, isDeletion, revision: event.kv.mod_revision, version: event.kv.version, at: new Date() });
     this.feed.length = Math.min(this.feed.length, FEED_LINES);
@@ -172,16 +155,20 @@ export class KeysView {
   draw() {
     clearTimeout(this.drawing);
     this.drawing = null;
-    say(this.found, `${plural(Math.max(this.total, this.rows.size), "key")}${this.isMore ? `, the first ${count(this.rows.size)} here` : ""}`);
-    this.more.hidden = !this.isMore;
     const rows = [...this.rows.entries()].sort(([, one], [, other]) => compare(one.key, other.key));
+    const excess = rows.splice(this.limit);
+    for (const [name] of excess) this.rows.delete(name);
+    if (excess.length) this.next = excess[0][1].key;
+    setText(this.found, `${plural(this.total, "key")}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
+    this.more.hidden = !this.next;
     reconcile(this.list, rows.map(([shown]) => shown), (shown) => {
-      const query = new URLSearchParams(this.prefix ? { prefix: this.prefix, key: shown } : { key: shown });
-      return h("li", {}, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, shown), h("span", { class: "version" })));
+      const isFolder = Boolean(this.rows.get(shown).size);
+      const query = new URLSearchParams(isFolder ? { prefix: shown } : { prefix: this.prefix, key: shown });
+      return h("li", { class: isFolder ? "folder" : null }, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, shown), h("span", { class: "version" })));
     });
     rows.forEach(([, row], at) => {
       const link = this.list.children[at].firstChild;
-      say(link.lastChild, `v${row.version}`);
+      setText(link.lastChild, row.size ? plural(row.size, "key") : `v${row.version}`);
       if (row.isFresh) flash(link);
       row.isFresh = false;
     });
@@ -208,36 +195,16 @@ export class KeysView {
 
   explain(error) {
     const readable = this.access.readable ?? [];
-    say(this.found, "");
+    setText(this.found, "");
     this.rows.clear();
     this.list.replaceChildren();
     this.more.hidden = true;
     this.problem.hidden = false;
-    this.problem.replaceChildren(h("p", {}, /permission denied/.test(error.message) ? "You may not read these keys." : error.message));
+    this.problem.replaceChildren(h("p", {}, /permission denied/.test(error.message) ? "You do not have permission to read these keys." : error.message));
     if (!readable.length) return;
-    this.problem.append(h("p", {}, "You may read what begins with:"), h("ul", {}, ...readable.map((one) => h("li", {},
+    this.problem.append(h("p", {}, "You can read these prefixes:"), h("ul", {}, ...readable.map((one) => h("li", {},
       h("button", { type: "button", class: "link", onclick: () => this.go({ prefix: showKey(one.key), key: null }) }, showKey(one.key))))));
   }
-}
-
-/** Bring a list in line with names, in order, and keep the elements of those that stay: focus and scroll stay too. */
-function reconcile(list, names, make) {
-  const known = new Map(Array.from(list.children, (element) => [element.dataset.name, element]));
-  let next = list.firstElementChild;
-  for (const name of names) {
-    let element = known.get(name);
-    known.delete(name);
-    if (element && element === next) {
-      next = next.nextElementSibling;
-      continue;
-    }
-    if (!element) {
-      element = make(name);
-      element.dataset.name = name;
-    }
-    list.insertBefore(element, next);
-  }
-  for (const element of known.values()) element.remove();
 }
 
 function flash(element) {

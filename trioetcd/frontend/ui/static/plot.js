@@ -1,19 +1,19 @@
-// A plot of the last minutes, a line for each member. Its values stand beside it as text, for everybody.
+// A time-series plot with one line per member. The legend repeats the values as text for screen readers.
 
-import { duration, figure, h, say, svg } from "./dom.js";
+import { duration, figure, h, setText, svg } from "./dom.js";
 
 const WINDOW_MS = 180_000;
-const FIRST_WINDOW_MS = 30_000; // a plot that has just begun is not an empty one
+const FIRST_WINDOW_MS = 30_000; // the window starts short so that a new plot does not look empty
 const WIDTH = 600;
 const HEIGHT = 120;
 
 export class Plot {
-  /** `keeps`: whether a value stands until the next one, for what is measured now and then. */
+  /** With `keeps`, a value is repeated until the next sample, for metrics that are measured infrequently. */
   constructor({ title, unit, about, keeps = false }) {
     this.lines = new Map(); // id -> { name, color, points: [[time, value or null]], path, value }
     this.unit = unit;
     this.keeps = keeps;
-    this.cursor = null; // a time, while somebody points at it
+    this.cursor = null; // the time under the pointer
     this.began = Date.now();
     this.top = h("span", { class: "top-value" });
     this.mark = svg("line", { class: "cursor", y1: 0, y2: HEIGHT, visibility: "hidden" });
@@ -21,7 +21,7 @@ export class Plot {
       ...[0, 0.5, 1].map((part) => svg("line", { class: "grid", x1: 0, x2: WIDTH, y1: part * HEIGHT, y2: part * HEIGHT })), this.mark);
     this.legend = h("ul", { class: "legend" });
     this.when = h("span", { class: "when" });
-    this.area = h("div", { class: "area", tabIndex: 0, role: "group", "aria-label": `${title}: left and right move in time` },
+    this.area = h("div", { class: "area", tabIndex: 0, role: "group", "aria-label": `${title}: use the left and right arrow keys to move through time` },
       this.drawing, this.top);
     this.element = h("section", { class: "plot panel" },
       h("header", {}, h("h3", { title: about }, title), h("span", { class: "unit" }, unit), this.when), this.area, this.legend);
@@ -45,8 +45,7 @@ export class Plot {
     return Math.min(WINDOW_MS, Math.max(FIRST_WINDOW_MS, Date.now() - this.began));
   }
 
-  /** Add a value of a line; null is a gap. There is no line before its first value. The id is that of a member, or
-   * begins with it and a space for a second line, which is dashed. */
+  /** Append a point; null is a gap. `id` is a member ID, followed by a space and a suffix for a dashed second line. */
   add(id, name, color, value, now, isUp) {
     let line = this.lines.get(id);
     if (!line && value === null) return;
@@ -61,13 +60,13 @@ export class Plot {
       line = { path, text, label, item, points: [] };
       this.lines.set(id, line);
     }
-    say(line.label, name);
+    setText(line.label, name);
     if (value === null && this.keeps && isUp && line.points.length) value = line.points.at(-1)[1];
     line.points.push([now, value]);
     while (line.points.length > 2 && line.points[1][0] < now - WINDOW_MS) line.points.shift();
   }
 
-  /** Forget the lines of members that are gone. */
+  /** Remove the lines of members that are not in `ids`. */
   keep(ids) {
     for (const [id, line] of this.lines) {
       if (ids.has(id.split(" ")[0])) continue;
@@ -85,7 +84,7 @@ export class Plot {
   draw(now) {
     const values = [...this.lines.values()].flatMap((line) => line.points.map(([, value]) => value ?? 0));
     const top = nice(Math.max(0, ...values));
-    say(this.top, top.toLocaleString("en"));
+    setText(this.top, top.toLocaleString("en"));
     const { window } = this;
     const x = (time) => WIDTH * (1 - (now - time) / window);
     for (const line of this.lines.values()) {
@@ -97,9 +96,9 @@ export class Plot {
       }
       line.path.setAttribute("d", path);
       const at = this.cursor === null ? line.points.at(-1) : nearest(line.points, this.cursor);
-      say(line.text, at?.[1] == null ? "–" : figure(at[1]));
+      setText(line.text, at?.[1] == null ? "–" : figure(at[1]));
     }
-    say(this.when, this.cursor === null ? `last ${duration(window / 1000)}` : `${Math.round((now - this.cursor) / 1000)} s ago`);
+    setText(this.when, this.cursor === null ? `last ${duration(window / 1000)}` : `${Math.round((now - this.cursor) / 1000)} s ago`);
     this.mark.setAttribute("visibility", this.cursor === null ? "hidden" : "visible");
     if (this.cursor !== null) for (const end of ["x1", "x2"]) this.mark.setAttribute(end, x(this.cursor));
   }
@@ -109,7 +108,7 @@ function nearest(points, time) {
   return points.reduce((best, one) => (Math.abs(one[0] - time) < Math.abs(best[0] - time) ? one : best), points[0]);
 }
 
-/** The next of 1, 2, 5, 10, 20, ... above a value. */
+/** Round up to 1, 2, 5, 10, 20, ... */
 function nice(value) {
   if (value <= 0) return 1;
   const power = 10 ** Math.floor(Math.log10(value));

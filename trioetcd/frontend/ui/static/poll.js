@@ -1,18 +1,18 @@
-// The overview, fetched every second while somebody looks, and what two of them say about the time between them.
+// Polls the cluster overview, and computes rates and latencies from consecutive samples.
 
 import { get } from "./api.js";
 
 const INTERVAL_MS = 1000;
 const HIDDEN_INTERVAL_MS = 10_000;
 
-/** Calls `told(overview, null)` or `told(null, error)` after each attempt, until `signal` ends it. */
-export async function poll(told, signal) {
+/** Call `onResult(overview, null)` or `onResult(null, error)` after each request, until `signal` aborts. */
+export async function poll(onResult, signal) {
   while (!signal.aborted) {
     try {
-      told(await get("ui/overview", signal), null);
+      onResult(await get("ui/overview", signal), null);
     } catch (error) {
       if (signal.aborted) return;
-      told(null, error);
+      onResult(null, error);
     }
     await pause(document.hidden ? HIDDEN_INTERVAL_MS : INTERVAL_MS, signal);
   }
@@ -33,7 +33,7 @@ function pause(milliseconds, signal) {
   });
 }
 
-/** The change of one member between two overviews; null when there is nothing to compare, as after its restart. */
+/** A member's rates and latencies between two samples, or null if they are not comparable, as after a restart. */
 export function change(before, now) {
   const seconds = now && before ? now.clock_seconds - before.clock_seconds : 0;
   if (seconds <= 0 || now.up_seconds < before.up_seconds) return null;
@@ -46,7 +46,7 @@ export function change(before, now) {
   };
 }
 
-/** The median and the 99th percentile of what was measured between two overviews; of an older member the mean. */
+/** The p50 and p99 between two samples, or the mean for an older member that reports no buckets. */
 function times(name, now, before) {
   const count = now.count - before.count;
   if (count <= 0) return {};
@@ -55,7 +55,7 @@ function times(name, now, before) {
   return { [name]: quantile(0.5, counts, now), [`${name}_99`]: quantile(0.99, counts, now) };
 }
 
-/** A quantile in milliseconds; the bounds of buckets double with every second one. */
+/** A quantile in milliseconds. Bucket bounds grow by a factor of √2. */
 function quantile(part, counts, { first_bound_seconds: first }) {
   const bound = (index) => (index < 0 ? 0 : 1000 * first * 2 ** (index / 2));
   let rest = part * counts.reduce((sum, count) => sum + count, 0);

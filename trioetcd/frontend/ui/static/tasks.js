@@ -1,7 +1,7 @@
-// The live tree of this member's tasks: what each waits for, and since when.
+// This member's Trio task tree, with where and how long each task has been waiting.
 
 import { get } from "./api.js";
-import { duration, h, plural, say } from "./dom.js";
+import { duration, h, plural, setText } from "./dom.js";
 
 const INTERVAL_MS = 2000;
 
@@ -15,7 +15,7 @@ export class TasksView {
     this.tasks = [];
     this.element = h("div", { class: "panel tasks" },
       h("header", { class: "bar" },
-        h("div", { class: "field" }, h("label", { for: "task-filter" }, "Tasks with"), this.filter),
+        h("div", { class: "field" }, h("label", { for: "task-filter" }, "Filter tasks"), this.filter),
         h("label", { class: "check" }, this.live, "Live"), this.found),
       this.tree);
   }
@@ -27,7 +27,7 @@ export class TasksView {
           this.tasks = await get("debug/tasks?json", signal);
           this.draw();
         } catch (error) {
-          say(this.found, `No answer: ${error.message}`);
+          setText(this.found, `Request failed: ${error.message}`);
         }
       }
       await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
@@ -51,11 +51,11 @@ export class TasksView {
     };
     root.children = root.children.filter(prune);
     this.tree.replaceChildren(list(root.children));
-    say(this.found, plural(this.tasks.length, "task"));
+    setText(this.found, plural(this.tasks.length, "task"));
   }
 }
 
-/** Tasks of the same name that wait at the same place are one line. */
+/** Tasks with the same name and wait location share one line. */
 function list(nodes) {
   const groups = new Map();
   for (const node of nodes) {

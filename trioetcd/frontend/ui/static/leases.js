@@ -1,0 +1,88 @@
+// The lease list, and the keys attached to the selected lease.
+
+import { call } from "./api.js";
+import { compare, fromBase64, showKey } from "./bytes.js";
+import { count, duration, h, plural, reconcile, setText } from "./dom.js";
+
+const PAGE_LEASES = 50; // each listed lease costs one request per refresh
+const KEYS_MAX = 500;
+const INTERVAL_MS = 5000;
+
+/** A lease ID in hexadecimal. */
+export const showLease = (id) => BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
+
+const timeToLive = (hex, keys, signal) => call("lease/timetolive", { ID: String(BigInt.asIntN(64, BigInt(`0x${hex}`))), keys }, signal);
+
+const remaining = ({ TTL = 0, grantedTTL }) => (Number(TTL) < 0 ? "expired or revoked" : `${duration(Number(TTL))} left of ${duration(Number(grantedTTL))}`);
+
+export class LeasesView {
+  constructor() {
+    this.title = "Leases";
+    this.limit = PAGE_LEASES;
+    this.found = h("p", { class: "found", role: "status" });
+    this.list = h("ol", { class: "keys" });
+    this.more = h("button", { type: "button", hidden: true, onclick: () => {
+      this.limit += PAGE_LEASES;
+      this.wake();
+    } }, "Show more");
+    this.name = h("h3");
+    this.facts = h("p", { class: "found" });
+    this.keys = h("ol", { class: "keys attached" });
+    this.element = h("div", { class: "browser" },
+      h("section", { class: "panel" }, h("h3", {}, "Leases"), this.found, this.list, this.more),
+      h("section", { class: "panel side" }, this.name, this.facts, this.keys));
+  }
+
+  async show(query, signal) {
+    this.navigate(query);
+    while (!signal.aborted) {
+      const { promise: due, resolve } = Promise.withResolvers();
+      this.wake = resolve;
+      if (!document.hidden) {
+        await this.loadSelected(signal).catch((error) => setText(this.facts, error.message));
+        await this.loadList(signal).catch((error) => {
+          this.list.replaceChildren();
+          setText(this.found, error.message);
+        });
+      }
+      setTimeout(resolve, INTERVAL_MS);
+      await due;
+    }
+  }
+
+  navigate(query) {
+    this.selected = query.get("id");
+    setText(this.name, this.selected ? `Lease ${this.selected}` : "Attached keys");
+    setText(this.facts, this.selected ? "" : "Select a lease to see its keys.");
+    this.keys.replaceChildren();
+    this.wake?.();
+  }
+
+  async loadList(signal) {
+    const { leases = [] } = await call("lease/leases", {}, signal);
+    const ids = leases.map((lease) => showLease(lease.ID)).sort().slice(0, this.limit);
+    const times = await Promise.all(ids.map((id) => timeToLive(id, false, signal)));
+    this.more.hidden = ids.length === leases.length;
+    setText(this.found, `${plural(leases.length, "lease")}${this.more.hidden ? "" : `, showing the first ${count(ids.length)}`}`);
+    reconcile(this.list, ids, (id) => h("li", {}, h("a", { href: `#/leases?id=${id}` }, h("span", { class: "name" }, id), h("span", { class: "version" }))));
+    ids.forEach((id, at) => {
+      const link = this.list.children[at].firstChild;
+      link.ariaCurrent = id === this.selected ? "true" : null;
+      setText(link.lastChild, remaining(times[at]));
+    });
+  }
+
+  async loadSelected(signal) {
+    const id = this.selected;
+    if (!id) return;
+    if (!/^[0-9a-f]{1,16}$/i.test(id)) throw new Error("A lease ID has up to 16 hexadecimal digits.");
+    const lease = await timeToLive(id, true, signal);
+    if (id !== this.selected) return;
+    const keys = lease.keys ?? [];
+    setText(this.facts, `${remaining(lease)}, ${plural(keys.length, "key")}${keys.length > KEYS_MAX ? `, showing ${KEYS_MAX}` : ""}`);
+    reconcile(this.keys, keys.slice(0, KEYS_MAX).map(fromBase64).sort(compare).map(showKey), (key) => {
+      const query = new URLSearchParams({ prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
+      return h("li", {}, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, key)));
+    });
+  }
+}
