@@ -81,7 +81,7 @@ BANS = (
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),
-    Ban("os.fsync", "syncs belong to the file system", owners=(*DISK, "cli/ctl/snapshot.py")),
+    Ban("os.fsync", "syncs belong to the file system", owners=DISK),
     Ban("os.fdatasync", "syncs belong to the file system", owners=DISK),
     Ban("trio.open_tcp_listeners", "the network is passed in", owners=("cli/production/tcp.py",)),
     Ban("trio.open_tcp_stream", "the network is passed in", owners=("cli/production/tcp.py", "client/")),

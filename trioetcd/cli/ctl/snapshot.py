@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 from datetime import UTC, datetime
+from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import CtlGroup, Duration
+from trioetcd.cli.output_file import output_file
 from trioetcd.client import Client, EtcdError
 
 _DIGEST_BYTES: Final = 32
@@ -79,28 +80,24 @@ def _remove_old(file: Path, keep: int | None) -> None:
 
 
 async def _save(call: Call, file: Path) -> None:
-    part = file.with_name(f"{file.name}.part")
     try:
-        part.unlink(missing_ok=True)
-        part.touch(mode=0o600)
-        version = await _receive(call.client, trio.Path(part))
-        part.replace(file)
+        with output_file(file) as output:
+            version = await _receive(call.client, output)
     except EtcdError as error:
         raise Refusal(error.message, Exit.INTERRUPTED) from error
     except OSError as error:
         raise Refusal(f"{file}: {error.strerror or error}", Exit.INTERRUPTED) from error
-    finally:
-        part.unlink(missing_ok=True)
     click.echo(f"Snapshot saved at {file}")
     if version:
         click.echo(f"Server version {escape_line(version)}")
 
 
-async def _receive(client: Client, part: trio.Path) -> str:
+async def _receive(client: Client, file: BufferedIOBase) -> str:
     """Write the file, and return the version that the server tells."""
     digest, tail, size = hashlib.sha256(), b"", 0
     progress = Progress()
-    async with await part.open("wb") as output, client.snapshot() as pieces:
+    output = trio.wrap_file(file)
+    async with client.snapshot() as pieces:
         async for piece in pieces:
             await output.write(piece)
             size += len(piece)
@@ -108,8 +105,6 @@ async def _receive(client: Client, part: trio.Path) -> str:
             digest.update(tail[:-_DIGEST_BYTES])
             tail = tail[-_DIGEST_BYTES:]
             progress.tell(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
-        await output.flush()
-        os.fsync(output.fileno())
     progress.clear()
     if tail != digest.digest():
         raise Refusal(
