@@ -218,7 +218,6 @@ async def test_leases_link_to_their_keys(cluster: list[Server], tmp_path) -> Non
         await page.open(f"{server.client_url}/ui/#/leases")
         await page.click(link("694d7a1b2c3d4e5f"))
         await page.wait(f"{texts('.side .found')}[0].endsWith('left of 10 min, 1 key')")
-        await picture(page, "ui-leases", after_seconds=1)
         await page.click(link(f"leased/{HOSTILE}"))
         await page.click("document.querySelector('.facts a')")
         call(server, "/v3/lease/revoke", {"ID": lease})
