@@ -14,7 +14,6 @@ from trio.testing import MockClock
 
 from tests.node.faults import Faults
 from trioetcd.api import messages as m
-from trioetcd.node.consensus import snapshotting
 from trioetcd.raft.types import Message, MessageType, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.memory import MemoryEngine
@@ -136,20 +135,16 @@ async def test_a_member_whose_snapshot_waits_to_be_installed_takes_part(
         assert leader.is_leader
 
 
-async def test_the_log_in_memory_has_a_bound_in_bytes(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(snapshotting, "LOG_BYTES_MAX", 20_000)
-    monkeypatch.setattr(snapshotting, "CATCHUP_BYTES_MAX", 10_000)
-    async with MemoryCluster(3) as cluster:
+async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3, memory_budget_bytes=1_200_000) as cluster:
         leader = await cluster.wait_leader()
         behind = await follower_of(cluster)
         for number in range(150):
             if number == 10:
                 cluster.isolate(behind)
-            await leader.client.put(f"{number}", "x" * 1000)
+            await leader.client.put(f"{number}", "x" * 30_000)
             for member in cluster.members:
-                assert member.parts.driver.status().log_bytes < 20_000 + 10_000 + 5_000
+                assert member.parts.driver.status().log_bytes < 900_000 + 5 * 30_000
         cluster.heal()
         await cluster.wait_converged()
         assert behind.parts.machine.store.index.live_count == 150

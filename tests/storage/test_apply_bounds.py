@@ -148,3 +148,8 @@ def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine
     checks.check_work(machine.store, txn(txn(*puts[:9])))
     with pytest.raises(ApiError, match="at most 1000000 bytes with ignore_value"):
         checks.check_work(machine.store, txn(txn(*puts[:11])))
+
+
+def test_the_cost_of_an_entry_counts_deleted_keys_and_copied_values(machine: StateMachine) -> None:
+    entries = ENTRIES["puts"], ENTRIES["revoke"], [m.PutRequest(KEYS[0], ignore_value=True)] * 8
+    assert [machine.cost(entry(machine, *ops).proposal) for ops in entries] == [0, 0.1, 0.5]

@@ -76,6 +76,7 @@ def member_config(
             max_request_bytes=integer(text("max-request-bytes")),
             max_txn_ops=integer(text("max-txn-ops")),
             quota_backend_bytes=integer(text("quota-backend-bytes")),
+            memory_budget_bytes=integer(text("memory-budget-bytes")),
             quota_alarm_auto_disarm=boolean(text("quota-alarm-auto-disarm")),
             max_concurrent_streams=integer(text("max-concurrent-streams")),
             grpc_keepalive_min_seconds=duration_seconds(text("grpc-keepalive-min-time")),

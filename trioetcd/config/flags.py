@@ -47,6 +47,7 @@ MEMBER: Final = (
         "Size of the database above which writes are refused; 0 is 2 GiB, below 0 none.",
         Kind.INTEGER,
     ),
+    Flag("memory-budget-bytes", "67108864", "Memory for the record cache and the in-memory Raft log.", Kind.INTEGER),
     Flag("quota-alarm-auto-disarm", "true", "End the alarm NOSPACE once there is room again.", Kind.BOOLEAN),
     Flag(
         "auto-compaction-retention",

@@ -108,6 +108,8 @@ class MemberConfig:
     max_txn_ops: int = 128
     quota_backend_bytes: int = 0
     """As the flag has it; see `quota_bytes`."""
+    memory_budget_bytes: int = 64 << 20
+    """Divided into `cache_bytes` and `raft_log_bytes`."""
     quota_alarm_auto_disarm: bool = True
     auto_compaction: AutoCompaction | None = None
     """The history that the leader keeps when it compacts automatically; None is no automatic compaction."""
@@ -196,6 +198,16 @@ class MemberConfig:
     def initial_members(self) -> tuple[InitialMember, ...]:
         """The members of the cluster when it is new, this one among them."""
         return self.initial_cluster or (InitialMember(self.name, self.initial_advertise_peer_urls),)
+
+    @property
+    def cache_bytes(self) -> int:
+        """The size limit of the record cache."""
+        return self.memory_budget_bytes // 4
+
+    @property
+    def raft_log_bytes(self) -> int:
+        """The size limit of the in-memory Raft log."""
+        return self.memory_budget_bytes - self.cache_bytes
 
     @property
     def quota_bytes(self) -> int | None:
@@ -290,6 +302,7 @@ def _check_bounds(config: MemberConfig) -> Iterator[str]:
         "max-snapshots": (config.max_snapshots, 0),
         "max-request-bytes": (config.max_request_bytes, 1),
         "max-txn-ops": (config.max_txn_ops, 1),
+        "memory-budget-bytes": (config.memory_budget_bytes, 1 << 20),
         "auth-token-ttl": (config.auth_token_ttl_seconds, 0),
         "bcrypt-cost": (config.bcrypt_cost, BCRYPT_COST_MIN),
         "max-concurrent-streams": (config.max_concurrent_streams, 0),

@@ -196,6 +196,7 @@ class Parts:
             machine=self.machine,
             snapshot_count=self._config.snapshot_count,
             catchup_entries=self._config.snapshot_catchup_entries,
+            log_bytes_max=self._config.raft_log_bytes,
             engine_lock=self.engine_lock,
             run_blocking=self._environment.run_blocking,
             clock=self._environment.stopwatch,

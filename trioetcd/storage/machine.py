@@ -25,10 +25,11 @@ from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
-from trioetcd.storage.growth import is_refused_when_full
+from trioetcd.storage.growth import COPIES_MAX, copied_values, is_refused_when_full
 from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, TokenGranted
 from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
+from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.scan import Scanned, scan_in_slices
 from trioetcd.storage.mvcc.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_whole
@@ -106,8 +107,11 @@ class StateMachine:
     downgrade: Downgrade
     v2: V2Store
 
-    def __init__(self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE) -> None:
+    def __init__(
+        self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
+    ) -> None:
         self._slice_size = slice_size
+        self._cache_bytes = cache_bytes
         self._is_within_entry = False  # of which a part is applied
         self._response_size = SliceSize(*(_RESPONSE_SLICES * size for size in slice_size))
         self._allowance: Allowance | None = None  # for the responses of the current entry; None if nobody waits
@@ -130,9 +134,11 @@ class StateMachine:
         self.watch_hub: Final = WatchHub(store=self.store)
 
     @classmethod
-    def open(cls, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE) -> StateMachine:
+    def open(
+        cls, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
+    ) -> StateMachine:
         """The state in an engine; index, leases, alarms, auth and members are rebuilt from it."""
-        return cls(engine=engine, slice_size=slice_size)
+        return cls(engine=engine, slice_size=slice_size, cache_bytes=cache_bytes)
 
     def _load(self, base: Engine, scanned: Scanned | None = None) -> None:
         self._engine = engine = BufferedEngine(base)
@@ -152,6 +158,7 @@ class StateMachine:
             counts=self.counts,
             slice_size=self._slice_size,
             scanned=scanned,
+            cache_bytes=self._cache_bytes,
         )
         context = PartContext(engine=engine, writes=self._writes, leases=self.leases)
         self._parts = {name: make(context) for name, make in PARTS.items()}
@@ -195,13 +202,18 @@ class StateMachine:
 
     # -- apply, in slices
 
+    def cost(self, proposal: Proposal) -> float:
+        """Estimate, in slices, the work of a proposal that its encoded size does not show."""
+        keys = copies = 0
+        for op, _, _ in proposal.requests:
+            copies += copied_values(op)
+            if type(op) in _MAY_TOUCH_MANY:
+                keys += self._count_keys(op)
+        return keys / self._slice_size.deletions + copies / COPIES_MAX
+
     def is_large(self, proposal: Proposal) -> bool:
-        """Return whether a proposal needs `apply_in_slices`, because it may delete or compare too many keys."""
-        keys = 0
-        for request in proposal.requests:
-            if type(request.op) in _MAY_TOUCH_MANY:
-                keys += self._count_keys(request.op)
-        return keys > self._slice_size.deletions
+        """Return whether a proposal deletes or compares enough keys to need `apply_in_slices`. Implies `cost` > 1."""
+        return sum(self._count_keys(request.op) for request in proposal.requests) > self._slice_size.deletions
 
     def _count_keys(self, op: Any) -> int:
         if type(op) is m.TxnRequest:

@@ -24,6 +24,9 @@ class Machine:
         self.is_behind = False
         self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False), pending_deletions=())
 
+    def cost(self, proposal: Proposal) -> float:
+        return 2 if self.is_large(proposal) else 0
+
     def is_large(self, _: Proposal) -> bool:
         return False
 
@@ -84,6 +87,11 @@ async def test_small_entries_are_counted(nursery: trio.Nursery) -> None:
 async def test_large_entries_are_weighed(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(5, SLICE_BYTES_MAX // 2)) == [2, 2, 1]
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
+
+
+async def test_small_entries_that_are_costly_to_apply_end_a_batch(nursery: trio.Nursery, monkeypatch) -> None:
+    monkeypatch.setattr(Machine, "cost", lambda *_: 0.4)
+    assert await runs_of(nursery, entries(7, 10)) == [3, 3, 1]
 
 
 async def test_requests_of_a_slow_slice_are_counted(nursery: trio.Nursery) -> None:

@@ -149,15 +149,16 @@ class Applier:
         """Apply a batch of normal entries, or a single entry that deletes very many keys."""
         queue, started = self._queue, self._clock()
         batch: list[Committed] = []
-        size_bytes = 0
-        while queue and len(batch) < SLICE_ENTRIES_MAX and size_bytes < SLICE_BYTES_MAX:
+        size_bytes, cost = 0, 0.0
+        while queue and len(batch) < SLICE_ENTRIES_MAX and size_bytes < SLICE_BYTES_MAX and cost < 1:
             entry = queue[0]
             if not isinstance(entry, Entry) or entry.type is not NORMAL:
                 break
             term, index, _, data = entry
             proposal = self._proposals.proposal_of(data) if data else None
             committed = make(Committed, (index, term, proposal))
-            if proposal is not None and self._machine.is_large(proposal):
+            cost += 0 if proposal is None else self._machine.cost(proposal)
+            if cost > 1 and proposal is not None and self._machine.is_large(proposal):
                 if batch:
                     break
                 await self._apply_large(committed, len(data))

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
-from typing import Final
 
 import trio
 
@@ -31,14 +30,6 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.scan import Scanned
 from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.snapshots import SnapshotFiles
-
-LOG_BYTES_MAX: Final = 64 << 20
-"""The size of entries after which a snapshot is due even before `snapshot_count` of them: the log is held in memory.
-etcd counts entries alone; here one may hold a thousand requests. At 256 connections, snapshots after 16 MB take 7 % of
-the puts."""
-
-CATCHUP_BYTES_MAX: Final = 16 << 20
-"""Limit for the entries that are kept behind a snapshot for slow followers."""
 
 
 class OutgoingSnapshot:
@@ -70,6 +61,7 @@ class Snapshotter:
         machine: StateMachine,
         snapshot_count: int,
         catchup_entries: int,
+        log_bytes_max: int,
         engine_lock: trio.Lock,
         run_blocking: RunBlocking,
         clock: Callable[[], float],
@@ -84,6 +76,9 @@ class Snapshotter:
         self._machine = machine
         self._snapshot_count = snapshot_count
         self._catchup_entries = catchup_entries
+        # etcd counts only entries, but here one entry may hold a thousand requests, so bytes trigger snapshots too.
+        self._catchup_bytes = log_bytes_max // 3  # kept after a snapshot for slow followers
+        self._snapshot_bytes = log_bytes_max - self._catchup_bytes  # log growth that triggers the next snapshot
         self._log_bytes = 0  # left in memory behind that snapshot
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
@@ -133,7 +128,7 @@ class Snapshotter:
         count = self._machine.applied.index - self._last_index
         return (
             count > self._snapshot_count
-            or (count > 0 and self._raft_log.payload_bytes > self._log_bytes + LOG_BYTES_MAX)
+            or (count > 0 and self._raft_log.payload_bytes > self._log_bytes + self._snapshot_bytes)
         ) and self._machine.is_written
 
     @property
@@ -154,7 +149,7 @@ class Snapshotter:
     def _release_log(self, index: int) -> None:
         """Release old entries, but keep the last ones, so that a follower slightly behind needs no whole snapshot."""
         raft_log = self._raft_log
-        compact_index = max(index - self._catchup_entries, raft_log.first_within(CATCHUP_BYTES_MAX, index) - 1)
+        compact_index = max(index - self._catchup_entries, raft_log.first_within(self._catchup_bytes, index) - 1)
         if compact_index >= raft_log.first_index():
             raft_log.compact(compact_index)
             self._log.info("compacted Raft logs", compact_index=compact_index)

@@ -123,7 +123,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
         wal, contents, snapshot = _make_log(config, environment, joining)
         stack.callback(wal.close)
     member_id, cluster_id, has_joined = msgpack.unpackb(contents.metadata)
-    machine = StateMachine.open(engine=engine, slice_size=environment.slice_size)
+    machine = StateMachine.open(engine=engine, slice_size=environment.slice_size, cache_bytes=config.cache_bytes)
     stack.callback(machine.close)
     if machine.members.is_removed(member_id):
         raise StartRefused(

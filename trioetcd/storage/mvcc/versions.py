@@ -16,7 +16,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT, RecordCache
+from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.containers import SortedKeys
 from trioetcd.storage.mvcc.counts import OpCounts
@@ -89,7 +89,7 @@ class Versions:
         counts: OpCounts,
         slice_size: SliceSize,
         scanned: Scanned,
-        cache_bytes: int = CACHE_BYTES_DEFAULT,
+        cache_bytes: int,
     ) -> None:
         self.slice_size = slice_size
         self._engine = engine
