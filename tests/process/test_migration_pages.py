@@ -1,0 +1,106 @@
+"""Runs the commands in MIGRATION.md and KUBERNETES.md on three members configured as kubeadm configures etcd."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.calls import call, wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.programs import program
+from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
+from tests.process.client import ALL_KEYS, text
+from tests.process.page import Page
+from tests.process.writer import Writer
+from trioetcd.client import blocking
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = pytest.mark.process
+
+KUBEADM_FLAGS = (
+    "--feature-gates=InitialCorruptCheck=true",
+    "--snapshot-count=10000",
+    "--watch-progress-notify-interval=5s",
+)
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Page:
+    page = Page("MIGRATION.md", tmp_path)
+    page.environment["PATH"] = os.pathsep.join((str(tmp_path / ".venv" / "bin"), os.environ["PATH"]))
+    return page
+
+
+def stop_under_load(members: list[Server], prefix: str) -> set[str]:
+    """Stop the members one by one, so that the first lacks some writes. Return the acknowledged keys."""
+    with (
+        blocking.connect([members[2].client_url], tls=members[2].tls, retry_seconds=1) as client,
+        Writer(lambda key: client.put(prefix + key, "v")) as writer,
+    ):
+        members[0].stop()
+        target = len(writer.acknowledged) + 5
+        wait_for(lambda: len(writer.acknowledged) > target or None, "more writes", seconds_max=60)
+        members[2].kill()
+        members[1].kill()
+    return {prefix + key for key in writer.acknowledged}
+
+
+def keys(member: Server) -> set[str]:
+    return {text(kv["key"]) for kv in call(member, "/v3/kv/range", ALL_KEYS, seconds_max=30)["kvs"]}
+
+
+@pytest.mark.timeout(400)
+def test_a_cluster_migrates_and_rolls_back_without_losing_a_write(page: Page, tmp_path: Path) -> None:
+    members = cluster_of("newest-etcd", tmp_path, count=3, extra=KUBEADM_FLAGS)
+    certificates = Certificates(tmp_path)
+    certificates.secure(members)
+    links = {
+        ".venv/bin/etcdutl": program("etcdutl"),
+        "etcd": Path(sys.executable).with_name("trioetcd"),
+        "ca.crt": certificates.ca,
+        "healthcheck-client.crt": certificates.certificate,
+        "healthcheck-client.key": certificates.key,
+    }
+    for name, target in links.items():
+        (tmp_path / name).symlink_to(target)
+    peers = [f"{member.name}=https://127.0.0.1:{member.peer_port}" for member in members]
+    page.environment.update(CLUSTER=",".join(peers), PKI=str(tmp_path), ENDPOINT=members[0].client_url)
+
+    def switch(block: str, command: list[str], suffix: str) -> None:
+        for number, member in enumerate(members):
+            page.environment.update(NAME=member.name, PEER_URL=peers[number].partition("=")[2])
+            page.run(block)
+            member.use_program(command)
+            member.command = [
+                *member.command,
+                f"--data-dir={member.data_dir}.{suffix}",
+                f"--listen-metrics-urls=http://127.0.0.1:{free_ports(1)[0]}",
+                f"--initial-cluster={','.join(peers[: number + 1])}",  # kubeadm adds members one at a time
+                f"--initial-cluster-state={'existing' if number else 'new'}",
+            ]
+
+    with running(*members):
+        acknowledged = stop_under_load(members, "etcd/")
+    switch(*page.blocks("A cluster"), [str(tmp_path / "etcd")], "trioetcd")
+    backup, restore_backup = page.blocks("Backup and restore", of="KUBERNETES.md")
+    with running(*members):
+        assert keys(members[0]) >= acknowledged
+        page.run(backup)
+        acknowledged |= stop_under_load(members, "trioetcd/")
+    export, restore = page.blocks("Back to etcd")
+    page.run(export)
+    switch(restore, command_of("newest-etcd"), "etcd")
+    with running(*members):
+        assert keys(members[0]) >= acknowledged
+    assert "revision 1000000" in page.run(f'{restore_backup}trioetcd check "$NAME.restored"')
+
+
+def test_copying_keys(page: Page) -> None:
+    with MemoryServer() as old, MemoryServer() as new, old.connect() as source, new.connect() as target:
+        source.put("a", "b")
+        page.environment.update(OLD=old.endpoints[0], NEW=new.endpoints[0])
+        page.run(*page.blocks("Copying keys"))
+        assert target.get("a").kvs[0].value == b"b"
