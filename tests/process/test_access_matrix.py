@@ -37,7 +37,7 @@ from trioetcd.http11 import ClientConnection, HttpError
 from trioetcd.peer import listener as peer_listener
 from trioetcd.testing.cluster import MemoryCluster
 
-Outcome = Enum("Outcome", "NO_CONNECTION ABSENT DENIED SERVED")
+Outcome = Enum("Outcome", "NO_CONNECTION ABSENT DENIED UNAVAILABLE SERVED")
 Level = IntEnum("Level", "ANYONE USER PERMITTED ROOT NOBODY")
 ANYONE, USER, PERMITTED, ROOT, NOBODY = Level
 USERS = {"bob": USER, "alice": PERMITTED, "root": ROOT}  # alice may access the keys used here; bob has no role
@@ -324,9 +324,10 @@ class Prober:
                 status, _ = await call.receive_head()
                 is_endless = status == 200 and route.path.endswith(("/watch", "/observe"))
                 text = (await (call.receive_some() if is_endless else call.receive_body())).decode()
-            assert status != 503, (route, text)
             is_absent = status == 404 and text in ("404 page not found\n", "Not Found\n")
             outcome = Outcome.DENIED if is_endless and not text else judge(text)  # a denied Observe just ends
+            if status == 503:
+                outcome = Outcome.UNAVAILABLE
             results.append((route, Outcome.ABSENT if is_absent else outcome))
         await connection.aclose()
         return results

@@ -103,7 +103,7 @@ class Broadcaster:
         self._progress_unsent: dict[WatchSession, None] = {}
         self._progress_sent: dict[WatchSession, None] = {}
         self._progress_requested = Signal()
-        self._progress_received = Signal()
+        self._progress_received = trio.Event()
 
     # -- requests from sessions
 
@@ -200,7 +200,7 @@ class Broadcaster:
             self._progress_sent |= self._progress_unsent
             self._progress_unsent.clear()
             if self._progress_sent:
-                self._progress_received.clear()
+                self._progress_received = trio.Event()
                 self._send(m.WatchRequest(progress_request=m.WatchProgressRequest()))
                 with trio.move_on_after(_PROGRESS_RETRY_SECONDS):
                     await self._progress_received.wait()
