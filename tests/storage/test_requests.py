@@ -62,6 +62,7 @@ proposals = st.builds(Proposal, st.integers(0, 2**64 - 1), st.lists(raft_request
 def test_there_and_back(proposal: Proposal) -> None:
     data = encode_proposal(proposal)
     assert decode_proposal(data) == proposal
+    assert msgpack.packb(msgpack.unpackb(data)) == data, "earlier releases encode with msgpack"
     assert proposal_id(data) == proposal.id
     assert join_proposal(proposal.id, [encode_request(one) for one in proposal.requests]) == data
 

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack
+import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
@@ -111,22 +112,21 @@ class Proposal(NamedTuple):
 
 # -- encoding
 
-_PACKER: Final = msgpack.Packer()
-"""One packer for all, empty between calls: its buffer is made once (`msgpack.packb` makes one a call, 0.7 us)."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+"""Produces the same bytes as `msgpack` in a third of the time. For decoding, msgspec is no faster."""
+_array_header: Final = msgpack.Packer().pack_array_header
 
 
 def encode_request(request: RaftRequest) -> bytes:
     """One request's bytes, for `join_proposal`."""
-    op = request.op
-    cls = type(op)
-    packed: bytes = _PACKER.pack((_NUMBERS[cls], request.username, request.auth_revision, _ENCODERS[cls](op)))
-    return packed
+    op, username, auth_revision = request
+    return _encode((_NUMBERS[type(op)], username, auth_revision, _ENCODERS[type(op)](op)))
 
 
 def join_proposal(proposal_id: int, encoded: Sequence[bytes]) -> bytes:
     """An entry's data from requests that are encoded already."""
-    pack, pack_array_header = _PACKER.pack, _PACKER.pack_array_header
-    return b"".join((pack_array_header(2), pack(proposal_id), pack_array_header(len(encoded)), *encoded))
+    # Not by msgspec, which over-allocates its result by up to half: entries stay in memory until the next snapshot.
+    return b"".join((_array_header(2), _encode(proposal_id), _array_header(len(encoded)), *encoded))
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
@@ -206,8 +206,8 @@ def _decoder_source(cls: type) -> Iterator[str]:
     yield "def run(fields):"
     yield f"    if len(fields) != {len(specs)}: raise wrong(cls, 'it', fields, '{len(specs)} fields')"
     yield "    message = new(cls)"
-    for place, spec in enumerate(specs):
-        yield f"    v = fields[{place}]"
+    for index, spec in enumerate(specs):
+        yield f"    v = fields[{index}]"
         if spec.repeated:
             yield f"    if type(v) is not tuple: raise wrong(cls, {spec.name!r}, v, 'a list')"
             yield f"    message.{spec.name} = items = []"

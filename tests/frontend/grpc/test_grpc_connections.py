@@ -8,6 +8,8 @@ from typing import Any
 import h2.events
 import h2.settings
 import pytest
+from pathlib import Path
+from trioetcd.storage.engine import EngineClosed
 import trio
 
 from tests.frontend.fakes import FakeMember, put_event
@@ -222,6 +224,26 @@ async def test_large_answers_are_made_when_there_is_room(tcp: bool, monkeypatch:
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
         assert {client.answers[call].status for call in calls} == {(0, "")}
         assert kvs.encoded == 20
+
+
+async def test_a_half_sent_response_is_reset_if_a_snapshot_replaces_the_store(tcp: bool, monkeypatch) -> None:
+    class ReplacedKvs(StoredKvs):
+        def slices(self, encoding: object) -> Iterator[list[m.KeyValue]]:
+            if self.encoded:
+                raise EngineClosed(Path("db"))
+            return super().slices(encoding)
+
+    async def find(request: m.RangeRequest, context: object) -> m.RangeResponse:
+        await trio.lowlevel.checkpoint()
+        return m.RangeResponse(kvs=ReplacedKvs(), count=1)
+
+    monkeypatch.setattr("trioetcd.api.sliced.KEPT_BYTES_MAX", 0)
+    member = FakeMember()
+    monkeypatch.setattr(member.services.kv, "range", find)
+    async with serving(member, tcp=tcp) as server:
+        client = await server.client()
+        assert (await client.call(RANGE, m.RangeRequest(key=b"k"))).reset == 2  # INTERNAL_ERROR
+        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
 async def test_what_a_client_leaves_unread_is_freed_when_it_goes(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
