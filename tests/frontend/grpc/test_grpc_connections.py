@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import h2.events
 import h2.settings
 import pytest
-from pathlib import Path
-from trioetcd.storage.engine import EngineClosed
 import trio
 
 from tests.frontend.fakes import FakeMember, put_event
@@ -18,6 +17,7 @@ from trioetcd.api import messages as m
 from trioetcd.frontend.grpc import GrpcServer, Keepalive
 from trioetcd.frontend.grpc.session import GrpcSession
 from trioetcd.sockets import LeanSocketStream
+from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 
 PUT = "/etcdserverpb.KV/Put"
