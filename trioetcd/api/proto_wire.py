@@ -10,7 +10,6 @@ from typing import Final
 
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
 from trioetcd.varint import read_varint
-from trioetcd.varint import varint as varint  # noqa: PLC0414 # re-exported
 
 DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100
