@@ -32,6 +32,8 @@ IDLE_SECONDS_MAX: Final = 60.0
 """Kept connections older than this are not used again: servers and proxies close idle ones, some after 60 s."""
 
 _CANNOT_CONNECT: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError)
+_MAYBE_REJECTED: Final = "if the server rejected our certificate, its log has the reason"
+"""Servers check CRLs after the TLS handshake, and then close the connection without an alert."""
 
 
 class CannotConnect(Exception):
@@ -119,6 +121,8 @@ class Link:
             if kept is None and isinstance(error, ServerGone) and not self.endpoint.tls:
                 await self._refuse_wrong_scheme()
                 error.add_note("if it speaks TLS there, its URL begins with https://")
+            if self.endpoint.tls and not self._has_spoken:
+                error.add_note(_MAYBE_REJECTED)
             if kept is None or not repeatable:
                 raise
         finally:
@@ -189,7 +193,10 @@ class Link:
                 self._grpc = connection
         except NoGrpc as error:
             try:
-                if connection is not None and (connection.is_silent or self._transport == "grpc"):
+                if connection is not None and connection.is_silent and self.endpoint.tls:
+                    error.add_note(_MAYBE_REJECTED)
+                    self._has_spoken = False
+                elif connection is not None and (connection.is_silent or self._transport == "grpc"):
                     await self._refuse_wrong_scheme()  # else the answer in JSON tells
                 self._note_no_grpc(error)
             except CannotConnect as failure:
@@ -208,7 +215,7 @@ class Link:
 
     def _note_no_grpc(self, error: NoGrpc) -> None:
         if self._transport == "grpc":
-            raise CannotConnect(f"it does not serve gRPC: {error}") from error
+            raise CannotConnect(f"it does not serve gRPC: {reason_of(error)}") from error
         self._has_grpc = False
 
     # -- JSON
@@ -227,9 +234,9 @@ class Link:
         connection = await self._open_json()
         if self._has_spoken:
             return connection
-        return await self._greet(connection) or await self._open_json()
+        return await self._greet(connection, is_new=True) or await self._open_json()
 
-    async def _greet(self, connection: JsonConnection) -> JsonConnection | None:
+    async def _greet(self, connection: JsonConnection, *, is_new: bool = False) -> JsonConnection | None:
         """Have the server say something there; None if it ended the connection with that. Raises CannotConnect."""
         is_usable = False
         try:
@@ -238,8 +245,10 @@ class Link:
             is_usable = connection.reusable
         except trio.TooSlowError as error:
             raise SaysNothing("it takes connections and says nothing") from error
-        except BROKEN:
-            pass  # the next call tells what is wrong there
+        except BROKEN as error:  # in plaintext, the next call diagnoses the problem
+            if is_new and self.endpoint.tls:
+                self._has_grpc = self._transport != "json"  # gRPC failed for the same reason
+                raise CannotConnect(f"{reason_of(error)}; {_MAYBE_REJECTED}") from error
         finally:
             if not is_usable:
                 await connection.discard()

@@ -25,7 +25,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
-from trioetcd.client import AuthFailed, Client, EtcdError
+from trioetcd.client import AuthFailed, Client, EtcdError, Unavailable, connect
 from trioetcd.client.blocks import sole_error
 from trioetcd.client.client import open_channel
 
@@ -149,12 +149,19 @@ async def _run(settings: Settings, seconds: float | None, function: Callable[[Ca
         with call.deadline:
             await function(call)
         if call.deadline.cancelled_caught:
-            raise Refusal(f"no answer within {seconds:g}s (--command-timeout){await _cause(client)}")
+            raise Refusal(f"no answer within {seconds:g}s (--command-timeout){await _cause(client, settings)}")
 
 
-async def _cause(client: Client) -> str:
-    """The reason why nothing is answered that needs a majority, if a member can tell it."""
+async def _cause(client: Client, settings: Settings) -> str:
+    """Explain a timeout, if connecting fails or the cluster has no leader."""
     with trio.move_on_after(_CAUSE_SECONDS):
+        try:
+            # The deadline may have interrupted a retry, so one attempt without retries recovers the connection error.
+            async with connect(settings.endpoints, tls=settings.tls, retry_seconds=0) as probe:
+                await probe.status()
+        except EtcdError as error:
+            if isinstance(error, Unavailable):
+                return f": {error.message}"
         try:
             status = await client.status()
         except EtcdError:
