@@ -40,7 +40,7 @@ def test_a_token_takes_the_place_of_a_password(server: MemoryServer) -> None:
 
 def test_endpoints_are_found_by_srv_records(server: MemoryServer, monkeypatch: pytest.MonkeyPatch) -> None:
     async def discover(discovery: object, **_: object) -> list[Record]:
-        assert (discovery.domain, discovery.service_suffix) == ("example.test", "dev")
+        assert (discovery.domain, discovery.service_suffix) == ("example.test.", "dev")  # the dot disables searching
         return [Record(parse_url(server.endpoints[0]), 0, 0)]
 
     monkeypatch.setattr(endpoints, "discover_endpoints", discover)

@@ -396,3 +396,17 @@ async def test_alpn_prefers_http2(authority: Authority, offered: list[str], sele
         nursery.start_soon(trio.SSLStream(ours, context, server_hostname="localhost").do_handshake)
         async with await server.secure(theirs, protocols=HTTP1_OR_2) as stream:
             assert stream.protocol == selected
+
+
+async def test_versions_and_cipher_suites_are_enforced(authority: Authority) -> None:
+    config = partial(TlsConfig, own=authority.issue("localhost"))
+    client = client_context(authority)
+    client.maximum_version = ssl.TLSVersion.TLSv1_2
+    client.set_ciphers("ECDHE-ECDSA-AES128-GCM-SHA256")
+    assert not await accepts(config(), client)
+    assert not await accepts(config(cipher_suites=("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",)), client)
+    assert "cipher suite" in await accepts(config(cipher_suites=("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",)), client)
+    assert "TLS version" in await accepts(config(min_version="TLS1.3"), client)
+    assert "TLS version" in await accepts(config(cipher_suites=("TLS_AES_128_GCM_SHA256",)), client)
+    with pytest.raises(BadFile, match="supports none"):
+        serving(config(cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",)))
