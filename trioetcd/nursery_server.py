@@ -266,8 +266,8 @@ class _Tree:
             await core.start(parts.driver.run, run_in_wal_thread)
             core.start_soon(parts.reads.run, parts.driver.flush)
             core.start_soon(parts.commit_notices.run, parts.driver.flush)
+            await core.start(parts.write_behind.run)
             await core.start(parts.applier.run)
-            await core.start(parts.applier.write_behind.run)
             await core.start(parts.snapshotter.run)
             await core.start(self._tick)
             async with trio.open_nursery() as peers:
@@ -281,6 +281,7 @@ class _Tree:
                     upkeep.cancel_scope.cancel()
                 await self._hand_over()  # in case leadership returned while the clients drained
                 peers.cancel_scope.cancel()
+            await parts.write_behind.flush()
             core.cancel_scope.cancel()
 
     async def _tick(self, *, task_status: trio.TaskStatus[None]) -> None:

@@ -14,8 +14,8 @@ from trio.testing import MockClock
 
 from tests.node.faults import Faults
 from trioetcd.api import messages as m
+from trioetcd.node.consensus.snapshotting import IncomingSnapshot
 from trioetcd.raft.types import Message, MessageType, Snapshot, SnapshotMetadata
-from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.testing.cluster import MemoryCluster
@@ -247,7 +247,7 @@ async def test_a_snapshot_that_got_stuck_is_sent_again_when_the_network_is_back(
         cluster.heal()
         received = behind.parts.snapshotter.open_incoming
 
-        def cut_now(message: Message) -> Receiver:
+        def cut_now(message: Message) -> IncomingSnapshot:
             cluster.isolate(behind)
             return received(message)
 
@@ -300,8 +300,8 @@ async def test_a_received_state_that_the_log_overtook_goes_with_the_next_snapsho
                 Message(MessageType.SNAP, to=member.id, snapshot=Snapshot(overtaken))
             )
             for piece in write_engine(MemoryEngine()):
-                receiver.feed(piece)
-            receiver.finish()
+                await receiver.feed(piece)
+            await receiver.finish()
         assert member.engines.has_received(overtaken.index)
         await put_many(cluster, 10)
         await cluster.wait_converged()

@@ -15,7 +15,7 @@ from trioetcd.node.lessor import RETRY_SECONDS, Lessor
 from trioetcd.raft.types import NO_NODE, StateType
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining
-from trioetcd.storage.machine import Committed, StateMachine
+from trioetcd.storage.machine import StateMachine
 
 SELF, OTHER = 1, 2
 EXTENSION = 1.0
@@ -145,22 +145,6 @@ def test_leading_again_in_another_term_is_a_new_beginning(world: World) -> None:
     world.now += 9
     assert world.expired() == []
     assert world.remaining(1) == 2
-
-
-def test_of_a_state_that_is_sealed_nothing_is_told_however_often_it_is_asked(world: World) -> None:
-    """That a lease is gone would be a lie: it is there after a restart."""
-    world.grant(1, 10)
-
-    def lose() -> None:
-        raise OSError("the disk broke")
-
-    with pytest.raises(OSError, match="the disk broke"):
-        world.machine.apply([Committed(world.machine.applied.index + 1, world.term, None)], wait_durable=lose)
-    for _ in range(2):
-        with pytest.raises(OSError, match="the disk broke"):
-            world.lessor.find(1)
-        with pytest.raises(OSError, match="the disk broke"):
-            world.lessor.lease_ids()
 
 
 def test_a_thousand_leases_and_more_do_not_end_at_once_after_a_promotion(world: World) -> None:

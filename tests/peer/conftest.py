@@ -52,17 +52,17 @@ class Sink:
         self.finished = False
         self.aborted = False
 
-    def feed(self, data: bytes) -> None:
+    async def feed(self, data: bytes) -> None:
         if b"damage" in data:
             raise TransferDamage("the checksum of a slice does not match")
         self.data += data
 
-    def finish(self) -> None:
+    async def finish(self) -> None:
         if not self.data.endswith(b"end"):
             raise TransferDamage("the stream stopped before its end")
         self.finished = True
 
-    def abort(self) -> None:
+    async def abort(self) -> None:
         self.aborted = True
 
 

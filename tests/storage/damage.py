@@ -49,13 +49,13 @@ class Damage(NamedTuple):
 
 
 @asynccontextmanager
-async def member_on(data_dir: Path) -> AsyncIterator[MemoryMember]:
+async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES) -> AsyncIterator[MemoryMember]:
     """A member that is a cluster of its own, with its files on a real disk and all else simulated; not started."""
     async with MemoryCluster(
         1,
         start=False,
         data_dir=data_dir,
-        wal_segment_bytes=SEGMENT_BYTES,
+        wal_segment_bytes=segment_bytes,
         snapshot_count=40,
         snapshot_catchup_entries=5,
     ) as cluster:
@@ -88,11 +88,13 @@ async def _write_directory(folder: Path) -> Directory:
             if number in (30, 60, 120):
                 await member.client.call(m.DefragmentRequest())
             if number in (75, 135, 155):
+                await member.parts.write_behind.flush()
                 member.parts.machine.engine.compact(b"\xfe", b"\xff")  # writes what is in memory, and merges nothing
             if number in (45, 100, 150):
                 older.append(folder / f"older-{number}")
                 shutil.copytree(data_dir, older[-1])
         keys = await read_all(member)
+        await member.parts.write_behind.flush()
         shutil.copytree(data_dir, killed)
         await member.stop()
     return Directory(killed, tuple(older), keys)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from trioetcd.storage.engine import LevelEngine, MemoryEngine, transfer
+from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.engine.transfer import (
     EngineReceiver,
     TransferDamage,
@@ -57,21 +57,6 @@ def test_a_leveldb_is_rebuilt_pair_by_pair(tmp_path: Path) -> None:
     source.close()
     with pytest.raises(FileExistsError, match="remove it"):
         EngineReceiver(path=tmp_path / "copy")
-
-
-def test_a_large_engine_is_whole_and_compressed_but_for_its_beginning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(transfer, "PLAIN_BYTES_MAX", 100_000)
-    pairs = [(number.to_bytes(4, "big"), bytes(1000)) for number in range(1000)]
-    receiver = EngineReceiver(path=tmp_path / "copy")
-    for piece in write_pairs(pairs):
-        receiver.feed(piece)
-    receiver.finish()
-    copy = LevelEngine.open(tmp_path / "copy", create=False)
-    assert list(copy.range(b"", None)) == pairs
-    copy.close()
-    assert 100_000 < sum(file.stat().st_size for file in (tmp_path / "copy").glob("*.ldb")) < 300_000
 
 
 @given(pairs=st.dictionaries(st.binary(max_size=4), st.binary(max_size=100)), piece=st.integers(1, 300))

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import pytest
 
-from tests.storage.applying import do, entry
+from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.raft.types import ConfState
@@ -85,57 +85,10 @@ def test_a_refusal_holds_no_request(machine: StateMachine) -> None:
     assert refusal.__traceback__ is None, "its frames would hold the request until a garbage collection"
 
 
-def test_what_the_log_may_still_lose_is_told_after_it_has_it(machine: StateMachine, engine: CountingEngine) -> None:
-    order: list[object] = []
-
-    def settle() -> None:
-        order.append(("settled", machine.store.revision, len(engine.writes)))
-
-    batch = [Committed(index, 1, Proposal(index, (RaftRequest(put(b"a")),))) for index in (1, 2)]
-    machine.apply(batch, tell=lambda proposal_id, _: order.append(proposal_id), wait_durable=settle)
-    assert order == [("settled", 3, 0), 1, 2]
-
-
-def test_a_state_that_the_log_lost_is_sealed(machine: StateMachine, engine: CountingEngine) -> None:
-    do(machine, put(b"a", b"old"))
-    before = len(engine.writes)
-    told: list[int] = []
-
-    def lose() -> None:
-        raise OSError("the disk broke")
-
-    with pytest.raises(OSError, match="the disk broke"):
-        machine.apply([entry(machine, put(b"a", b"new"))], tell=lambda one, _: told.append(one), wait_durable=lose)
-    assert told == []
-    assert len(engine.writes) == before
-    looks: list[Callable[[], object]] = [
-        lambda: machine.store.range(m.RangeRequest(key=b"a")),
-        lambda: machine.leases.all,
-        lambda: machine.alarms.any,
-        lambda: machine.auth.enabled,
-        lambda: machine.members.cluster_version,
-        lambda: machine.watch_hub.store.revision,
-        machine.digest,
-        machine.durable_barrier,
-        lambda: do(machine, put(b"a")),
-        lambda: setattr(machine.store, "is_watched", True),
-    ]
-    for look in looks:
-        with pytest.raises(OSError, match="the disk broke"):
-            look()
-    assert len(engine.writes) == before
-    machine.close()
-    assert StateMachine.open(engine=engine).store.range(m.RangeRequest(key=b"a")).kvs[0].value == b"old"
-
-
-def test_a_state_that_a_defect_left_half_changed_is_sealed(machine: StateMachine, engine: CountingEngine) -> None:
-    """The log may not have its entry yet, and then may never have it."""
+def test_a_state_that_a_defect_left_half_changed_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
     requests = (RaftRequest(put(b"a", b"new")), RaftRequest(object()))
     with pytest.raises(KeyError):
-        machine.apply([Committed(1, 1, Proposal(1, requests))], wait_durable=lambda: pytest.fail("it came so far"))
-    for look in (lambda: machine.store.range(m.RangeRequest(key=b"a")), machine.durable_barrier):
-        with pytest.raises(KeyError):
-            look()
+        machine.apply([Committed(1, 1, Proposal(1, requests))])
     assert engine.writes == []
 
 
@@ -382,9 +335,13 @@ def test_a_key_with_a_long_history_is_compacted_in_slices(machine: StateMachine,
     do(machine, *[put(b"k")] * 100)
     do(machine, m.CompactionRequest(revision=101))
     engine.writes.clear()
+    dropped = []
     while machine.store.compaction.step(30):
+        dropped.append(machine.counts.compacted_keys)
+    assert dropped == [30, 60, 90]
+    while machine.store.compaction.delete_obsolete(101, 30):
         pass
-    assert [count for count, _ in engine.writes] == [30, 30, 30, 10]  # 99 revisions, and the marker
+    assert [count for count, _ in engine.writes] == [1, 30, 30, 30, 9]  # the marker, and 99 revisions
     assert len(list(machine.store.records(0, 101))) == 1
 
 
@@ -401,6 +358,7 @@ def test_an_interrupted_compaction_goes_on_after_a_restart(machine: StateMachine
     while again.store.compaction.step(1):
         pass
     assert again.store.hash_kv() == hash_before
+    again.store.compaction.finish()
     assert again.store.revision == 8  # the tombstones at the compact revision are there; the rest is gone
     assert len(list(again.store.records(0, 8))) == 3
     assert StateMachine.open(engine=engine).store.revision == 8

@@ -24,6 +24,7 @@ from trioetcd.node.consensus.request_ids import RequestIds
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.timeouts import TimeoutExplainer
 from trioetcd.node.consensus.wal_writer import WalWriter
+from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import Environment
 from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.lease_primary import LeasePrimary
@@ -72,7 +73,12 @@ class Parts:
         self._work = Signal()
         self._ids = RequestIds(member_id=recovered.member_id, wall_seconds=environment.wall_seconds())
         self.machine = recovered.machine
-        self.machine.time_writes(clock=environment.stopwatch, observe=durations.backend_commit.observe)
+        self.write_behind = WriteBehind(
+            machine=self.machine,
+            run_blocking=environment.run_blocking,
+            clock=environment.stopwatch,
+            observe=durations.backend_commit.observe,
+        )
         self.raw_node = self._make_core()
         self.leadership = Leadership(member_id=recovered.member_id, clock=trio.current_time)
         self.membership = MembershipView(
@@ -194,6 +200,7 @@ class Parts:
             wal_writer=self.wal_writer,
             raft_log=self._recovered.raft_log,
             machine=self.machine,
+            write_behind=self.write_behind,
             snapshot_count=self._config.snapshot_count,
             catchup_entries=self._config.snapshot_catchup_entries,
             log_bytes_max=self._config.raft_log_bytes,
@@ -225,6 +232,8 @@ class Parts:
     def _make_defragmenter(self, durations: Durations) -> Defragmenter:
         return Defragmenter(
             machine=self.machine,
+            write_behind=self.write_behind,
+            wait_compacted=self.compactor.wait_compacted,
             engine_lock=self.engine_lock,
             run_blocking=self._environment.run_blocking,
             clock=self._environment.stopwatch,
@@ -242,9 +251,8 @@ class Parts:
             snapshotter=self.snapshotter,
             membership=self.membership,
             wake_compactor=self.compactor.wake,
-            note_applied=self.quota.note_applied,
-            engine_lock=self.engine_lock,
-            run_blocking=self._environment.run_blocking,
+            quota=self.quota,
+            write_behind=self.write_behind,
             clock=self._environment.stopwatch,
             slow_seconds=self._config.slow_apply_seconds,
             note_slow=self.slow_work.note_apply,

@@ -8,14 +8,13 @@ from trioetcd.api import messages as m
 from trioetcd.log import Logger
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.gone_leader import GoneLeader
-from trioetcd.node.consensus.snapshotting import OutgoingSnapshot, Snapshotter
+from trioetcd.node.consensus.snapshotting import IncomingSnapshot, OutgoingSnapshot, Snapshotter
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.maintenance.downgrade import Downgrades
 from trioetcd.node.maintenance.hashing import hash_keys
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.raft.types import Message
-from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
 
@@ -88,7 +87,7 @@ class PeerHandler:
         """A view of the state as it is now."""
         return self._snapshotter.open_outgoing(message)
 
-    def receive_snapshot(self, message: Message) -> Receiver:
+    def receive_snapshot(self, message: Message) -> IncomingSnapshot:
         """A place for the state that follows a SNAP message."""
         return self._snapshotter.open_incoming(message)
 

@@ -7,7 +7,6 @@ from typing import Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import Message
-from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.members import Member
 
 
@@ -25,6 +24,18 @@ class SnapshotSource(Protocol):
 
     def close(self) -> None:
         """Close the view of the engine."""
+
+
+class SnapshotSink(Protocol):
+    """Stores a state as it arrives. `feed` and `finish` may raise `SNAPSHOT_ERRORS`."""
+
+    async def feed(self, data: bytes) -> None: ...
+
+    async def finish(self) -> None:
+        """Verify that the state is complete, and make it durable."""
+
+    async def abort(self) -> None:
+        """Remove whatever was stored, even if the caller is cancelled."""
 
 
 class RaftHandler(Protocol):
@@ -63,7 +74,7 @@ class RaftHandler(Protocol):
         """The state to send for a SNAP message."""
         ...
 
-    def receive_snapshot(self, message: Message) -> Receiver:
+    def receive_snapshot(self, message: Message) -> SnapshotSink:
         """A place for the state that follows a SNAP message. May raise what `SNAPSHOT_ERRORS` names."""
         ...
 

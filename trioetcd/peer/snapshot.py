@@ -24,10 +24,9 @@ from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame, e
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.link import Link
 from trioetcd.peer.mailbox import Mailbox
-from trioetcd.peer.protocols import RaftHandler, SnapshotSource
+from trioetcd.peer.protocols import RaftHandler, SnapshotSink, SnapshotSource
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.storage.engine import EngineClosed, EngineDamage
-from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.transfer import TransferDamage
 
 ANSWER_SECONDS: Final = 60.0
@@ -188,18 +187,18 @@ class SnapshotReceiver:
         self._inbox.deliver_snapshot(message)
         return None
 
-    async def _fill(self, receiver: Receiver, body: _Body) -> int:
+    async def _fill(self, receiver: SnapshotSink, body: _Body) -> int:
         whole = False
         size = 0
         try:
             while data := await body.chunk():
-                receiver.feed(data)
+                await receiver.feed(data)
                 size += len(data)
-            receiver.finish()
+            await receiver.finish()
             whole = True
         finally:
             if not whole:
-                receiver.abort()
+                await receiver.abort()  # it shields itself
         return size
 
 

@@ -25,7 +25,7 @@ from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
-from trioetcd.storage.growth import COPIES_MAX, copied_values, is_refused_when_full
+from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
 from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, TokenGranted
 from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
@@ -39,10 +39,11 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.parts import PARTS, PartContext
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.schema import FORMER_POSITION, POSITION
-from trioetcd.storage.sealed import Sealed
+from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
+
+_FLUSH_STEP_KEYS: Final = 5000  # about a millisecond
 
 _PACKER: Final = msgpack.Packer()
 """Packs the position, once a batch: its buffer is made once, where `packb` makes one a call."""
@@ -81,10 +82,6 @@ _RESPONSE_SLICES: Final = 4
 """All responses of a batch share this many slices of reading. The remaining responses are `Unfinished`."""
 
 
-def already_durable() -> None:
-    """The entries are durable already."""
-
-
 def _ignore_results(_: int, __: Sequence[object]) -> None:
     """No task waits for an outcome."""
 
@@ -92,8 +89,7 @@ def _ignore_results(_: int, __: Sequence[object]) -> None:
 class StateMachine:
     """All replicated state over one engine.
 
-    Between calls engine and memory agree, unless a large deletion is written behind. Nobody else writes to the engine,
-    except that compaction removes what cannot be read any more.
+    Between calls, memory and the engine (including its write buffer) agree, except during a large deletion.
     """
 
     applied: AppliedPosition  # moved only here, in the batch that has the state up to it
@@ -128,8 +124,6 @@ class StateMachine:
             TokenGranted: self._grant_token,
         }  # and those of the parts
         self.counts: Final = OpCounts()
-        self._clock: Callable[[], float] = _no_time
-        self._observe_write: Callable[[float], None] = _ignore
         self._load(engine)
         self.watch_hub: Final = WatchHub(store=self.store)
 
@@ -148,7 +142,7 @@ class StateMachine:
             self._writes.delete(FORMER_POSITION)
         self._conf_state_bytes: bytes = msgpack.packb(self.applied.conf_state)
         if scanned is None:
-            with engine.view() as view:  # passes by the cache, which would keep 64 MB of what is read once
+            with engine.view() as view:  # bypasses the block cache
                 scanned = run_whole(scan_in_slices(view))
         self.leases = Leases(writes=self._writes, leases=scanned.leases, leased=scanned.leased)
         self.store = MvccStore(
@@ -168,34 +162,20 @@ class StateMachine:
 
     # -- apply
 
-    def apply(
-        self,
-        batch: Sequence[Committed],
-        tell: Tell = _ignore_results,
-        wait_durable: Callable[[], None] = already_durable,
-    ) -> None:
-        """Apply entries that follow each other and what is applied.
+    def apply(self, batch: Sequence[Committed], tell: Tell = _ignore_results) -> None:
+        """Apply consecutive entries that follow the applied position, and pass their results to `tell`.
 
-        Their writes and the new position are one engine batch, written but not synced. `tell` is called with the
-        results before that write: the log has the entries, so they cannot be undone, and nobody reads the state before
-        this returns. So a single write is answered 18 of 460 microseconds sooner.
-
-        `wait_durable` is for entries not yet synced: called before any result is visible. If it raises, or anything
-        before it, the state is sealed, because it may contain entries that the log has lost.
+        Their changes and the new position form one engine batch. In a running member that batch is only buffered, so
+        this never waits for a disk write.
         """
         self.store.is_watched = self.watch_hub.has_synced
         outcomes: list[tuple[int, Sequence[object]]] = []
         allowance = None if tell is _ignore_results else Allowance(self._response_size)
-        try:
-            for entry in batch:
-                self._advance(entry.index, entry.term)
-                if entry.proposal is not None:
-                    self._allowance = allowance if entry.proposal.id else None
-                    outcomes.append((entry.proposal.id, [*map(self._run, entry.proposal.requests)]))
-            wait_durable()
-        except Exception as reason:
-            self._seal(reason)
-            raise
+        for entry in batch:
+            self._advance(entry.index, entry.term)
+            if entry.proposal is not None:
+                self._allowance = allowance if entry.proposal.id else None
+                outcomes.append((entry.proposal.id, [*map(self._run, entry.proposal.requests)]))
         for proposal_id, results in outcomes:
             tell(proposal_id, results)
         self._end_batch()
@@ -237,13 +217,6 @@ class StateMachine:
         iteration ends: then reads see all of it, and the next entry may be applied, whatever that is. What is left of
         the work is for `write_behind`.
         """
-        try:
-            yield from self._apply_in_slices(entry, tell)
-        except Exception as reason:
-            self._seal(reason)
-            raise
-
-    def _apply_in_slices(self, entry: Committed, tell: Tell) -> Iterator[None]:
         store, slice_size = self.store, self._slice_size.deletions
         assert entry.proposal is not None, "an entry without data deletes nothing"
         store.fall_behind()
@@ -267,25 +240,23 @@ class StateMachine:
         tell(entry.proposal.id, results)
 
     def write_behind(self) -> WriteSteps:
-        """Write what `apply_in_slices` has done, and whatever is applied meanwhile, which may be any entries.
+        """Flush the engine's write buffer, and finish any large deletions. Entries may be applied between steps.
 
-        If a step yields a function, run it in a thread before the next one: it is a write of the engine. That has
-        whole entries, with their position. If the iteration is abandoned, the engine stands for an earlier entry, and
-        the log has the others.
+        Every write holds complete entries and their position. If the iteration is abandoned, the engine stays at an
+        earlier entry, and the log has the rest.
         """
-        try:
-            yield from self._write_behind()
-        except Exception as reason:
-            self._seal(reason)
-            raise
-        self._flush()
-        self.watch_hub.written()
+        if self.is_behind:
+            yield from self._finish_deletions()
+            self._flush()
+            self.watch_hub.written()
+        else:
+            yield from self._engine.flush(_FLUSH_STEP_KEYS)
 
-    def _write_behind(self) -> WriteSteps:
+    def _finish_deletions(self) -> WriteSteps:
         store, writes, size = self.store, self._writes, self._slice_size.keys
         is_more = True
         while is_more:
-            yield from self._engine.flush(size)  # earlier entries, which the large batch must not overtake
+            yield from self._engine.flush(_FLUSH_STEP_KEYS)  # the large batch must not overtake earlier entries
             batch = self._engine.large_batch()
             while self._has_work_left():
                 yield from store.finish_deletions(batch)
@@ -307,15 +278,8 @@ class StateMachine:
 
     @property
     def is_behind(self) -> bool:
-        """True if `write_behind` has something to do: from the first step of `apply_in_slices` to its own last one."""
+        """True from the first step of `apply_in_slices` until `write_behind` has finished the deletion."""
         return self.store.unwritten_from is not None
-
-    def _seal(self, reason: Exception) -> None:
-        """Make every later read and write of the state raise `reason`, until the member has ended."""
-        sealed = Sealed(reason)
-        for part in ("store", "leases", *PARTS, "_parts", "_writes"):
-            setattr(self, part, sealed)
-        self.watch_hub.seal(sealed)
 
     def apply_conf_change(
         self,
@@ -369,9 +333,7 @@ class StateMachine:
 
     def _flush(self) -> None:
         self._put_position()
-        started = self._clock()
         self._writes.flush()
-        self._observe_write(self._clock() - started)
         self.written = self.applied
         if self.store.changes:
             self.watch_hub.publish(self.store.take_changes())
@@ -452,10 +414,6 @@ class StateMachine:
 
     # -- beside apply
 
-    def time_writes(self, *, clock: Callable[[], float], observe: Callable[[float], None]) -> None:
-        """Tell `observe` how many seconds the engine took for each batch. Nothing in the state comes from that."""
-        self._clock, self._observe_write = clock, observe
-
     def durable_barrier(self) -> None:
         """Make everything applied so far durable, with its position: log up to there may then be released."""
         assert not self.is_behind, "an entry that is applied in slices is in the engine as a whole or not at all"
@@ -473,6 +431,7 @@ class StateMachine:
         """
         self.members.replace(members)
         self.downgrade.end()
+        self._writes.put(META_QUOTA_CREDIT, msgpack.packb(0))  # a restore is not an upgrade
         conf_state = ConfState(tuple(sorted(one.id for one in members)))
         self.applied = AppliedPosition(max(self.applied.index, len(members) + 1), self.applied.term, conf_state)
         self._conf_state_bytes = msgpack.packb(self.applied.conf_state)
@@ -480,8 +439,8 @@ class StateMachine:
         return self.applied
 
     def view(self) -> tuple[AppliedPosition, View]:
-        """The state as the engine has it now, to be sent to another member; the caller closes the view."""
-        view = self._engine.view()
+        """Return a view of the engine for a snapshot, without compacted history. The caller closes it."""
+        view = self.store.compaction.obsolete.hide_from(self._engine.view())
         return _load_position(view), view
 
     @property
@@ -508,6 +467,13 @@ class StateMachine:
         for name, part in self._parts.items():
             part.take_over(parts[name])
         self.watch_hub.rebind(self.store)
+
+    @property
+    def used_bytes(self) -> int:
+        """The size of live data and retained history, which the quota charges."""
+        store = self.store
+        records_bytes = store.record_bytes - store.compaction.dropped_bytes
+        return records_bytes + LEASE_BYTES * len(self.leases.all) + self.v2.tree.size_bytes
 
     def size_bytes(self) -> int:
         """The size of the state on disk."""
@@ -560,14 +526,6 @@ _REFUSED_WHEN_CORRUPT: Final = (
     LeaseExpired,
     HistoryExpired,
 )
-
-
-def _no_time() -> float:
-    return 0.0
-
-
-def _ignore(_: float) -> None:
-    """The duration of writes is not measured."""
 
 
 def _load_position(engine: Reader) -> AppliedPosition:

@@ -3,7 +3,7 @@
     prefix  then                                   value
     r       revision: 8 bytes main, 4 bytes sub    a key's version, or its tombstone (mvcc/records.py)
               and tombstone mark (mvcc/revision.py)
-    s                                              msgpack: the position, written with every batch (see below)
+    s                                              the position, in data from releases before 0.3.0
     m       one of the META names below            msgpack
     l       lease ID, 8 bytes                      msgpack: granted TTL, remaining TTL (leases.py)
     n       member ID, 8 bytes                     msgpack: the member (members.py)
@@ -38,14 +38,17 @@ V2_NODE_PREFIX: Final = V2_PREFIX + b"n"
 V2_EVENT_PREFIX: Final = V2_PREFIX + b"e"
 V2_STATE: Final = V2_PREFIX + b"s"
 
-POSITION: Final = b"s"
-"""Index, term and configuration of what is applied. It stands behind the revisions because it is written with every
-batch: LevelDB merges a new table with all that its keys reach across, and between the newest revisions and here there
-is nothing. Before them, each table of 25 MB was merged with all there was (of 77 MB in 1.4 s, instead of 0.4 s)."""
+POSITION: Final = META_PREFIX + b"applied"
+"""The index, term and configuration of the last applied entry, written with every batch.
 
-FORMER_POSITION: Final = META_PREFIX + b"applied"
-"""The position's former key; it moves with the next batch."""
+Like the leases, it sorts before the revisions. LevelDB's first merge then separates it from the new revisions, whose
+tables overlap nothing and move down the levels without being rewritten. A key after the revisions would stay in the
+last table of every level, and overlap each new table there."""
 
+FORMER_POSITION: Final = b"s"
+"""The position's key before 0.3.0. Every release reads both keys, and deletes the other one with its next batch."""
+
+META_QUOTA_CREDIT: Final = META_PREFIX + b"quota-credit"  # absent before 0.3.0; see node/maintenance/quota.py
 META_COMPACT_SCHEDULED: Final = META_PREFIX + b"compact-scheduled"  # in the batch of the compaction's entry
 META_COMPACT_FINISHED: Final = META_PREFIX + b"compact-finished"  # with the last slice of removals; <= scheduled
 META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"

@@ -100,6 +100,9 @@ class MemoryEngineFolder:
         """See `EngineFolder`."""
         return StoredEngine(folder=self, path=self._received(index), store=self._find(self._received(index)))
 
+    def discard_copy(self) -> None:
+        """A store stays readable when it is renamed, so `open_received` makes no copy."""
+
     def swap_in(self, index: int) -> None:
         """See `EngineFolder`: the steps are those of `LevelEngineFolder`."""
         received = self._received(index)
@@ -179,9 +182,10 @@ class StoredEngine:
         """See `Engine`."""
         return self._live().get(key)
 
-    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
+    def range(self, start: bytes, end: bytes | None, /, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """See `Engine`."""
-        return self._live().range(start, end)
+        pairs = self._live().range(start, end)
+        return reversed(list(pairs)) if reverse else pairs
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """See `Engine`."""
@@ -225,6 +229,8 @@ class StoredEngine:
 
     def release_removed(self) -> None:
         """See `Engine`: there are no files."""
+
+    let_go = release_removed  # its name in 0.1.0
 
     def close(self) -> None:
         """See `Engine`."""

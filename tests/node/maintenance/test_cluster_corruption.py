@@ -20,7 +20,7 @@ def rot(member: MemoryMember) -> None:
     """Change the newest value in a member's engine behind its back."""
     engine = member.parts.machine.engine
     *_, (key, value) = engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX))
-    engine.write([(key, value[:-1] + b"?")], sync=True)
+    engine.write([(key, value[:-1] + b"?")])
 
 
 async def test_the_leader_finds_who_differs_and_nothing_is_changed_any_more(autojump_clock: MockClock) -> None:

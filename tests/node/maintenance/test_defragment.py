@@ -1,78 +1,121 @@
-"""Defragmentation of a real LevelDB: in a thread, piece by piece, with writes in between."""
+"""Disk space is reclaimed from a real LevelDB, on request and automatically, with writes in between."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import pairwise
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import Random
 
+import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.storage.applying import do
+from tests.storage.damage import member_on
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
-from trioetcd.node.maintenance.defragment import PIECE_BYTES, Defragmenter, pieces
-from trioetcd.storage.engine import LevelEngine
+from trioetcd.node.consensus.write_behind import WriteBehind
+from trioetcd.node.maintenance import defragment
+from trioetcd.node.upkeep.compaction import Compactor
+from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
 
 
-async def in_thread(work: Callable[[], None]) -> None:
-    await trio.to_thread.run_sync(work)
+@asynccontextmanager
+async def running_defragmenter(machine: StateMachine, durations: list[float]) -> AsyncIterator[defragment.Defragmenter]:
+    clock, in_thread = trio.current_time, trio.to_thread.run_sync
+    write_behind = WriteBehind(machine=machine, run_blocking=in_thread, clock=clock, observe=lambda _: None)
+    compactor = Compactor(machine=machine, clock=clock, observe=lambda _: None)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(write_behind.run)
+        await nursery.start(compactor.run)
+        yield defragment.Defragmenter(
+            machine=machine,
+            write_behind=write_behind,
+            wait_compacted=compactor.wait_compacted,
+            engine_lock=trio.Lock(),
+            run_blocking=in_thread,
+            clock=clock,
+            observe=durations.append,
+            log=null_logger(),
+        )
+        nursery.cancel_scope.cancel()
 
 
-async def test_what_was_compacted_away_gives_its_room_back(tmp_path: Path) -> None:
-    machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True))
+@pytest.mark.parametrize("piece_bytes", [500_000, defragment.PIECE_BYTES])
+async def test_defragmentation_frees_compacted_history(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, piece_bytes: int
+) -> None:
+    monkeypatch.setattr(defragment, "PIECE_BYTES", piece_bytes)
+    machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=200_000))
     random = Random(1)
-    for _ in range(300):
-        do(machine, m.PutRequest(key=b"k", value=random.randbytes(10_000)))
+    for _ in range(3000):
+        do(machine, m.PutRequest(key=b"k", value=random.randbytes(1000)))
     do(machine, m.CompactionRequest(revision=machine.store.revision))
-    while machine.store.compaction.step():
-        pass
+    machine.engine.settle()
     before, hashed = machine.size_bytes(), machine.store.hash_kv()
     assert before > 3_000_000
     durations: list[float] = []
-    defragmenter = Defragmenter(
-        machine=machine,
-        engine_lock=trio.Lock(),
-        run_blocking=in_thread,
-        clock=trio.current_time,
-        observe=durations.append,
-        log=null_logger(),
-    )
-    finished = False
-
-    async def defragment() -> None:
-        nonlocal finished
-        await defragmenter.defragment()
-        finished = True
-
     written = 0
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(defragment)
-        while not finished:
-            if written < 500:  # they take room too
-                do(machine, m.PutRequest(key=b"other", value=b"v"))
-                written += 1
+    async with running_defragmenter(machine, durations) as defragmenter, trio.open_nursery() as nursery:
+        nursery.start_soon(defragmenter.defragment)
+        while not durations and written < 500:
+            do(machine, m.PutRequest(key=b"other", value=b"v"))
+            written += 1
             assert defragmenter.running <= 1
-            await trio.lowlevel.checkpoint()
+            await trio.sleep(0.001)
     assert written > 1
     assert defragmenter.running == 0
     assert len(durations) == 1
     assert machine.size_bytes() < before // 10
-    assert machine.store.hash_kv(301) == hashed
+    assert machine.store.hash_kv(3001) == hashed
     machine.close()
-    again = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=False))
-    assert again.store.hash_kv(301) == hashed
-    again.close()
+    with closing(StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=False))) as again:
+        assert again.store.hash_kv(3001) == hashed
 
 
-def test_pieces_follow_each_other_from_the_beginning_to_the_end() -> None:
-    assert pieces(1, 0) == [(None, None)]
-    assert pieces(1, 100 * PIECE_BYTES) == [(None, None)]
-    many = pieces(1000, 4 * PIECE_BYTES + 5)
-    assert len(many) == 4
-    assert many[0][0] is None
-    assert many[-1][1] is None
-    assert all(one[1] == other[0] for one, other in pairwise(many))
-    assert sorted(end for _, end in many[:-1] if end is not None) == [end for _, end in many[:-1]]
+async def test_space_is_reclaimed_automatically_once_half_is_unused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(defragment, "OBSOLETE_BYTES_MIN", 1)
+    sizes = []
+    async with member_on(tmp_path / "data", segment_bytes=4 << 20) as member:
+        await member.start()
+        for count in (10, 4, 4, 4, 4):
+            for number in range(count):
+                await member.client.put(f"key{number}", bytes(100_000))
+            await member.client.compact(member.parts.machine.store.revision)
+            await trio.sleep(2 * defragment.CHECK_SECONDS)
+            status = await member.client.status()
+            assert status.dbSizeInUse // 1000 == 1000
+            sizes.append(status.dbSize // 100_000)
+        await member.stop()
+    assert sizes == [10, 14, 18, 10, 14]
+
+
+async def test_space_that_an_open_view_pinned_is_reclaimed_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(defragment, "DISK_SLACK_BYTES", 100_000)
+    monkeypatch.setattr(defragment, "DISK_CHECK_SECONDS", 5)
+    async with member_on(tmp_path / "data", segment_bytes=4 << 20) as member:
+        await member.start()
+        machine = member.parts.machine
+        for _ in range(10):
+            await member.client.put("key", bytes(100_000))
+        await member.parts.write_behind.flush()
+        with machine.engine.view():
+            await member.client.compact(machine.store.revision)
+            await member.client.call(m.DefragmentRequest())
+        assert machine.size_bytes() > 1_000_000
+        await trio.sleep(7)
+        assert machine.size_bytes() < 200_000
+        await member.stop()
+
+
+def test_pieces_are_cut_by_size_and_always_advance(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(defragment, "PIECE_BYTES", 3000)
+    machine = StateMachine.open(engine=MemoryEngine())
+    do(machine, *[m.PutRequest(key=b"k", value=bytes(size)) for size in (1000, 1000, 1000, 9000, 1, 1)])
+    assert [defragment.piece_end(machine.engine, start, 7) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]

@@ -1,9 +1,11 @@
-"""The quota's own decisions: when to look, what to refuse, when to raise the alarm."""
+"""The quota's own decisions: what to charge, what to refuse, when to raise the alarm."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+import msgpack
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -13,10 +15,12 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
 from trioetcd.log import null_logger
 from trioetcd.node.maintenance.quota import Quota
+from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.growth import growth_bytes
 from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import Committed
 from trioetcd.storage.requests import Proposal, RaftRequest
+from trioetcd.storage.schema import META_QUOTA_CREDIT
 from trioetcd.testing.cluster import MemoryCluster
 
 MEMBER = 7
@@ -28,15 +32,13 @@ class Machine:
     """A size, and alarms that stand as soon as they are proposed."""
 
     def __init__(self) -> None:
-        self.size = 0
-        self.looks = 0
-        self.alarms = self
+        self.used_bytes = 0
+        self.is_recovering = False
+        self.engine = MemoryEngine()
+        self.engine.write([(META_QUOTA_CREDIT, msgpack.packb(0))])
+        self.alarms = self.store = self.compaction = self
         self.raised: list[object] = []
         self.fails = False
-
-    def size_bytes(self) -> int:
-        self.looks += 1
-        return self.size
 
     def is_raised(self, member_id: int, _alarm: int) -> bool:
         return member_id == MEMBER and bool(self.raised)
@@ -90,33 +92,23 @@ def test_growth_is_what_etcd_says() -> None:
 
 async def test_without_a_quota_nothing_is_asked(machine: Machine) -> None:
     quota = make(machine, None)
-    quota.note_applied(applied(put()), 1 << 40)
+    machine.used_bytes = 1 << 40
+    quota.note_applied(applied(put()))
     assert not quota.is_tight
     await quota.admit(put())
-    assert machine.looks == 0
+    assert machine.raised == []
 
 
-async def test_the_size_is_looked_at_when_enough_was_written(machine: Machine) -> None:
-    quota = make(machine, 16 * MEGABYTE)
-    assert machine.looks == 1
-    quota.note_applied(applied(put()), MEGABYTE // 2)
-    assert machine.looks == 1
-    machine.size = 12 * MEGABYTE
-    quota.note_applied(applied(put()), MEGABYTE // 2)
-    assert machine.looks == 2
-    assert not quota.is_tight
-    machine.size = 16 * MEGABYTE - 70_000
-    quota.note_applied(applied(put()), 4 * MEGABYTE)
-    assert not quota.is_tight
-    quota.note_applied(applied(put()), 65_000)
-    assert not quota.is_tight, "no look was taken since"
-    machine.size += 65_000
-    quota.note_applied(applied(put()), 70_000)
-    assert quota.is_tight
+async def test_the_quota_is_tight_while_the_largest_request_might_not_fit(machine: Machine) -> None:
+    quota = make(machine, MEGABYTE)
+    for free_bytes, is_tight in ((1001, False), (1000, True), (5000, False)):
+        machine.used_bytes = MEGABYTE - free_bytes
+        quota.note_applied(applied(put()))
+        assert quota.is_tight == is_tight
 
 
 async def test_what_does_not_fit_is_refused_once_the_alarm_stands(machine: Machine) -> None:
-    machine.size = 500
+    machine.used_bytes = 500
     quota = make(machine, 1000)
     assert quota.is_tight
     await quota.admit(put(100))  # 357 of 500
@@ -126,19 +118,19 @@ async def test_what_does_not_fit_is_refused_once_the_alarm_stands(machine: Machi
         assert refused.value == ApiError.of(ErrorKind.NO_SPACE)
     assert machine.raised == [ALARM]
     await quota.admit(m.DeleteRangeRequest(key=b"k"))
-    machine.size = 0  # defragmented
+    machine.used_bytes = 0  # compacted
     await quota.admit(put(243))
 
 
 async def test_what_was_applied_raises_the_alarm_too(machine: Machine, nursery: trio.Nursery) -> None:
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
-    machine.size = 1000
-    quota.note_applied(applied(m.DeleteRangeRequest(key=b"k")), 70_000)
+    machine.used_bytes = 1000
+    quota.note_applied(applied(m.DeleteRangeRequest(key=b"k")))
     await wait_all_tasks_blocked()
     assert machine.raised == [], "a deletion is not why there is no room"
-    quota.note_applied(applied(m.DeleteRangeRequest(key=b"k"), put()), 70_000)
-    quota.note_applied(applied(put()), 70_000)
+    quota.note_applied(applied(m.DeleteRangeRequest(key=b"k"), put()))
+    quota.note_applied(applied(put()))
     await wait_all_tasks_blocked()
     assert machine.raised == [ALARM]
 
@@ -148,8 +140,8 @@ async def test_an_alarm_that_was_not_raised_is_tried_again(
 ) -> None:
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
-    machine.size, machine.fails = 1000, True
-    quota.note_applied(applied(put()), 70_000)
+    machine.used_bytes, machine.fails = 1000, True
+    quota.note_applied(applied(put()))
     await trio.sleep(1.5)
     assert machine.raised == [ALARM]
 
@@ -157,13 +149,13 @@ async def test_an_alarm_that_was_not_raised_is_tried_again(
 async def test_an_alarm_is_not_tried_again_when_there_is_room_by_then(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
-    """Without a quorum the attempts fail for long; an operator may have defragmented meanwhile."""
+    """Without a quorum the attempts fail for long; an operator may have compacted meanwhile."""
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
-    machine.size, machine.fails = 1000, True
-    quota.note_applied(applied(put()), 70_000)
+    machine.used_bytes, machine.fails = 1000, True
+    quota.note_applied(applied(put()))
     await wait_all_tasks_blocked()
-    machine.size = 100
+    machine.used_bytes = 100
     await trio.sleep(1.5)
     assert machine.raised == []
 
@@ -198,3 +190,44 @@ async def test_an_alarm_of_another_member_counts_for_nested_puts(autojump_clock:
         small = m.RequestOp(request_put=m.PutRequest(key=b"k"))
         with pytest.raises(EtcdError, match="database space exceeded"):
             await cluster.client.call(in_transactions(small, 2))
+
+
+async def test_rewriting_and_compacting_never_raises_the_alarm_even_across_restarts(autojump_clock: object) -> None:
+    async with MemoryCluster(1, quota_backend_bytes=100_000) as cluster:
+        [member] = cluster.members
+        for number in range(30):
+            await member.client.put(f"key{number % 7}", bytes(10_000))
+            await member.client.compact(member.parts.machine.store.revision, physical=True)
+            if number % 10 == 9:
+                await member.stop()
+                await member.start()
+        await trio.sleep(1)
+        status = await member.client.status()
+        assert status.errors == []
+        assert 70_000 < status.dbSizeInUse < 71_000
+
+
+async def test_compacted_history_is_not_charged_while_it_is_being_found_again(machine: Machine) -> None:
+    machine.used_bytes, machine.is_recovering = 1500, True
+    await make(machine, 1000).admit(put())
+    assert machine.raised == []
+
+
+async def test_data_from_an_earlier_release_keeps_half_of_the_quota_free(autojump_clock: object) -> None:
+    async with MemoryCluster(1) as cluster:
+        [member] = cluster.members
+        for _ in range(30):
+            await member.client.put("key", bytes(10_000))
+        member.parts.machine.engine.write([(META_QUOTA_CREDIT, None)])
+        member.config = replace(member.config, quota_backend_bytes=100_000)
+        for _ in range(4):  # a restart neither loses nor renews the credit
+            await member.stop()
+            await member.start()
+            await member.client.put("key", bytes(10_000))
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await member.client.put("key", bytes(10_000))
+        await member.client.compact(member.parts.machine.store.revision)
+        await member.client.call(m.DefragmentRequest())
+        await member.stop()
+        await member.start()
+        assert (await member.client.status()).dbSizeQuota == 100_000

@@ -20,7 +20,8 @@ async def test_what_was_let_go_is_closed_by_blocking_work(autojump_clock: MockCl
         work()
 
     machine = SimpleNamespace(engine=SimpleNamespace(release_removed=left.pop))
-    removed = RemovedFiles(machine=machine, run_blocking=run_blocking)  # type: ignore[arg-type] # only its engine
+    writer = SimpleNamespace(paused=trio.Lock)
+    removed = RemovedFiles(machine=machine, write_behind=writer, run_blocking=run_blocking)  # type: ignore[arg-type] # only its engine
     async with trio.open_nursery() as nursery:
         await nursery.start(removed.run)
         await trio.sleep(1.5)

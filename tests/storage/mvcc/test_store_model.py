@@ -140,6 +140,8 @@ class StoreMachine(RuleBasedStateMachine):
         while self.machine.store.compaction.step(1):
             pass
         assert self.machine.store.hash_kv() == hash_before
+        self.machine.store.compaction.finish()
+        assert self.machine.store.hash_kv() == hash_before
         assert self.machine.store.compaction.finished_revision == self.model.compacted
         first = max(self.model.compacted, 0)
         alive = {(kv.key, kv.mod_revision) for kv in self.model.states[first].values()} if first else set()

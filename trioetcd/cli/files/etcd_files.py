@@ -154,6 +154,7 @@ def _pairs(source: Path, *, wal_directory: Path | None, check_hash: bool) -> Ite
     if source.is_dir():
         member = stopped_member(source, wal_directory)
         with member.held(), member.open_newest_state() as machine:
+            machine.store.compaction.finish()  # on a copy of the database
             yield machine.engine.range(b"", None)
     elif is_former(source):
         yield _former_pairs(source, summarise(source, check_hash=check_hash))

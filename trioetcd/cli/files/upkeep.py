@@ -18,6 +18,7 @@ from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.machine import StateMachine
 
 _MINOR: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})", re.ASCII)
 _LOWEST: Final = (3, 5)
@@ -25,7 +26,7 @@ _LOWEST: Final = (3, 5)
 
 @explained()
 def defragment(data_dir: Path, *, wait_seconds: float) -> None:
-    """Give back the room of what was deleted."""
+    """Reclaim the disk space of compacted history."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     folder = LevelEngineFolder(directory=data_dir / "member", filesystem=OsFileSystem(), log=log)
     with when_free(stopped_member(data_dir).held, wait_seconds):
@@ -33,6 +34,7 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
         try:
             before = engine.size_bytes()
             log.info("defragmenting", data_dir=str(data_dir), size_bytes=before)
+            StateMachine.open(engine=engine).store.compaction.finish()
             engine.compact()
             log.info("defragmented", data_dir=str(data_dir), size_bytes_before=before, size_bytes=engine.size_bytes())
         finally:

@@ -17,11 +17,10 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
-from trioetcd.node.environment import RunBlocking
+from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Signal
 from trioetcd.node.reconfig.changes import Reconfiguration
-from trioetcd.node.turns import run_slices
 from trioetcd.raft import RawNode, decode_conf_change_entry
 from trioetcd.raft.types import NO_NODE, NORMAL, ConfChange, ConfChangeType, Entry, SnapshotMetadata, make
 from trioetcd.storage.machine import Committed, StateMachine
@@ -64,9 +63,8 @@ class Applier:
         snapshotter: Snapshotter,
         membership: MembershipView,
         wake_compactor: Callable[[], None],
-        note_applied: Callable[[Sequence[Committed], int], None],
-        engine_lock: trio.Lock,
-        run_blocking: RunBlocking,
+        quota: Quota,
+        write_behind: WriteBehind,
         clock: Callable[[], float],
         slow_seconds: float = SLOW_SECONDS,
         note_slow: Callable[[float, Sequence[Committed]], None] = lambda _, __: None,
@@ -79,11 +77,8 @@ class Applier:
         self._snapshotter = snapshotter
         self._membership = membership
         self._wake_compactor = wake_compactor
-        self._note_applied = note_applied
-        self._engine_lock = engine_lock
-        self.write_behind = WriteBehind(
-            machine=machine, run_blocking=run_blocking, clock=clock, note_written=self._publish
-        )
+        self._quota = quota
+        self._write_behind = write_behind
         self._clock = clock
         self._slow = 0
         self._slow_seconds = slow_seconds or math.inf
@@ -130,7 +125,7 @@ class Applier:
         while True:
             await self._queued.wait()
             self.is_waiting_for_engine = True
-            await self.write_behind.wait_room()
+            await self._write_behind.wait_room()
             self.is_waiting_for_engine = False
             if not self._queue:
                 continue
@@ -161,28 +156,28 @@ class Applier:
             if cost > 1 and proposal is not None and self._machine.is_large(proposal):
                 if batch:
                     break
-                await self._apply_large(committed, len(data))
+                await self._apply_large(committed)
                 return
             queue.popleft()
             size_bytes += len(data)
             batch.append(committed)
         self._machine.apply(batch, self._proposals.resolve)
-        self._note(batch, size_bytes, started)
+        self._note(batch, started)
 
-    async def _apply_large(self, entry: Committed, size_bytes: int) -> None:
+    async def _apply_large(self, entry: Committed) -> None:
         started = self._clock()
         for _ in self._machine.apply_in_slices(entry, tell=self._proposals.resolve):
             await trio.lowlevel.checkpoint()
-        self.write_behind.begin()
+        self._write_behind.begin()
         self._queue.popleft()
-        self._note([entry], size_bytes, started)
+        self._note([entry], started)
 
-    def _note(self, run: Sequence[Committed], size_bytes: int, started: float) -> None:
+    def _note(self, run: Sequence[Committed], started: float) -> None:
         """Tell of entries that were applied, and of the time that took if it was long."""
         if (seconds := self._clock() - started) > self._slow_seconds:
             self._slow += sum(len(one.proposal.requests) for one in run if one.proposal is not None)
             self._note_slow(seconds, run)
-        self._note_applied(run, size_bytes)
+        self._quota.note_applied(run)
 
     async def _apply_conf_change(self, entry: Entry) -> None:
         await self._wal_writer.wait_commit_durable(entry.index)
@@ -198,11 +193,11 @@ class Applier:
         self._reconfiguration.applied(outcome)
 
     async def _install(self, metadata: SnapshotMetadata) -> None:
-        scanned = await run_slices(self._snapshotter.scan(metadata))
-        await self.write_behind.wait_written()
-        async with self._engine_lock:  # installing closes the engine, so no thread may be using it
-            self._snapshotter.install(metadata, scanned)
+        await self._snapshotter.install(metadata, self._note_loaded)
         self._queue.popleft()
+
+    def _note_loaded(self) -> None:
+        self._quota.load()
         self._membership.changed()
         self._reconfiguration.installed()
 

@@ -1,12 +1,13 @@
-"""Snapshots of this member's state: taken by count, sent to a member that is too far behind, received from a leader.
+"""Raft snapshots: taken periodically, sent to members that are too far behind, and received from the leader.
 
-The state is the engine itself. A snapshot *file* only says up to which entry the engine stands for the log, so that
-the log before it may be released; a snapshot that is *sent* is a consistent view of the engine at its own applied
-index; one that is *received* is built as an engine aside and swapped in whole:
+The state is the engine itself. A snapshot *file* only records up to which entry the engine is durable, so that the log
+before it can be released. A snapshot that is *sent* is a consistent view of the engine at its applied index. One that
+is *received* is built as a separate engine and then swapped in:
 
-    built aside, verified, synced --> snapshot file, marker in the WAL --> swapped in, state rebuilt from it
+    built, verified, synced --> snapshot file, marker in the WAL --> swapped in, state rebuilt from it
 
-A crash between any two steps is put right at the next start (`node/startup/bootstrap.py`).
+The next start recovers from a crash between any two steps (`node/startup/bootstrap.py`). Every step that syncs runs in
+a thread.
 """
 
 from __future__ import annotations
@@ -14,22 +15,34 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
 
 import trio
 
 from trioetcd.log import Logger
 from trioetcd.node.consensus.wal_writer import WalWriter
+from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
 from trioetcd.node.parking import Signal
+from trioetcd.node.turns import run_slices
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import View
 from trioetcd.storage.engine.folder import EngineFolder, Receiver
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.scan import Scanned
-from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.snapshots import SnapshotFiles
+
+_FEED_BYTES: Final = 1 << 20  # per hand-over to a thread
+
+T = TypeVar("T")
+
+
+async def _call(run_blocking: RunBlocking, work: Callable[[], T]) -> T:
+    results: list[T] = []
+    await run_blocking(lambda: results.append(work()))
+    return results[0]
 
 
 class OutgoingSnapshot:
@@ -48,6 +61,38 @@ class OutgoingSnapshot:
         self._view.close()
 
 
+class IncomingSnapshot:
+    """Builds an engine from the leader's stream, in threads. Call `finish`, or `abort` after any failure."""
+
+    def __init__(self, *, open_receiver: Callable[[], Receiver], run_blocking: RunBlocking) -> None:
+        self._open_receiver = open_receiver
+        self._run_blocking = run_blocking
+        self._receiver: Receiver | None = None
+        self._chunks: list[bytes] = []
+        self._size_bytes = 0
+
+    async def feed(self, data: bytes) -> None:
+        self._chunks.append(data)
+        self._size_bytes += len(data)
+        if self._size_bytes >= _FEED_BYTES:
+            await _call(self._run_blocking, self._write)
+
+    async def finish(self) -> None:
+        await self._run_blocking(lambda: self._write().finish())
+
+    async def abort(self) -> None:
+        if self._receiver is not None:
+            with trio.CancelScope(shield=True):
+                await self._run_blocking(self._receiver.abort)
+
+    def _write(self) -> Receiver:
+        if self._receiver is None:
+            self._receiver = self._open_receiver()
+        chunks, self._chunks, self._size_bytes = self._chunks, [], 0
+        self._receiver.feed(b"".join(chunks))
+        return self._receiver
+
+
 class Snapshotter:
     """Takes, sends, receives and installs snapshots."""
 
@@ -59,6 +104,7 @@ class Snapshotter:
         wal_writer: WalWriter,
         raft_log: MemoryStorage,
         machine: StateMachine,
+        write_behind: WriteBehind,
         snapshot_count: int,
         catchup_entries: int,
         log_bytes_max: int,
@@ -74,6 +120,7 @@ class Snapshotter:
         self._wal_writer = wal_writer
         self._raft_log = raft_log
         self._machine = machine
+        self._write_behind = write_behind
         self._snapshot_count = snapshot_count
         self._catchup_entries = catchup_entries
         # etcd counts only entries, but here one entry may hold a thousand requests, so bytes trigger snapshots too.
@@ -101,18 +148,20 @@ class Snapshotter:
         task_status.started()
         while True:
             await self._wanted.wait()
-            # A snapshot of the leader would put another engine in the place of this one. One that came first may have
-            # made this superfluous. While an entry is applied in slices none is due: the next batch begins anew.
+            # The lock keeps `install` from replacing the engine, or from losing the one it is about to swap in.
             async with self._engine_lock:
                 if self.is_due:
                     self._record(await self._save())
+                await self._run_blocking(partial(self._engine_folder.discard_passed, self._machine.applied.index))
 
     async def _save(self) -> SnapshotMetadata:
         """Make the engine durable as it is now, and the file that says so."""
         started = self._clock()
         applied = self._machine.applied
         metadata = SnapshotMetadata(applied.conf_state, applied.index, applied.term)
-        make_durable = self._machine.engine.barrier()
+        await self._write_behind.flush()
+        async with self._write_behind.paused():
+            make_durable = self._machine.engine.barrier()
 
         def save() -> None:
             make_durable()
@@ -124,12 +173,11 @@ class Snapshotter:
 
     @property
     def is_due(self) -> bool:
-        """True if enough was applied since the last snapshot, and the engine has it all."""
+        """True if enough was applied since the last snapshot."""
         count = self._machine.applied.index - self._last_index
-        return (
-            count > self._snapshot_count
-            or (count > 0 and self._raft_log.payload_bytes > self._log_bytes + self._snapshot_bytes)
-        ) and self._machine.is_written
+        return count > self._snapshot_count or (
+            count > 0 and self._raft_log.payload_bytes > self._log_bytes + self._snapshot_bytes
+        )
 
     @property
     def _last_index(self) -> int:
@@ -144,7 +192,6 @@ class Snapshotter:
         self._raft_log.create_snapshot(index, conf_state)
         self._log.info("saved snapshot", snapshot_index=index, snapshot_term=term)
         self._release_log(index)
-        self._engine_folder.discard_passed(index)
 
     def _release_log(self, index: int) -> None:
         """Release old entries, but keep the last ones, so that a follower slightly behind needs no whole snapshot."""
@@ -161,32 +208,41 @@ class Snapshotter:
         metadata = SnapshotMetadata(position.conf_state, position.index, position.term)
         return OutgoingSnapshot(message=replace(message, snapshot=Snapshot(metadata)), view=view)
 
-    def open_incoming(self, message: Message) -> Receiver:
-        """A place for the engine that a leader sends; it is kept aside until `install`.
+    def open_incoming(self, message: Message) -> IncomingSnapshot:
+        """Prepare to receive the leader's engine, which stays in its own directory until `install`.
 
         The core ignores a snapshot that is older than the log by the time it arrives. Such an engine is removed when
         the next one arrives, or when the next snapshot is taken.
         """
         assert message.snapshot is not None
-        self._engine_folder.discard_passed(self._machine.applied.index)
-        return self._engine_folder.receive(message.snapshot.metadata.index)
+        self._wanted.set()
+        open_receiver = partial(self._engine_folder.receive, message.snapshot.metadata.index)
+        return IncomingSnapshot(open_receiver=open_receiver, run_blocking=self._run_blocking)
 
-    def scan(self, metadata: SnapshotMetadata) -> Steps[Scanned]:
-        """Look through a received engine, in slices, while the state of before is served."""
-        with closing(self._engine_folder.open_received(metadata.index)) as engine:
-            return (yield from self._machine.scan(engine))
+    async def install(self, metadata: SnapshotMetadata, on_loaded: Callable[[], None]) -> None:
+        """Replace the state with a received engine. Nothing may be applied meanwhile, but reads continue.
 
-    def install(self, metadata: SnapshotMetadata, scanned: Scanned) -> None:
-        """Swap the received engine in and rebuild the state from it; `scan` has looked through it."""
-        self._log.info("applying snapshot", snapshot_index=metadata.index, applied_index=self._machine.applied.index)
-        self._machine.close()
-        self._engine_folder.swap_in(metadata.index)
-        self._machine.reload(self._engine_folder.open(create=False), scanned)
-        position = self._machine.applied
-        if position.index != metadata.index:
-            raise RuntimeError(
-                f"the installed engine is at index {position.index}, its snapshot at {metadata.index}: "
-                "the state and the log do not belong together"
-            )
+        Directories can be swapped only while their engines are closed, and that takes several syncs. So the state moves
+        to a copy of the received engine first, which is when `on_loaded` is called, and to the original afterwards.
+        """
+        machine, folder, index = self._machine, self._engine_folder, metadata.index
+        self._log.info("applying snapshot", snapshot_index=index, applied_index=machine.applied.index)
+        with closing(await _call(self._run_blocking, partial(folder.open_received, index))) as copy:
+            scanned = await run_slices(machine.scan(copy))
+            await self._write_behind.flush()
+            async with self._engine_lock, self._write_behind.paused():
+                await self._run_blocking(machine.engine.settle)
+                machine.close()
+                machine.reload(copy, scanned)
+                if machine.applied.index != index:
+                    raise RuntimeError(
+                        f"the installed engine is at index {machine.applied.index}, its snapshot at {index}: "
+                        "the state and the log do not belong together"
+                    )
+                on_loaded()
+                await self._run_blocking(partial(folder.swap_in, index))
+                machine.engine.base = await _call(self._run_blocking, partial(folder.open, create=False))
+            await self._run_blocking(copy.settle)
+        await self._run_blocking(folder.discard_copy)
         self._log_bytes = 0
-        self._log.info("applied snapshot", snapshot_index=metadata.index, revision=self._machine.store.revision)
+        self._log.info("applied snapshot", snapshot_index=index, revision=machine.store.revision)

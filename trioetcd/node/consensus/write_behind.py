@@ -1,27 +1,41 @@
-"""Lets the engine follow large deletions, while the applier goes on with the next entries.
+"""The engine's only writer: flushes applied changes from a thread, so that a slow disk never blocks the event loop.
 
-A large deletion is applied at once, in memory: so the applied index moves, and all that is read from then on, on this
-member, is the state after it, as with any other entry. Only the work is left that nobody waits for: tombstones in index
-and engine. It takes half of the processor.
+Applied changes wait in the engine's write buffer (`storage/engine/buffered.py`), where reads already see them. The
+write-ahead log has made them durable, so flushing is not urgent, and large batches cost less CPU than small ones. If
+the disk cannot keep up, the buffer fills and the applier waits in `wait_room`.
+
+A large deletion takes effect in memory immediately. This task then adds its tombstones to the index and the engine in
+slices, using half of the CPU, while the applier continues with later entries.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
 import trio
 
 from trioetcd.node.environment import RunBlocking
 from trioetcd.node.parking import Signal
+from trioetcd.storage.engine.buffered import WriteSteps
 from trioetcd.storage.machine import StateMachine
 
+FLUSH_SECONDS: Final = 0.1
+FLUSH_BYTES: Final = 1 << 20
+"""A flush starts when a change has waited that long (etcd's batch interval) or the buffer has reached this size."""
+
+BUFFER_BYTES_MAX: Final = 16 << 20
+
 PENDING_MAX: Final = 200
-"""Deletions that may wait to be finished, as every look at a key goes through them all."""
+"""The limit on unfinished large deletions. Every key lookup checks all of them."""
+
+HELD_BYTES_MAX: Final = 64 << 20
+"""The limit on records that are held back because they must not reach the engine before a large deletion does."""
 
 
 class WriteBehind:
-    """Runs `StateMachine.write_behind`."""
+    """Buffers the state machine's writes while `run` is running. `observe` receives each write's duration."""
 
     def __init__(
         self,
@@ -29,58 +43,88 @@ class WriteBehind:
         machine: StateMachine,
         run_blocking: RunBlocking,
         clock: Callable[[], float],
-        note_written: Callable[[], None],
+        observe: Callable[[float], None],
     ) -> None:
-        """`note_written` is called when the engine has everything again."""
         self._machine = machine
         self._run_blocking = run_blocking
         self._clock = clock
-        self._note_written = note_written
-        self._wanted = Signal()
-        self._is_urgent = False  # nothing else is to be done before it ends
-        self._step_ended: trio.Event | None = None  # while somebody waits for it
+        self._observe = observe
+        self._writing = trio.Lock()
+        self._has_work = Signal()
+        self._may_be_due = Signal()
+        self._waiters = trio.lowlevel.ParkingLot()  # woken after every step; the writer hurries while there are any
+        self._waiting = 0
+        self._written_put_bytes = 0  # `counts.put_bytes` when the last completed write started
 
     def begin(self) -> None:
-        """A large entry is applied, or a part of it."""
-        self._wanted.set()
+        """Start writing without delay, as after a large deletion."""
+        self._has_work.set()
+        self._may_be_due.set()
 
     async def wait_room(self) -> None:
-        """Return once another large entry may be applied."""
-        while len(self._machine.store.pending_deletions) >= PENDING_MAX:
-            await self._wait_step()
+        """Wait until another batch may be applied. Not a checkpoint if there is room."""
+        if not self._has_room():
+            await self._wait_until(self._has_room)
 
-    async def wait_written(self) -> None:
-        """Return once the engine has everything that is applied; nothing may be applied meanwhile."""
-        self._is_urgent = True
-        while self._machine.is_behind:
-            await self._wait_step()
-        self._is_urgent = False
+    async def flush(self) -> None:
+        """Wait until the engine has everything applied or buffered before this call. It is not synced."""
+        machine, engine = self._machine, self._machine.engine
+        index = machine.applied.index
+        await self._wait_until(lambda: machine.written.index >= index)
+        batches = engine.accepted_batches
+        await self._wait_until(lambda: engine.flushed_batches >= batches or machine.engine is not engine)
 
-    async def _wait_step(self) -> None:
-        self._step_ended = trio.Event()
-        await self._step_ended.wait()
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Wait for the write in progress, and start no other during the block."""
+        async with self._writing:
+            yield
 
-    def _end_step(self) -> None:
-        if self._step_ended is not None:
-            self._step_ended.set()
-            self._step_ended = None
+    def _has_room(self) -> bool:
+        machine = self._machine
+        if not machine.is_behind:
+            return machine.engine.weight < BUFFER_BYTES_MAX
+        held_bytes = machine.counts.put_bytes - self._written_put_bytes
+        return held_bytes < HELD_BYTES_MAX and len(machine.store.pending_deletions) < PENDING_MAX
+
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        self._waiting += 1
+        try:
+            while not is_done():
+                self.begin()
+                await self._waiters.park()
+        finally:
+            self._waiting -= 1
+
+    def _note_write(self) -> None:
+        self._has_work.set()
+        if self._machine.engine.weight >= FLUSH_BYTES:
+            self._may_be_due.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Write until cancelled. An error of the engine ends it, and with it the member."""
+        """Write until cancelled. An engine error ends the task, and with it the member."""
+        machine = self._machine
+        machine.engine.on_write = self._note_write
         task_status.started()
         while True:
-            await self._wanted.wait()
-            while self._machine.is_behind:
-                await self._write()
-                self._end_step()
-                self._note_written()
+            await self._has_work.wait()
+            with trio.move_on_after(FLUSH_SECONDS):
+                while not (self._waiting or machine.is_behind or machine.engine.weight >= FLUSH_BYTES):
+                    await self._may_be_due.wait()
+            async with self._writing:
+                await self._run_steps(machine.write_behind())
+            self._waiters.unpark_all()
 
-    async def _write(self) -> None:
+    async def _run_steps(self, steps: WriteSteps) -> None:
         resumed = self._clock()
-        for work in self._machine.write_behind():
-            self._end_step()
-            if work is not None:
-                await self._run_blocking(work)
+        for write in steps:
+            self._waiters.unpark_all()
+            if write is None:
+                is_paced = self._machine.is_behind and not self._waiting
+                await trio.sleep(self._clock() - resumed if is_paced else 0)
             else:
-                await trio.sleep(0 if self._is_urgent else self._clock() - resumed)
+                started, put_bytes = self._clock(), self._machine.counts.put_bytes
+                await self._run_blocking(write)
+                self._observe(self._clock() - started)
+                self._written_put_bytes = put_bytes
             resumed = self._clock()

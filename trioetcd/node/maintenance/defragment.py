@@ -1,43 +1,54 @@
-"""Defragmentation: LevelDB's own compaction of the whole engine, in a thread, while requests go on.
+"""Reclaims disk space by deleting obsolete records and rewriting the tables that held them, while requests continue.
 
-Overwritten, deleted and compacted data stays in LevelDB's files until it merges them, which it does by itself when
-there is enough to merge. Defragmentation frees the space now, which is how to recover from an exhausted quota.
+A pass rewrites all data in use, so it starts by itself only when it will free about as much as it writes. That bounds
+both the disk use (twice the data in use) and the write amplification. The Defragment RPC starts a pass immediately.
 
-It runs in pieces and releases the engine lock between them: installing a snapshot from the leader closes the engine,
-which must not happen while a thread works on it.
+A pass works in pieces. That limits the extra disk space it needs, and how long snapshots wait for the engine lock.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import pairwise
 from typing import Final
 
 import trio
 
 from trioetcd.log import Logger
+from trioetcd.node.consensus.write_behind import WriteBehind
+from trioetcd.node.environment import RunBlocking
+from trioetcd.storage.engine import Engine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
-PIECE_BYTES: Final = 128 << 20
-"""The size of a piece: about a second's work."""
+PIECE_BYTES: Final = 128 << 20  # about a second's work
+CHECK_SECONDS: Final = 1.0
+OBSOLETE_BYTES_MIN: Final = 4 << 20
+
+DISK_CHECK_SECONDS: Final = 600.0
+DISK_SLACK_BYTES: Final = 64 << 20
+"""LevelDB's logs and upper levels may hold this much beyond the data."""
 
 
 class Defragmenter:
-    """Compacts the engine. `engine_lock` is held while a thread does so; `running` are under way, or wait for it."""
+    """`running` counts the Defragment requests in progress, and `observe` receives their durations."""
 
     def __init__(
         self,
         *,
         machine: StateMachine,
+        write_behind: WriteBehind,
+        wait_compacted: Callable[[int], Awaitable[None]],
         engine_lock: trio.Lock,
-        run_blocking: Callable[[Callable[[], None]], Awaitable[None]],
+        run_blocking: RunBlocking,
         clock: Callable[[], float],
         observe: Callable[[float], None],
         log: Logger,
     ) -> None:
         self._machine = machine
+        self._write_behind = write_behind
+        self._wait_compacted = wait_compacted
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
         self._clock = clock
@@ -46,25 +57,53 @@ class Defragmenter:
         self.running = 0
 
     async def defragment(self) -> None:
-        """Compact everything; return when it is done. A cancellation waits for the piece under way, and keeps it."""
+        """Reclaim all unused space now. Cancellation takes effect after the current piece."""
         began, before = self._clock(), self._machine.size_bytes()
         self._log.info("defragmenting", size_bytes=before)
         self.running += 1
         try:
-            await self._compact_pieces(before)
+            await self._reclaim()
         finally:
             self.running -= 1
         self._observe(self._clock() - began)
         self._log.info("defragmented", size_bytes_before=before, size_bytes=self._machine.size_bytes())
 
-    async def _compact_pieces(self, size_bytes: int) -> None:
-        for start, end in pieces(self._machine.store.revision, size_bytes):
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Reclaim space whenever enough is unused, until cancelled."""
+        task_status.started()
+        machine, disk_checked = self._machine, trio.current_time()
+        while True:
+            await trio.sleep(CHECK_SECONDS)
+            is_due = machine.store.compaction.obsolete.size_bytes >= max(machine.used_bytes, OBSOLETE_BYTES_MIN)
+            if not is_due and trio.current_time() >= disk_checked + DISK_CHECK_SECONDS:
+                # Deleted data stays in the tables if a crash interrupted a pass, or an open view still needed it.
+                disk_checked = trio.current_time()
+                is_due = machine.size_bytes() > 2 * machine.used_bytes + DISK_SLACK_BYTES
+            if is_due and not self.running:
+                before = machine.size_bytes()
+                await self._reclaim()
+                self._log.info("reclaimed disk space", size_bytes_before=before, size_bytes=machine.size_bytes())
+
+    async def _reclaim(self) -> None:
+        machine = self._machine
+        await self._wait_compacted(machine.store.compact_revision)
+        start, last = 0, machine.store.revision
+        while start <= last:
+            end = piece_end(machine.engine, start, last)
+            while machine.store.compaction.delete_obsolete(end):
+                await self._write_behind.flush()
+            await self._write_behind.flush()
+            # The first and last pieces extend over the keys that are not revisions.
+            bounds = first_record_of(start) if start else None, first_record_of(end) if end <= last else None
             async with self._engine_lock:
-                await self._run_blocking(partial(self._machine.engine.compact, start, end))
+                await self._run_blocking(partial(machine.engine.compact, *bounds))
+            start = end
 
 
-def pieces(revision: int, size_bytes: int) -> list[tuple[bytes | None, bytes | None]]:
-    """Ranges of the engine that follow each other, from its beginning to its end, of about `PIECE_BYTES` each."""
-    count = max(1, min(size_bytes // PIECE_BYTES, revision))
-    bounds = [first_record_of(revision * number // count) for number in range(1, count)]
-    return list(pairwise([None, *bounds, None]))
+def piece_end(engine: Engine, start: int, last: int) -> int:
+    """Return the revision, in (start, last + 1], at which the records from `start` on reach `PIECE_BYTES`."""
+
+    def size_bytes(end: int) -> int:
+        return engine.range_bytes(first_record_of(start), first_record_of(end))
+
+    return start + 1 + bisect_left(range(start + 1, last + 1), PIECE_BYTES, key=size_bytes)

@@ -1,13 +1,14 @@
-"""The quota: how large the database may become, and the alarm that stops writes when it is that large.
+"""The storage quota, and the NOSPACE alarm that stops writes when it is exceeded.
 
-    request --> admit: is there room for it? --> log --> apply, where the alarm alone decides --> note_applied: still?
+    request --> admit: does it fit? --> log --> apply, where only the alarm decides --> note_applied: still within?
 
-Each member measures its own database, so sizes differ between members and must not influence apply. Only the alarm
-does: NOSPACE with the ID of the member that raised it, which goes through the log like any request. It stands until an
-operator disarms it; while there is no room, the next write raises it again.
+The quota charges live data and retained history, not file sizes, so a compaction is enough to make room. Members differ
+in their quotas and in the progress of compaction, so usage must not influence apply. Only the alarm does: it carries
+the ID of the member that raised it, and goes through the log like any request.
 
-The size is that of the engine's files on the disk. Measuring it costs a microsecond a file, so it is done only after a
-sixteenth of the remaining room was written.
+Releases before 0.3.0 charged the compressed size on disk, so their data may far exceed the quota without an alarm. Such
+data gets a credit that brings its usage down to half of the quota. The credit is stored in the engine, travels with
+snapshots, and is dropped once the data is loaded and fits into half of the quota without it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+import msgpack
 import trio
 
 from trioetcd.api import messages as m
@@ -26,22 +28,21 @@ from trioetcd.storage.growth import growth_bytes
 from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.requests import RaftRequest
+from trioetcd.storage.schema import META_QUOTA_CREDIT
 
 QUOTA_BYTES_SUGGESTED_MAX: Final = 8 << 30
 """The quota above which a member warns (etcd's)."""
 
 RETRY_SECONDS: Final = 1.0
-_LOOK_BYTES_MIN: Final = 64 << 10
-_ROOM_SHARE: Final = 16
 
 
 class Quota:
-    """Measures the room that is left, and raises the alarm when there is none.
+    """Tracks the remaining space, and raises the alarm when there is none.
 
     Attributes:
-        limit_bytes: the size that the database may have; None is any.
-        is_tight: whether a request may come that does not fit. While it is False none needs to be asked about.
-        has_raised: whether the alarm that stands was raised for the quota, as far as is known.
+        limit_bytes: the quota including any credit, or None for no limit.
+        is_tight: whether the largest possible request might not fit. While False, `admit` may be skipped.
+        has_raised: whether the active alarm was raised by the quota, as far as is known, and not by an operator.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Quota:
         request_growth_bytes_max: int,
         log: Logger,
     ) -> None:
-        self.limit_bytes = limit_bytes
+        self.limit_bytes = self._configured_bytes = limit_bytes
         self.is_tight = False
         self.has_raised = True  # one that stands at the start
         self._machine = machine
@@ -63,29 +64,47 @@ class Quota:
         self._request_growth_bytes_max = request_growth_bytes_max
         self._log = log
         self._exceeded = Signal()
-        self._room_bytes = 0  # as of the last look, less what was written since
-        self._next_look_room_bytes = 0
-        if limit_bytes is not None:
-            self._look(limit_bytes)
-            if limit_bytes > QUOTA_BYTES_SUGGESTED_MAX:
-                log.warning(
-                    "the quota of the database is above the suggested maximum",
-                    quota_size_bytes=limit_bytes,
-                    suggested_size_bytes_max=QUOTA_BYTES_SUGGESTED_MAX,
-                )
+        self.load()
+        if limit_bytes is not None and limit_bytes > QUOTA_BYTES_SUGGESTED_MAX:
+            log.warning(
+                "the quota of the database is above the suggested maximum",
+                quota_size_bytes=limit_bytes,
+                suggested_size_bytes_max=QUOTA_BYTES_SUGGESTED_MAX,
+            )
 
-    def _look(self, limit_bytes: int) -> None:
-        room = self._room_bytes = limit_bytes - self._machine.size_bytes()
-        self._next_look_room_bytes = room - max(_LOOK_BYTES_MIN, room // _ROOM_SHARE)
-        self.is_tight = self._next_look_room_bytes <= self._request_growth_bytes_max
+    def load(self) -> None:
+        """Determine the credit of a state that was just opened or installed."""
+        engine, configured = self._machine.engine, self._configured_bytes
+        stored = engine.get(META_QUOTA_CREDIT)
+        credit = 0
+        if configured is not None:
+            used = self._machine.used_bytes
+            if stored is None:
+                credit = max(0, used - (configured if self._is_raised else configured // 2))
+            elif used > configured // 2:
+                credit = msgpack.unpackb(stored)
+            self.limit_bytes = configured + credit
+        if stored != msgpack.packb(credit):
+            engine.write([(META_QUOTA_CREDIT, msgpack.packb(credit))])
+        if credit:
+            self._log.warning(
+                "extended the quota for data from a release that charged compressed sizes; raise --quota-backend-bytes",
+                size_in_use_bytes=self._machine.used_bytes,
+                quota_size_bytes=self.limit_bytes,
+            )
+        self.is_tight = self._exceeds(self._request_growth_bytes_max)
+
+    def _exceeds(self, growth: int) -> bool:
+        return self.limit_bytes is not None and self._machine.used_bytes + growth >= self.limit_bytes
+
+    def _is_full(self, growth: int = 0) -> bool:
+        # Right after a restart, usage still includes compacted history.
+        return self._exceeds(growth) and not self._machine.store.compaction.is_recovering
 
     async def admit(self, op: object) -> None:
-        """Refuse a request that does not fit: NO_SPACE, once the alarm is raised. Call it while `is_tight`."""
+        """Raise the alarm, and then NO_SPACE, if a request does not fit."""
         growth = growth_bytes(op)
-        if not growth or self.limit_bytes is None or growth < self._room_bytes:
-            return
-        self._look(self.limit_bytes)
-        if growth < self._room_bytes:
+        if not growth or not self._is_full(growth):
             return
         await self._raise_alarm()
         raise ApiError.of(ErrorKind.NO_SPACE)
@@ -95,15 +114,10 @@ class Quota:
         if self._machine.alarms.no_space and growth_bytes(op):
             raise ApiError.of(ErrorKind.NO_SPACE)
 
-    def note_applied(self, run: Sequence[Committed], size_bytes: int) -> None:
-        """Entries of that size were applied; if there is no room any more for what they wrote, the alarm is raised."""
-        if self.limit_bytes is None:
-            return
-        self._room_bytes -= size_bytes
-        if self._room_bytes > self._next_look_room_bytes:
-            return
-        self._look(self.limit_bytes)
-        if self._room_bytes <= 0 and not self._is_raised and any(map(_grows, run)):
+    def note_applied(self, run: Sequence[Committed]) -> None:
+        """Schedule the alarm if these entries added data and the quota is now exceeded."""
+        self.is_tight = self._exceeds(self._request_growth_bytes_max)
+        if self.is_tight and self._is_full() and not self._is_raised and any(map(_grows, run)):
             self._exceeded.set()
 
     @property
@@ -134,13 +148,6 @@ class Quota:
             await self._exceeded.wait()
             while self._is_full() and not await self._raise_alarm():  # noqa: ASYNC110 # it tries again, it waits for nothing
                 await trio.sleep(RETRY_SECONDS)
-
-    def _is_full(self) -> bool:
-        """True if there is no room now: between two attempts somebody may have made some."""
-        if self.limit_bytes is None:
-            return False
-        self._look(self.limit_bytes)
-        return self._room_bytes <= 0
 
 
 def _grows(entry: Committed) -> bool:

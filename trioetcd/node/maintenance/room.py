@@ -1,6 +1,6 @@
-"""Watches how full the database is: tells the operator in time, and ends the alarm once there is room again.
+"""Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
 
-One that an operator has raised to stop writes stands.
+An alarm that an operator raised to stop writes is left alone.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _LARGEST: Final = 3
 
 
 class RoomWatch:
-    """Looks at the size of the database every few seconds. Every member watches its own."""
+    """Checks this member's quota usage every few seconds."""
 
     def __init__(
         self,
@@ -38,7 +38,6 @@ class RoomWatch:
         member_id: int,
         proposals: Proposals,
         quota: Quota,
-        limit_bytes: int,
         ends_alarm: bool,
         check_known: Callable[[type], Awaitable[None]],
         log: Logger,
@@ -47,7 +46,6 @@ class RoomWatch:
         self._member_id = member_id
         self._proposals = proposals
         self._quota = quota
-        self._limit_bytes = limit_bytes
         self._ends_alarm = ends_alarm
         self._check_known = check_known
         self._log = log
@@ -58,7 +56,9 @@ class RoomWatch:
         task_status.started()
         while True:
             await trio.sleep(INTERVAL_SECONDS)
-            percent = 100 * self._machine.size_bytes() // self._limit_bytes
+            if self._quota.limit_bytes is None or self._machine.store.compaction.is_recovering:
+                continue
+            percent = 100 * self._machine.used_bytes // self._quota.limit_bytes
             await self._warn(percent)
             if not self._is_raised:
                 self._quota.has_raised = False
@@ -75,8 +75,8 @@ class RoomWatch:
             largest = await run_slices(estimate_usage(self._machine.store, _LARGEST))
             self._log.warning(
                 f"the database has reached {reached} % of its quota",
-                size_bytes=self._machine.size_bytes(),
-                quota_size_bytes=self._limit_bytes,
+                size_bytes=self._machine.used_bytes,
+                quota_size_bytes=self._quota.limit_bytes,
                 largest=[f"{one.prefix.decode(errors='backslashreplace')}* {one.size_bytes}" for one in largest],
             )
         self._warned_percent = reached

@@ -90,7 +90,7 @@ class MemberMeasures:
             leases_revoked=leases.revoked,
             leases_expired=leases.expired,
             size_bytes=size_bytes,
-            size_in_use_bytes=size_bytes,
+            size_in_use_bytes=min(self._parts.machine.used_bytes, size_bytes),
             defragmentations=min(self._parts.defragmenter.running, 1),
         )
 

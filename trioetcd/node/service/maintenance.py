@@ -73,7 +73,7 @@ class MaintenanceService:
             raftTerm=self._leadership.term,
             raftAppliedIndex=self._machine.applied.index,
             errors=self._errors(),
-            dbSizeInUse=size_bytes,
+            dbSizeInUse=min(self._machine.used_bytes, size_bytes),
             isLearner=self._membership.is_learner,
             storageVersion=self._storage_version(),
             dbSizeQuota=self._quota.limit_bytes or 0,
@@ -125,7 +125,8 @@ class MaintenanceService:
         from trioetcd.node.maintenance.snapshot_stream import snapshot_blobs  # noqa: PLC0415 # no start waits for it
 
         await wait_written(self._machine)
-        with self._machine.engine.view() as view:
+        _, view = self._machine.view()
+        with view:
             try:
                 async with aclosing(snapshot_blobs(view, self._storage_version())) as blobs:
                     async for blob in blobs:

@@ -48,9 +48,11 @@ class Purge:
             await self._run_blocking(partial(self._wal.remove, names))
             self._note("write-ahead log", names, self._max_wals)
         if self._max_snapshots > 0:
-            names = self._snapshots.purge(self._max_snapshots, newest=self._wal.marker)
-            if names:
-                self._note("snapshot", names, self._max_snapshots)
+            removed: list[str] = []
+            newest = self._wal.marker
+            await self._run_blocking(lambda: removed.extend(self._snapshots.purge(self._max_snapshots, newest=newest)))
+            if removed:
+                self._note("snapshot", removed, self._max_snapshots)
 
     def _note(self, kind: str, removed: Sequence[str], kept_at_most: int) -> None:
         self._log.info("purged old files", kind=kind, removed=removed, kept_at_most=kept_at_most)

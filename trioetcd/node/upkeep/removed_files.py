@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
+from trioetcd.node.consensus.write_behind import WriteBehind
+from trioetcd.node.environment import RunBlocking
 from trioetcd.storage.machine import StateMachine
 
 INTERVAL_SECONDS: Final = 1.0
@@ -15,14 +16,23 @@ INTERVAL_SECONDS: Final = 1.0
 class RemovedFiles:
     """Closes the engine's descriptors of removed files, every second."""
 
-    def __init__(self, *, machine: StateMachine, run_blocking: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        write_behind: WriteBehind,
+        run_blocking: RunBlocking,
+    ) -> None:
         self._machine = machine
+        self._write_behind = write_behind
         self._run_blocking = run_blocking
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look every second until cancelled."""
+        """Check every second until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(INTERVAL_SECONDS)
-            if (close := self._machine.engine.release_removed()) is not None:
+            async with self._write_behind.paused():
+                close = self._machine.engine.release_removed()
+            if close is not None:
                 await self._run_blocking(close)

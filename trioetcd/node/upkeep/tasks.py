@@ -41,6 +41,7 @@ def upkeep_tasks(
         parts.task_times.run,
         parts.gone_leader.run,
         parts.compactor.run,
+        parts.defragmenter.run,
         parts.leaderless.run,
         parts.quota.run,
         WatchResync(machine=machine).run,
@@ -55,7 +56,7 @@ def upkeep_tasks(
             run_blocking=run_blocking,
             log=log,
         ).run,
-        RemovedFiles(machine=machine, run_blocking=run_blocking).run,
+        RemovedFiles(machine=machine, write_behind=parts.write_behind, run_blocking=run_blocking).run,
     ]
     if config.quota_bytes is not None:
         runs.append(
@@ -64,7 +65,6 @@ def upkeep_tasks(
                 member_id=recovered.member_id,
                 proposals=proposals,
                 quota=parts.quota,
-                limit_bytes=config.quota_bytes,
                 ends_alarm=config.quota_alarm_auto_disarm,
                 check_known=parts.known_requests.check,
                 log=log,

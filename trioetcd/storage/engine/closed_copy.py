@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -24,23 +24,25 @@ _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
 @contextmanager
 def open_copy(path: Path) -> Iterator[LevelEngine]:
     """Open a copy of the database at `path`, which nobody has open, during the block. Raises as `LevelEngine.open`."""
+    try:
+        with closing(copy_and_open(path)) as engine:
+            yield engine
+    finally:
+        remove_engine(path.with_name(COPY_NAME))
+
+
+def copy_and_open(path: Path) -> LevelEngine:
+    """Copy a closed database to `COPY_NAME` in the same directory and open the copy, which the caller removes."""
     copy = path.with_name(COPY_NAME)
     shutil.rmtree(copy, ignore_errors=True)
     copy.mkdir(mode=0o700)
+    for file in path.iterdir():
+        if file.is_file() and file.name not in _NOT_COPIED:
+            _copy(file, copy / file.name)
     try:
-        for file in path.iterdir():
-            if file.is_file() and file.name not in _NOT_COPIED:
-                _copy(file, copy / file.name)
-        try:
-            engine = LevelEngine.open(copy, create=False)
-        except EngineDamage as damage:
-            raise EngineDamage(path, damage.reason) from damage
-        try:
-            yield engine
-        finally:
-            engine.close()
-    finally:
-        remove_engine(copy)
+        return LevelEngine.open(copy, create=False)
+    except EngineDamage as damage:
+        raise EngineDamage(path, damage.reason) from damage
 
 
 def _copy(file: Path, target: Path) -> None:

@@ -4,6 +4,7 @@
     db.snap-INDEX      a received engine, whole and verified, not yet in use (INDEX as 16 hex digits)
     db.snap-INDEX.N    one that is being received, the Nth since the start: several may arrive at once, when the leader
                        changes or repeats a snapshot that it believes lost
+    db.snap-copy       a hard-linked copy of a received engine, which serves reads during the swap
     db.old             the former engine, during the swap
 
 A swap is two renames, and a crash may come between any two steps. `swap_in` may be repeated until it succeeds, and a
@@ -18,10 +19,12 @@ from __future__ import annotations
 
 import errno
 import shutil
+from itertools import count
 from pathlib import Path
 from typing import Final, Protocol
 
 from trioetcd.log import Logger
+from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
 from trioetcd.storage.engine.leveldb import CURRENT, LevelEngine, empty_engine, remove_engine
 from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
 from trioetcd.storage.engine.leveldb_log import LevelDamage
@@ -46,7 +49,7 @@ class Receiver(Protocol):
 
 
 class EngineFolder(Protocol):
-    """The place of a member's engine."""
+    """The directory of a member's engine. Its methods, and those of its receivers, block on the disk."""
 
     def open(self, *, create: bool) -> Engine:
         """Open the engine in use; with `create`, make an empty one where there is none."""
@@ -61,8 +64,11 @@ class EngineFolder(Protocol):
         ...
 
     def open_received(self, index: int) -> Engine:
-        """Open such an engine where it is, to be read; it must be closed before `swap_in`."""
+        """Open a copy of such an engine for reading. It may stay open during `swap_in`."""
         ...
+
+    def discard_copy(self) -> None:
+        """Remove the copy that `open_received` made, which must be closed."""
 
     def swap_in(self, index: int) -> None:
         """Put it in the place of the one in use, which must be closed; those before it are passed."""
@@ -83,7 +89,7 @@ class LevelEngineFolder:
         self._log = log
         self._current = directory / "db"
         self._old = directory / "db.old"
-        self._receivers = 0  # since the start
+        self._receivers = count(1)  # `next` is atomic, and receivers start in threads
 
     def open(self, *, create: bool) -> Engine:
         """Open the engine in use; raises `EngineDamage` for what cannot be trusted, and for one that is not there."""
@@ -100,8 +106,7 @@ class LevelEngineFolder:
     def receive(self, index: int) -> Receiver:
         """Start an engine aside, in a place of its own."""
         path = self._received(index)
-        self._receivers += 1
-        part = path.with_name(f"{path.name}.{self._receivers}")
+        part = path.with_name(f"{path.name}.{next(self._receivers)}")
         remove_engine(part)
         return _KeptWhenWhole(part=part, path=path, filesystem=self._filesystem)
 
@@ -110,8 +115,10 @@ class LevelEngineFolder:
         return (self._received(index) / CURRENT).exists()
 
     def open_received(self, index: int) -> Engine:
-        """Open a received engine where it is."""
-        return LevelEngine.open(self._received(index), create=False)
+        return copy_and_open(self._received(index))
+
+    def discard_copy(self) -> None:
+        remove_engine(self._directory / COPY_NAME)
 
     def swap_in(self, index: int) -> None:
         """Put the received engine in place; may be repeated after a crash at any step."""

@@ -7,10 +7,22 @@ checksums are verified on every read, and a database is created only where the c
 A batch is not durable when `write` returns: the raft log is the redo log, and the engine may lose its newest batches in
 a crash as long as it loses them from the end. `leveldb_check.py` verifies that at `open`. `write(..., sync=True)` makes
 this batch and all before it durable.
+
+Tables are not compressed. Snappy more than doubles the CPU cost of a write and triples that of a read, and uncompressed
+blocks are read straight from the mapped file. Compressed tables from earlier releases remain readable.
+
+What blocks, with plyvel and LevelDB 1.22:
+
+- A write waits while merges are behind, but holds neither the GIL nor LevelDB's mutex meanwhile.
+- Reads take the mutex briefly. LevelDB holds it to create and delete files, but never across an fsync.
+- Each `put` into a batch releases the GIL, so a thread would queue for the GIL once per key. Batches are therefore
+  built on the event loop, and only written in a thread.
+- `close` holds the GIL while it waits for a running merge, so a thread does not help. Call `settle` first.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from collections import deque
@@ -20,27 +32,24 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from trioetcd.config import how_to_replace
+from trioetcd.storage.engine.binding import plyvel, require_leveldb
 from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, prepare_open
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
 from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch
 from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
 
-try:
-    import plyvel
-except ImportError:  # From Python 3.13 on the fork has the wheels; the interface is the same.
-    import plyvel_next as plyvel
-
 # With the default 4 MiB, one batch in a hundred waits 1 ms and more; and what is no more in the buffer takes 2.5 us
 # longer to read, as its block is verified each time. With 64 MiB syncs of the raft log wait behind each new table: the
 # p99 of puts of 64 KiB is 69 ms instead of 37.
 WRITE_BUFFER_BYTES: Final = 16 << 20
-_KEPT_BATCH_BYTES_MAX: Final = 4 << 20
-_CACHE_BYTES: Final = 64 << 20
-_TABLE_BYTES: Final = 8 << 20  # fewer, larger files than the default of 2 MiB
+_CACHE_BYTES: Final = 8 << 20  # only compressed blocks are cached
+# A merge starts a new table where its output would overlap ten tables of the level below. That cut separates metadata
+# from revisions (see `schema.POSITION`), so ten tables must be well below the 100 MB of level 2.
+_TABLE_BYTES: Final = 4 << 20
 _DATA_SUFFIXES: Final = frozenset([".log", ".ldb", ".sst"])
 _BLOOM_BITS: Final = 10  # 1 % false positives
-MAX_OPEN_FILES: Final = 128
+MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
 BLOCK_BYTES: Final = 4096  # what file systems give to files
 CURRENT: Final = "CURRENT"
 """The file that names the manifest; without it there is no database."""
@@ -81,7 +90,6 @@ class LevelEngine:
         self._path = path
         self._database = database
         self._failure: EngineDamage | None = None
-        self._batch = database.write_batch()  # for every write: a new one costs a lone put 1,500 instructions
         self._files = LiveFiles(path)
         self.cuts = cuts
 
@@ -93,7 +101,6 @@ class LevelEngine:
         create: bool,
         max_open_files: int = MAX_OPEN_FILES,
         write_buffer_bytes: int | None = None,
-        compresses: bool = True,
     ) -> LevelEngine:
         """Open the database in the directory `path`; with `create`, one that is not there is made.
 
@@ -101,9 +108,9 @@ class LevelEngine:
         database that is there is opened, for the caller to see whether it holds anything. `EngineDamage` for what
         cannot be trusted, its `EngineMissing` for what was lost. The directory's names are durable on return.
 
-        The next call writes again what is left in the write buffer: 8 ms for each MiB. Tables that are written without
-        compression keep their form until LevelDB merges them with others.
+        The next call writes again what is left in the write buffer: 8 ms for each MiB.
         """
+        require_leveldb()
         is_new = create and _prepare_new(path)
         cuts = [] if is_new else _prepare_existing(path)
         database = _open_database(
@@ -111,7 +118,6 @@ class LevelEngine:
             create=is_new,
             max_open_files=max_open_files,
             write_buffer_bytes=write_buffer_bytes or WRITE_BUFFER_BYTES,
-            compresses=compresses,
         )
         engine = cls(path=path, database=database, cuts=cuts)
         restrict_modes(path)
@@ -139,8 +145,7 @@ class LevelEngine:
         if self._failure is not None:
             raise self._failure
         try:
-            changes = self._database.write_batch(sync=True) if sync else self._batch
-            changes.clear()
+            changes = self._database.write_batch(sync=sync)
             put = changes.put
             for key, value in batch:
                 if value is None:
@@ -154,10 +159,7 @@ class LevelEngine:
                 note_synced(self._path, end_of_logs(self._path))
         except (plyvel.Error, OSError) as error:
             raise self._fail(error) from error
-        size_bytes = changes.approximate_size()
-        if size_bytes > _KEPT_BATCH_BYTES_MAX:  # `clear` gives no memory back
-            self._batch = self._database.write_batch()
-        self._files.note_written(size_bytes)
+        self._files.note_written(changes.approximate_size())
 
     def barrier(self) -> Callable[[], None]:
         """See `Engine`. A failure is final, as that of a synced write."""
@@ -181,11 +183,9 @@ class LevelEngine:
             raise self._failure
         try:
             changes.write()
-            # LevelDB's buffer is full now. The next write would wait for the one before to be a table: let that be this
-            # one, which deletes nothing.
-            self._database.delete(self._unused_key(b""))
         except plyvel.Error as error:
             raise self._fail(error) from error
+        self._files.note_written(changes.approximate_size())
 
     def _fail(self, error: Exception) -> EngineDamage:
         self._failure = EngineDamage(self._path, _text_of(error))
@@ -201,7 +201,7 @@ class LevelEngine:
     def size_bytes(self) -> int:
         """See `Engine`: the blocks that its files fill; takes about 1 microsecond a file."""
         blocks = 0
-        for file in self._path.iterdir():
+        for file in list(os.scandir(self._path)):
             with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
                 blocks += -(-file.stat().st_size // BLOCK_BYTES)
         return blocks * BLOCK_BYTES
@@ -301,6 +301,9 @@ class LevelBatch:
 
     def write(self) -> None:
         """See `LargeBatch`."""
+        if len(self._pieces) == 1:
+            self._write(self._pieces.pop())
+            return
         whole = self._new_batch()
         # This reserves the memory. plyvel lets other threads run during a `put`, but not during an `append`.
         whole.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
@@ -396,7 +399,7 @@ def _prepare_new(path: Path) -> bool:
     return True
 
 
-def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffer_bytes: int, compresses: bool) -> Any:
+def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffer_bytes: int) -> Any:
     try:
         return plyvel.DB(
             str(path),
@@ -408,7 +411,7 @@ def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffe
             max_open_files=max_open_files,
             lru_cache_size=_CACHE_BYTES,
             bloom_filter_bits=_BLOOM_BITS,
-            compression="snappy" if compresses else None,
+            compression=None,
         )
     except plyvel.Error as error:
         raise EngineDamage(path, _text_of(error)) from error

@@ -20,13 +20,14 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from operator import ge
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from trioetcd.storage.engine.leveldb import LevelEngine, remove_engine, restrict_modes
+from trioetcd.storage.engine.leveldb import EngineDamage, LevelEngine, remove_engine, restrict_modes
 from trioetcd.storage.engine.protocol import Reader
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.wal.record import crc32c, pack
@@ -40,11 +41,7 @@ SLICE_BYTES_MAX: Final = 64 << 20
 """A slice holds one pair at least, however large; none is larger than this."""
 
 _WRITE_BUFFER_BYTES: Final = 4 << 20
-"""Of a received engine, which is opened at once, while a follower has to answer its leader: that takes 40 ms."""
-
-PLAIN_BYTES_MAX: Final = 32 << 20
-"""The first so many bytes are written without compression, which takes half of the time of a small engine. It is kept
-for the rest: a quota looks at the size on disk."""
+"""Keys arrive in order, so each full buffer becomes a table that is never merged. This is the usual table size."""
 
 
 class TransferDamage(Exception):
@@ -172,24 +169,13 @@ class EngineReceiver:
             raise FileExistsError(f"an engine is to be received at {path}, where there is something already: remove it")
         self._path = path
         self._reader = TransferReader()
-        self._engine = self._open(create=True, compresses=False)
-        self._plain_bytes = 0
-
-    def _open(self, *, create: bool, compresses: bool) -> LevelEngine:
-        return LevelEngine.open(
-            self._path, create=create, write_buffer_bytes=_WRITE_BUFFER_BYTES, compresses=compresses
-        )
+        self._engine = LevelEngine.open(path, create=True, write_buffer_bytes=_WRITE_BUFFER_BYTES)
+        self._is_open = True
 
     def feed(self, data: bytes) -> None:
         """Take the next bytes; writes at most what they complete. `TransferDamage`, or `EngineDamage` of the disk."""
         for pairs in self._reader.feed(data):
             self._engine.write(pairs)
-        if self._plain_bytes <= PLAIN_BYTES_MAX:
-            self._plain_bytes += len(data)
-            if self._plain_bytes > PLAIN_BYTES_MAX:
-                self._engine.flush()
-                self._engine.close()
-                self._engine = self._open(create=False, compresses=True)
         close = self._engine.release_removed()  # nothing else does this for an engine that is not in use
         if close is not None:
             close()
@@ -197,17 +183,24 @@ class EngineReceiver:
     def finish(self) -> TransferTotal:
         """Verify that all has come; the engine is closed and durable on return. `TransferDamage` if not."""
         total = self._reader.finish()
-        self._engine.flush()  # 25 ms for 4 MiB, where the log would be read for 80 by who opens it
+        self._engine.settle()
         self._engine.write([], sync=True)
-        self._engine.close()
+        self._close()
         restrict_modes(self._path)
         OsFileSystem().sync_directory(self._path)
         return total
 
     def abort(self) -> None:
         """Remove everything; may be called at any time before `finish` has returned, and after it failed."""
-        self._engine.close()
+        if self._is_open:
+            with suppress(EngineDamage):  # A failed engine has no background work, and is about to be removed.
+                self._engine.settle()
+            self._close()
         remove_engine(self._path)
+
+    def _close(self) -> None:
+        self._is_open = False
+        self._engine.close()
 
 
 def _slices(source: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:

@@ -24,6 +24,7 @@ from trioetcd.storage.schema import (
     AUTH_CONFIG,
     AUTH_ROLE_PREFIX,
     AUTH_USER_PREFIX,
+    FORMER_POSITION,
     LEASE_PREFIX,
     META_COMPACT_FINISHED,
     META_COMPACT_SCHEDULED,
@@ -143,7 +144,7 @@ def _few(pairs: Pairs) -> Iterator[tuple[bytes, bytes, bytes]]:
             yield b"auth", b"authRevision", _NUMBER.pack(auth_revision)
         elif key in _COMPACTIONS:
             yield b"meta", _COMPACTIONS[key], RECORD_KEY.pack(int.from_bytes(raw, "big", signed=True), b"_", 0)
-        elif key == POSITION:
+        elif key in (POSITION, FORMER_POSITION):
             unpacker = msgpack.Unpacker()
             unpacker.feed(raw)
             index, term = unpacker.unpack()

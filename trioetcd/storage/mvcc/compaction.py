@@ -1,10 +1,12 @@
-"""Compaction: giving up history, at once for readers and slice by slice on disk.
+"""Compaction: discarding the history before a revision, in three stages.
 
-The entry of a compaction moves `revision`, in the same engine batch as itself; from then on reads before it are
-refused. What nobody can read any more is removed in slices by `step`, which every member calls at its own pace, and
-which waits for those who still read it: `kept_revision` follows `revision` when it begins. The last slice writes a
-marker; a restart between the two markers begins the removal anew, and since what is removed is a
-function of index and revision alone, doing it twice is as good as once.
+1. Applying the request advances `revision`. From then on, reads of earlier revisions are refused.
+2. `step` drops the unreachable revisions from the index, in slices and at each member's own pace. Their records become
+   obsolete: the quota no longer charges them and snapshots omit them.
+3. `delete_obsolete` removes the records from the engine, usually many compactions later (see `obsolete.py`).
+
+A restart rebuilds the index from all stored records, including obsolete ones, so it repeats stage 2. The result depends
+only on the index and the revision.
 """
 
 from __future__ import annotations
@@ -17,95 +19,127 @@ from typing import Final
 from trioetcd.storage.engine import Engine
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.index import KeyIndex
-from trioetcd.storage.mvcc.revision import record_key
+from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
+from trioetcd.storage.mvcc.revision import main_of, record_key
 from trioetcd.storage.schema import META_COMPACT_FINISHED, META_COMPACT_SCHEDULED
 from trioetcd.storage.writes import PendingWrites
 
 NEVER: Final = -1
-_REMOVALS_A_STEP: Final = 500  # about 1 ms
+_STEP_RECORDS: Final = 500  # 2 to 3 ms
+_STEP_BYTES: Final = 1 << 20
+_DELETIONS_PER_WRITE: Final = 2000
+HELD_STEPS_MAX: Final = 30_000
+"""How long readers may delay a compaction: about a minute. A client that stops reading would hold it forever."""
 
 
 class Compaction:
-    """The compact revision, and the progress of removing what is older."""
+    """The compact revision, and the progress of discarding older history."""
 
     def __init__(self, *, engine: Engine, writes: PendingWrites, counts: OpCounts) -> None:
         self._engine = engine
         self._counts = counts
         self._writes = writes
-        self.revision = _load(engine, META_COMPACT_SCHEDULED)
-        self.kept_revision = self.revision
-        """From here on history is whole: nothing that was there at this revision or later is removed yet."""
-        self.finished_revision = _load(engine, META_COMPACT_FINISHED)  # <= kept_revision
+        self.revision = self._opened_revision = _load(engine, META_COMPACT_SCHEDULED)
+        self.kept_revision = NEVER
+        """The index is still complete from this revision on."""
+        self.finished_revision = NEVER  # <= kept_revision <= revision
         self.is_awaited: Callable[[], bool] = _nobody_reads
-        """Tells if somebody needs the history from `kept_revision` on for a moment longer."""
-        self._index = KeyIndex()
-        self._remaining: Iterator[bytes] = iter(())  # keys to look at
-        self._unremoved: deque[int] = deque()  # revisions that are out of the index, and still in the engine
-        self._holders = 0
+        """Returns True while a watcher still needs the history from `kept_revision` on."""
         self.is_paused = False
-        """True while a thread may write to the engine, for which another write would have to wait."""
+        """True while a large deletion is unfinished, and the index and the engine lack its tombstones."""
+        self.obsolete = ObsoleteRecords()
+        self.dropped_bytes = 0
+        """The total size of the records that became obsolete since the engine was opened."""
+        self._index = KeyIndex()
+        self._remaining: Iterator[bytes] = iter(())  # keys that the current pass has yet to visit
+        self._dropped: deque[int] = deque()  # revisions that have left the index and are not yet in `obsolete`
+        self._holds: list[int] = []  # the compact revision at the start of each `held` block
+        self._held_steps = 0
 
     @property
     def is_pending(self) -> bool:
-        """True if something may still have to be removed."""
+        """True if `step` has work to do."""
         return self.finished_revision < self.revision
+
+    @property
+    def is_recovering(self) -> bool:
+        """True until the records that were already obsolete when the engine was opened have been found again."""
+        return self.finished_revision < self._opened_revision
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Remove nothing while in the block: a reader walks the index in slices, as of a revision."""
-        self._holders += 1
+        """Keep every revision that is readable now in the index during the block, for up to `HELD_STEPS_MAX`.
+
+        The hold has expired once `kept_revision` is above the compact revision at the start of the block.
+        """
+        revision = self.revision
+        self._holds.append(revision)
         try:
             yield
         finally:
-            self._holders -= 1
+            self._holds.remove(revision)
 
     def schedule(self, revision: int, index: KeyIndex) -> None:
-        """Move the beginning of history for readers; the next `step` that may begins to remove what is before it."""
+        """Advance the compact revision, in the same engine batch as the entry that requests it."""
         self.revision = revision
         self._writes.put(META_COMPACT_SCHEDULED, _dump(revision))
         self._index = index
 
     def resume(self, index: KeyIndex) -> None:
-        """After a start: go on with what a crash interrupted."""
+        """Repeat the last compaction on an index that was just rebuilt."""
         self._index = index
         if self.is_pending:
-            self._begin()
+            self._begin(self.revision)
 
-    def _begin(self) -> None:
-        """Begin to remove; a removal under way goes on to the new revision."""
-        self.kept_revision = self.revision
+    def _begin(self, revision: int) -> None:
+        self.kept_revision, self._held_steps = revision, 0
         self._remaining = self._index.compactable()
 
-    def step(self, removals_max: int = _REMOVALS_A_STEP) -> bool:
-        """Look at so many keys and remove so many revisions at most, in one engine write; return whether more remains.
-
-        Not to be called between a change and its `flush`.
-        """
-        if not self.is_pending:
-            return False
-        if self._holders or self.is_paused:
-            return True
-        if self.kept_revision < self.revision:
-            if self.is_awaited():
+    def step(self, records_max: int = _STEP_RECORDS) -> bool:
+        """Visit and drop at most `records_max` keys and revisions, between two batches. Return whether work remains."""
+        if not self.is_pending or self.is_paused:
+            return self.is_pending
+        if self.finished_revision == self.kept_revision:
+            self._held_steps += 1
+            holds = self._holds if self._held_steps <= HELD_STEPS_MAX else ()
+            revision = min((held for held in holds if held >= self.kept_revision), default=self.revision)
+            if revision <= self.kept_revision or self.is_awaited():
                 return True
-            self._begin()
-        unremoved, is_at_end = self._unremoved, False
-        for _ in range(removals_max):
-            if len(unremoved) >= removals_max:
-                break
-            key = next(self._remaining, None)
-            if key is None:
-                is_at_end = True
-                break
-            unremoved.extend(self._index.compact(key, self.kept_revision))
-        removed = [record_key(unremoved.popleft()) for _ in range(min(removals_max, len(unremoved)))]
-        batch: list[tuple[bytes, bytes | None]] = [(key, None) for key in removed]
-        if is_at_end:
-            self.finished_revision = self.kept_revision
-            batch.append((META_COMPACT_FINISHED, _dump(self.kept_revision)))
-        self._engine.write(batch)
-        self._counts.compacted_keys += len(removed)
+            self._begin(revision)
+        bytes_end = self.dropped_bytes + _STEP_BYTES
+        for _ in range(records_max):
+            if not self._dropped:
+                key = next(self._remaining, None)
+                if key is None:
+                    self.finished_revision = self.kept_revision
+                    self._engine.write([(META_COMPACT_FINISHED, _dump(self.kept_revision))])
+                    break
+                self._dropped.extend(self._index.compact(key, self.kept_revision))
+            if self._dropped:
+                self._mark_obsolete(self._dropped.popleft())
+                if self.dropped_bytes >= bytes_end:
+                    break
         return self.is_pending
+
+    def _mark_obsolete(self, rev: int) -> None:
+        record = self._engine.get(record_key(rev))
+        if record is None:
+            raise LookupError(f"revision {main_of(rev)} is missing from the database; replace this member")
+        self.obsolete.add(rev, len(record))
+        self.dropped_bytes += len(record)
+        self._counts.compacted_keys += 1
+
+    def delete_obsolete(self, before: int, records_max: int = _DELETIONS_PER_WRITE) -> bool:
+        """Delete the oldest obsolete records in one write. Return False if none was left below revision `before`."""
+        revs = self.obsolete.take(before, records_max)
+        if revs:
+            self._engine.write([(record_key(rev), None) for rev in revs])
+        return bool(revs)
+
+    def finish(self) -> None:
+        """Run all remaining stages without pausing. For offline tools, which have no concurrent readers."""
+        while self.step() or self.delete_obsolete(self.revision):
+            pass
 
 
 def _nobody_reads() -> bool:

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.deletion import PendingDeletion
@@ -320,10 +320,6 @@ class WatchHub:
             stream.push(WatchDelivery(INVALID_ID, self._store.revision))
 
     # -- another store
-
-    def seal(self, sealed: Any) -> None:
-        """Read the past no more: that raises, as whatever is asked of `sealed` does."""
-        self._store = sealed
 
     def rebind(self, store: Versions) -> None:
         """Go on with a store installed from a snapshot, which is not older than the one before.

@@ -1,0 +1,76 @@
+"""Compacted records may linger in the engine without affecting the state, its size in use, or its snapshots."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.storage.applying import do
+from trioetcd.api import messages as m
+from trioetcd.storage.engine import MemoryEngine, Reader
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.compaction import HELD_STEPS_MAX
+
+
+def records(reader: Reader) -> list[tuple[bytes, bytes]]:
+    return list(reader.range(b"r", b"s"))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_lazy_deletion_with_restarts_matches_immediate_deletion(seed: int) -> None:
+    random, engine = Random(seed), MemoryEngine()
+    lazy, eager = StateMachine.open(engine=engine), StateMachine.open(engine=MemoryEngine())
+    views = []
+    for _ in range(40):
+        for _ in range(random.randrange(1, 8)):
+            key = b"%d" % random.randrange(6)
+            put = m.PutRequest(key=key, value=bytes(random.randrange(99)))
+            op = random.choice([put, put, m.DeleteRangeRequest(key=key), m.DeleteRangeRequest(key=key, range_end=b"9")])
+            do(lazy, op)
+            do(eager, op)
+        skipped, kept = random.choice([0, 700]), random.randrange(3)
+        for machine in (lazy, eager):
+            if skipped:  # spreads each key's history over several buckets
+                machine.store.skip_revisions(skipped)
+            do(machine, m.CompactionRequest(revision=machine.store.revision - kept))
+        eager.store.compaction.finish()
+        lazy.store.compaction.step(random.randrange(1, 9))
+        lazy.store.compaction.delete_obsolete(random.randrange(lazy.store.revision), random.randrange(1, 6))
+        if random.random() < 0.4:
+            lazy = StateMachine.open(engine=engine)
+        assert lazy.digest() == eager.digest()
+        while lazy.store.compaction.step():
+            pass
+        assert lazy.used_bytes == sum(len(record) for _, record in records(eager.engine))
+        views.append((lazy.view()[1], records(eager.engine)))
+    assert len(records(engine)) > len(records(eager.engine))
+    lazy.store.compaction.finish()
+    assert records(engine) == records(eager.engine)
+    assert lazy.store.compaction.obsolete.size_bytes == 0
+    for view, expected in views:
+        assert records(view) == expected
+
+
+def test_a_reader_only_holds_back_compactions_that_came_after_it() -> None:
+    machine = StateMachine.open(engine=MemoryEngine())
+    compaction = machine.store.compaction
+    do(machine, *[m.PutRequest(key=b"k")] * 9, m.CompactionRequest(revision=5))
+    with compaction.held():
+        do(machine, m.CompactionRequest(revision=8))
+        assert all(compaction.step() for _ in range(5))
+        assert compaction.finished_revision == 5
+        assert machine.store.index.at(b"k", 5)
+    assert not compaction.step()
+    assert not machine.store.index.at(b"k", 5)
+
+
+def test_a_stuck_reader_delays_compaction_once_and_for_a_limited_time() -> None:
+    machine = StateMachine.open(engine=MemoryEngine())
+    compaction = machine.store.compaction
+    with compaction.held():
+        do(machine, *[m.PutRequest(key=b"k")] * 9, m.CompactionRequest(revision=5))
+        assert all(compaction.step() for _ in range(HELD_STEPS_MAX))
+        assert not compaction.step()
+        do(machine, m.CompactionRequest(revision=8))
+        assert not compaction.step()
