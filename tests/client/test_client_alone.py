@@ -1,4 +1,4 @@
-"""The client can be had without the server's packages: it imports what docs/CLIENT.md names, and nothing else."""
+"""The client can be had without the server's packages: it imports what docs/INSTALLATION.md names, and nothing else."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-PAGE = Path(__file__).parents[2] / "docs/CLIENT.md"
+PAGE = Path(__file__).parents[2] / "docs/INSTALLATION.md"
 OF_TRIO = {"attr", "attrs", "idna", "outcome", "sniffio", "sortedcontainers"}
 PROGRAM = """
 import sys

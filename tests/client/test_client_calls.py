@@ -146,7 +146,11 @@ async def test_a_read_goes_on_elsewhere_when_its_connection_breaks_and_a_write_d
             await client.put("k", "v")
         assert members == ["one"]
         assert (await client.get("k")).count == 1
-        assert members == ["one", "one", "two"]
+        assert members == ["one", "two"], "the next call starts at another endpoint"
+    members.clear()
+    async with cluster_of(handle) as (client, _):
+        assert (await client.get("k")).count == 1
+        assert members == ["one", "two"]
 
 
 async def test_a_read_goes_on_elsewhere_when_a_member_has_no_leader_and_a_write_does_not() -> None:

@@ -32,7 +32,7 @@ async def test_a_cancelled_call_closes_its_connection(autojump_clock: trio.testi
     async with cluster_of(handle) as (client, cluster):
         with pytest.raises(trio.TooSlowError), trio.fail_after(1):
             await client.put("k", "v")
-        await client.put("k", "v")
+        await client.at("http://one:2379").put("k", "v")
         assert cluster.dials == ["one", "one"]
 
 
@@ -70,7 +70,7 @@ async def test_a_server_that_falls_silent_is_left_and_one_that_is_slow_is_not(
 async def test_a_watch_leaves_a_server_that_falls_silent(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         await call.begin()
-        await call.tell(created(1))
+        await call.tell(created(2))
         await call.tell(batch(2 if call.member == "one" else 3))
         await trio.sleep_forever()
 

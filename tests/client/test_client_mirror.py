@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -103,6 +105,7 @@ async def test_a_mirror_follows_over_a_compaction_during_its_first_read(autojump
 
         request = m.RangeRequest(key=b"c/", range_end=b"c0")
         async with open_mirror(
+            random=Random(1),
             read=lambda: Scan(get=get, request=request, page_size=2),
             watch=lambda revision: client.watch("c/", prefix=True, start_revision=revision),
         ) as mirror:

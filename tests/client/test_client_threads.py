@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 import pytest
@@ -13,7 +12,7 @@ import trio
 
 from trioetcd import client as core
 from trioetcd.client import aio, blocking
-from trioetcd.client.thread import TrioThread
+from trioetcd.client.thread import Handle, TrioThread
 from trioetcd.testing.server import MemoryServer
 
 
@@ -113,20 +112,18 @@ def test_a_result_that_comes_with_the_deadline_is_returned(thread: TrioThread) -
 
 @pytest.fixture
 def interrupted(monkeypatch: pytest.MonkeyPatch) -> Callable[[], AbstractContextManager[None]]:
-    """A block in which every wait is interrupted, as by Ctrl-C."""
-
-    def interrupt(future: Future[str], timeout: float | None = None) -> BaseException | None:
-        if not future.done():
-            raise KeyboardInterrupt
-        return wait(future, timeout)
+    """A block in which the first wait is interrupted, as by Ctrl-C."""
 
     @contextmanager
     def block() -> Iterator[None]:
+        def interrupt(*_: object) -> None:
+            patched.undo()
+            raise KeyboardInterrupt
+
         with monkeypatch.context() as patched:
-            patched.setattr(Future, "exception", interrupt)
+            patched.setattr(blocking, "wait_any", interrupt)
             yield
 
-    wait = Future.exception
     return block
 
 
@@ -137,7 +134,7 @@ def test_an_item_that_comes_with_an_interrupt_is_the_next_one(
         yield await answer_when_cancelled()
         yield "next"
 
-    items = blocking.Items(blocking.Runner(thread, None), count())
+    items = blocking.Items(blocking.Runner(thread, None), Handle(count()))
     with interrupted(), pytest.raises(KeyboardInterrupt):
         next(items)
     assert [*items] == ["came", "next"]

@@ -114,6 +114,9 @@ async def test_a_watch_waits_until_a_member_is_back(autojump_clock: trio.testing
 
 async def test_a_member_that_loses_the_leader_is_left(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
+        if call.path == "/v3/kv/range":  # the second member lags, and the cluster has not gone back
+            await call.answer(m.RangeResponse(header=m.ResponseHeader(revision=6)))
+            return
         start = (await call.begin()).start_revision
         await call.tell(created(5))
         if call.member == "one":

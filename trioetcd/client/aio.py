@@ -8,92 +8,113 @@ async with connect(["http://127.0.0.1:2379"]) as client:
         async for event in watch:
             print(event.value)
 
-It is `trioetcd.client` in a thread of its own, with the same methods, arguments and errors. Deadlines are asyncio's:
-`async with asyncio.timeout(2):`. A task that is cancelled waits until its call has ended there too. As in Trio, a block
-whose lease is lost is cancelled, and LeaseLost is raised at its end.
+It runs `trioetcd.client` in a background thread, with the same methods, arguments and errors. Set deadlines with
+`asyncio.timeout`. A cancelled task waits until its call has been cancelled in that thread too. As in Trio, a block that
+loses its lease is cancelled and raises LeaseLost.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client.facade import (
+    Asyncio,
+    Attribute,
     BarrierFacade,
     Call,
     ClientFacade,
     Facade,
-    LeadershipFacade,
+    LeaseFacade,
+    LossFacade,
     MirrorFacade,
     QueueFacade,
     RegistrationFacade,
     TransactionFacade,
+    TurnFacade,
     as_it_is,
     part,
 )
-from trioetcd.client.thread import Held, TrioThread
+from trioetcd.client.key_queue import Turn
+from trioetcd.client.mirror import Contents
+from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work
 
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Runner:
-    """Has functions run in Trio's thread, and waits for them without blocking the loop."""
+class Runner(Asyncio):
+    """Runs functions in the Trio thread and waits for them without blocking the asyncio loop."""
 
     def __init__(self, thread: TrioThread) -> None:
-        self.thread = thread
+        super().__init__(Handle(thread))
 
     async def run(self, function: Callable[[], Awaitable[T]]) -> T:
-        """The function's result. A cancellation cancels it too, and waits for its end.
+        """Return the function's result. Cancelling the caller cancels the function and waits for it to exit.
 
-        A result that has come by then is returned, and the task is cancelled at its next wait, as in Trio.
+        If the function completes anyway, its result is returned and the task is cancelled at its next await.
         """
         task = _current_task()
         if task.cancelling():
-            await asyncio.sleep(0)  # a cancellation that was put off comes before another call
-        work = self.thread.call(function)
+            await asyncio.sleep(0)  # deliver a deferred cancellation before starting another call
+        self._check_blocks()
+        work = Work(self.thread, function)
+        work.start()
         try:
-            return await _result(work.future, work.future, work.cancel)
+            await _wait_any(work.result)
         except asyncio.CancelledError:
-            if not work.future.done() or work.future.cancelled():
+            work.cancel()
+            while not work.result.is_done:
+                with suppress(asyncio.CancelledError):  # a repeated cancellation; the first is delivered below
+                    await _wait_any(work.result)
+            if work.result.is_cancelled:
                 raise
-        asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling())
-        return work.future.result()
+            asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling())
+        return work.result.get()
 
     @asynccontextmanager
-    async def hold(self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False) -> AsyncIterator[T]:
-        """Be in a context during the block, which is cancelled when the context ends before it."""
+    async def hold(
+        self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
+    ) -> AsyncIterator[Held[T]]:
+        """Keep a Trio context entered during the block, and cancel the block if the context does."""
+        self._check_blocks()
         held = Held(self.thread, context, outlives_others=outlives_others)
-        value = await _result(held.value, held.end, held.cancel)
         task = _current_task()
-        end = asyncio.wrap_future(held.end)
-        is_over = False  # before the block was
+        earlier_cancellations = task.cancelling()
+        may_cancel, has_cancelled, has_failed = True, False, True
 
-        def cancel_block(_: object) -> None:
-            nonlocal is_over
-            is_over = True
-            task.cancel()
+        def cancel_block() -> None:
+            nonlocal may_cancel, has_cancelled
+            if may_cancel:
+                may_cancel, has_cancelled = False, True
+                task.cancel()
 
-        end.add_done_callback(cancel_block)
-        has_failed = True
+        held.start()
         try:
-            yield value
+            await _wait_any(held.value, held.result)
+            held.entered()
+            with self._inside(held), Result.notifying([held.interrupted], partial(_scheduler(), cancel_block)):
+                yield held
             has_failed = False
         except asyncio.CancelledError:
-            if not is_over or task.uncancel():
-                raise  # somebody else cancelled the block
+            if not has_cancelled or task.cancelling() > earlier_cancellations + 1:
+                raise  # cancelled from outside
         finally:
-            end.remove_done_callback(cancel_block)
+            may_cancel = False
+            if has_cancelled:
+                task.uncancel()
             held.leave(has_failed=has_failed)
-            await _wait(end)
-        end.result()
+            await _wait_any(held.result)
+        held.result.get()
+
+    def _caller(self) -> object:
+        return _current_task()
 
     @staticmethod
     def call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], Awaitable[T]]:
@@ -126,36 +147,33 @@ def _cancel_again(task: asyncio.Task[Any], requests: int) -> None:
         task.cancel()
 
 
-async def _result(future: Future[T], end: Future[Any], cancel: Callable[[], None]) -> T:
-    waited = asyncio.wrap_future(future)
-    try:
-        return await asyncio.shield(waited)
-    except asyncio.CancelledError:
-        if waited.cancelled():
-            raise RuntimeError("this client was closed meanwhile") from None
-        cancel()
-        await _wait(asyncio.wrap_future(end))
-        await _wait(waited)
-        raise
+def _scheduler() -> Callable[[Callable[[], None]], None]:
+    """Return a function with which the Trio thread can schedule callbacks in the current asyncio loop."""
+    loop = asyncio.get_running_loop()
+
+    def schedule(callback: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop is closed, so no task is left to notify
+            loop.call_soon_threadsafe(callback)
+
+    return schedule
 
 
-async def _wait(future: asyncio.Future[Any]) -> None:
-    """Wait until a future is done, whatever becomes of it."""
-    await asyncio.wait([future])
-    if not future.cancelled():
-        future.exception()  # else asyncio would report it as one that nobody has seen
+async def _wait_any(*results: Result[Any]) -> None:
+    done = asyncio.Event()
+    with Result.notifying(results, partial(_scheduler(), done.set)):
+        await done.wait()
 
 
 def block(
-    method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, T], R]
+    method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[Any]], R]
 ) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[R]]:
     """The same method for an `async with` block; what it gives has a facade of this module."""
 
     @wraps(method)
     @asynccontextmanager
     async def run(self: Facade[Runner, Any], /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
-        async with self.runner.hold(method(self._inner, *args, **kwargs)) as value:
-            yield facade(self.runner, value)
+        async with self.runner.hold(method(self._inner, *args, **kwargs)) as held:
+            yield facade(self.runner, Handle(held.entered(), block=held))
 
     return run
 
@@ -168,33 +186,88 @@ class Items(Facade[Runner, AsyncIterator[T]], AsyncIterator[T]):
         return item
 
 
+class Loss(LossFacade[Runner]):
+    """The `lost` event of a lease."""
+
+    async def wait(self) -> None:
+        """Wait until the lease is lost."""
+        await _wait_any(self._interrupted)
+
+
+class Scan(Items[m.KeyValue]):
+    """The keys of a range, read in pages at one revision."""
+
+    revision = Attribute[int]()
+
+
+class Snapshot(Items[bytes]):
+    """A backup of a member, in chunks."""
+
+    remaining_bytes = Attribute[int]()
+    version = Attribute[str]()
+
+
 class Watch(Items[m.Event]):
     """The events of a key or a range: `async for event in watch`."""
 
-    _inner: core.Watch
+    header = Attribute[m.ResponseHeader]()
+    next_revision = Attribute[int]()
+    next_response = Call(core.Watch.next_response)
+    revisions = part(core.Watch.revisions, Items[list[m.Event]])
+
+
+class Lease(LeaseFacade[Runner]):
+    """A lease that is kept alive during its block."""
 
     @property
-    def next_revision(self) -> int:
-        """Every event before this revision has been received; a later watch can start here."""
-        return self._inner.next_revision
+    def lost(self) -> Loss:
+        return Loss(self.runner, self._handle)
 
-    def revisions(self) -> AsyncIterator[list[m.Event]]:
-        """The same events in lists, one for each revision."""
-        return Items(self.runner, self._inner.revisions())
+
+class Lock(TurnFacade[Runner, Turn]):
+    """A held lock. Fence writes with `guard` or `revision`."""
+
+    @property
+    def lease(self) -> Lease:
+        return Lease(self.runner, self._lease)
+
+
+class Leadership(Lock):
+    """A won election. Fence writes with `guard` or `revision`."""
+
+    proclaim = Call(core.Leadership.proclaim)
 
 
 class Mirror(MirrorFacade[Runner]):
-    """The keys of a range and their values, as a mapping. Keys may be given as text."""
+    """A read-only mapping that follows a key range. Keys may be given as text.
+
+    Updates are applied in the asyncio loop, so a task sees a single revision between two awaits.
+    """
 
     changes = part(core.Mirror.changes, Items[int])
 
+    def __init__(self, runner: Runner, inner: Handle[core.Mirror]) -> None:
+        super().__init__(runner, inner)
+        schedule = _scheduler()
+        self._replica = inner.value.replicate(lambda update: schedule(partial(self._apply, update)))
 
-class Leadership(LeadershipFacade[Runner]):
-    """An election that is won."""
+    async def wait_changed(self, since: int | None = None) -> int:
+        """Wait for a change after revision `since` (default: the current one), and return the new revision."""
+        return await self.runner.run(partial(self._inner.wait_changed, self.revision if since is None else since))
+
+    def _apply(self, update: Callable[[], None]) -> None:
+        self._listing.items.clear()
+        update()
+
+    def _contents(self) -> Contents:
+        super()._contents()
+        return self._replica
 
 
 class Election(Facade[Runner, core.Election]):
     """One election, by its name."""
+
+    _survives_fork = True
 
     campaign = block(core.Election.campaign, Leadership)
     leader = Call(core.Election.leader)
@@ -216,9 +289,13 @@ class Transaction(TransactionFacade[Runner]):
 class Client(ClientFacade[Runner]):
     """Calls to a cluster; made by `connect`."""
 
-    scan = part(core.Client.scan, Items[m.KeyValue])
+    lease = block(core.Client.lease, Lease)
+    lock = block(core.Client.lock, Lock)
+    read_lock = block(core.Client.read_lock, Lock)
+    write_lock = block(core.Client.write_lock, Lock)
+    scan = part(core.Client.scan, Scan)
     watch = block(core.Client.watch, Watch)
-    snapshot = block(core.Client.snapshot, Items[bytes])
+    snapshot = block(core.Client.snapshot, Snapshot)
     mirror = block(core.Client.mirror, Mirror)
     register = block(core.Client.register, RegistrationFacade[Runner])
     election = part(core.Client.election, Election)
@@ -226,33 +303,35 @@ class Client(ClientFacade[Runner]):
     queue = part(core.Client.queue, Queue)
 
     async def transact(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run a function that reads and writes as if it were alone, again when it was not; what it returns."""
+        """Run a function as a serializable transaction, retrying on conflict, and return its result."""
         attempts = self._inner.attempts()
         while True:
             transaction = attempts.begin()
             try:
-                result = await function(Transaction(self.runner, transaction))
+                result = await function(Transaction(self.runner, Handle(transaction)))
             except core.Compacted:  # it took too long
                 continue
             if await self.runner.run(partial(attempts.commit, transaction)):
                 return result
 
 
-def _connected(
+def in_thread(
     connect_core: Callable[P, AbstractAsyncContextManager[core.Client]],
 ) -> Callable[P, AbstractAsyncContextManager[Client]]:
+    """Adapt a context manager that yields a Trio client, so that it runs in a thread and yields an asyncio client."""
+
     @wraps(connect_core)
     @asynccontextmanager
     async def connect(*args: P.args, **kwargs: P.kwargs) -> AsyncIterator[Client]:
         runner = Runner(TrioThread())
         try:
-            async with runner.hold(connect_core(*args, **kwargs), outlives_others=True) as client:
-                yield Client(runner, client)
+            async with runner.hold(connect_core(*args, **kwargs), outlives_others=True) as held:
+                yield Client(runner, Handle(held.entered()))
         finally:
             await asyncio.to_thread(runner.thread.stop)
 
     return connect
 
 
-connect = _connected(core.connect)
+connect = in_thread(core.connect)
 """A client for the length of an `async with` block, with the arguments of `trioetcd.client.connect`."""

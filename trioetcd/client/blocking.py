@@ -7,62 +7,72 @@ with connect(["http://127.0.0.1:2379"]) as client:
     with client.watch("greeting", start_revision=1) as watch:
         print(next(watch).value)
 
-It is `trioetcd.client` in a thread of its own, with the same methods, arguments and errors; any thread may call it.
-What a block relies on cannot end it from outside here: a lost lease is told by `lease.lost.is_set()`, and raised as
-LeaseLost at the end of the block.
+It runs `trioetcd.client` in a background thread, with the same methods, arguments and errors. It is thread-safe, and
+reconnects after `fork`.
+
+Blocking code cannot be cancelled. When a block loses its lease, every call that the block's thread makes on this client
+raises LeaseLost, including a call that is already waiting, and so does the end of the block. Code that makes no calls
+can poll `lease.lost.is_set()` or sleep with `lease.lost.wait(seconds)`.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import CancelledError, Future, wait
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from copy import copy
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client.facade import (
+    Attribute,
     BarrierFacade,
+    Blocking,
     Call,
     ClientFacade,
     Facade,
-    LeadershipFacade,
+    LeaseFacade,
+    LossFacade,
     MirrorFacade,
     QueueFacade,
     RegistrationFacade,
     TransactionFacade,
+    TurnFacade,
     as_it_is,
     part,
 )
-from trioetcd.client.thread import Held, TrioThread, takes_signals
+from trioetcd.client.key_queue import Turn
+from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work, wait_any
 
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Runner:
-    """Has functions run in Trio's thread, and waits for them; for `seconds` at most, then raises TimeoutError."""
+class Runner(Blocking):
+    """Runs functions in the Trio thread and waits for them. Raises TimeoutError after `seconds`."""
 
-    def __init__(self, thread: TrioThread, seconds: float | None, put_off: list[BaseException] | None = None) -> None:
-        self.thread = thread
+    def __init__(self, thread: TrioThread, seconds: float | None) -> None:
+        super().__init__(Handle(thread, recreate=lambda: Handle(TrioThread())))
         self.seconds = seconds
-        self._put_off = [] if put_off is None else put_off  # interrupts; shared by all runners of a client
+        self._deferred: list[BaseException] = []  # shared with the copies made by `within`
 
     def within(self, seconds: float | None) -> Runner:
-        """The same with another deadline."""
-        return Runner(self.thread, seconds, self._put_off)
+        runner = copy(self)
+        runner.seconds = seconds
+        return runner
 
-    def raise_put_off(self) -> None:
-        """Raise an interrupt that `take` has put off. Signals belong to the main thread, and so do interrupts."""
-        if self._put_off and takes_signals():
-            raise self._put_off.pop()
+    def raise_deferred(self) -> None:
+        """Raise an interrupt that `take` deferred. Only the main thread receives signals."""
+        if self._deferred and threading.current_thread() is threading.main_thread():
+            raise self._deferred.pop()
 
     def take(self, function: Callable[[], Awaitable[T]]) -> T:
-        """As `run`, for a result that nobody could get again.
+        """Like `run`, for a result that cannot be fetched again.
 
-        If it comes with an interrupt, it is returned, and the interrupt is raised by the next call, as in Trio.
+        If an interrupt coincides with the result, the result is returned and the next call raises the interrupt.
         """
         taken: list[T] = []
         try:
@@ -70,43 +80,46 @@ class Runner:
         except BaseException as interrupt:
             if not taken:
                 raise
-            self._put_off.append(interrupt)
-            return taken.pop()
+            self._deferred.append(interrupt)
+            return taken[0]
 
     def run(self, function: Callable[[], Awaitable[T]], keep: Callable[[T], object] | None = None) -> T:
-        """The function's result, also one that comes while the deadline passes.
+        """Return the function's result, even if it arrives while the deadline passes.
 
-        What interrupts the wait, as Ctrl-C does, cancels the function; `keep` is given a result that has come then.
+        An interrupt such as Ctrl-C cancels the function. If it completes anyway, its result is passed to `keep`.
         """
-        self.raise_put_off()
-        work = self.thread.call(function)
-        result = work.future
+        work = Work(self.thread, function)
         try:
-            is_in_time = self._wait(result, result, work.cancel)
+            if not self._start_and_wait(work, work.result) and work.result.is_cancelled:
+                self._raise_cancelled()
+            return work.result.get()
         except BaseException:
-            if keep is not None and result.done() and not result.cancelled() and result.exception() is None:
-                keep(result.result())
+            _cancel_and_wait(work)
+            if keep is not None and work.result.has_value:
+                keep(work.result.get())
             raise
-        if not is_in_time and result.cancelled():
-            raise self._timeout()
-        return result.result()
 
     @contextmanager
-    def hold(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Be in a context during the block."""
-        self.raise_put_off()
-        held = Held(self.thread, context)
-        if not self._wait(held.value, held.end, held.cancel):
-            raise self._timeout()
-        value = held.value.result()
+    def hold(self, context: AbstractAsyncContextManager[T]) -> Iterator[Held[T]]:
+        """Keep an async context entered during the block."""
+        thread = self.thread
+        held = Held(thread, context)
+        has_failed = True
         try:
-            yield value
-        except BaseException:
-            held.leave(has_failed=True)
-            wait([held.end])
-            raise
-        held.leave(has_failed=False)
-        held.end.result()
+            if not self._start_and_wait(held, held.value):
+                self._raise_cancelled()
+            held.entered()
+            with self._inside(held):
+                yield held
+            if thread.is_inherited:
+                return  # the lock or lease belongs to the parent process
+            self._check_blocks()
+            has_failed = False
+        finally:
+            if not thread.is_inherited:
+                held.leave(has_failed=has_failed)
+                wait_any([held.result])
+        held.result.get()
 
     @staticmethod
     def call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
@@ -125,34 +138,48 @@ class Runner:
         """The same method for a `with` block whose value needs no facade."""
         return block(method, as_it_is)
 
-    def _wait(self, future: Future[Any], end: Future[Any], cancel: Callable[[], None]) -> bool:
-        """Wait until a future is done. False when the deadline has passed; the work is cancelled and over then."""
-        try:
-            future.exception(self.seconds)
-        except CancelledError:
-            raise RuntimeError("this client was closed meanwhile") from None
-        except BaseException as error:
-            cancel()
-            wait([end])
-            if isinstance(error, TimeoutError):
-                return False
-            raise
-        return True
+    def _caller(self) -> object:
+        return threading.current_thread()
 
-    def _timeout(self) -> TimeoutError:
-        return TimeoutError(f"no answer within {self.seconds} s")
+    def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
+        """Return False if the work was cancelled by the deadline or by the interruption of an enclosing block."""
+        self.raise_deferred()
+        interruptions = [held.interrupted for held in self._check_blocks()]
+        work.start()
+        wait_any([goal, work.result, *interruptions], self.seconds)
+        if goal.is_done or work.result.is_done:
+            return True
+        work.cancel()
+        wait_any([work.result])
+        return False
+
+    def _raise_cancelled(self) -> NoReturn:
+        self._check_blocks()
+        raise TimeoutError(f"no answer within {self.seconds} s")
+
+
+def _cancel_and_wait(work: Work[Any]) -> None:
+    """Wait for the outcome of interrupted work. Its cleanup is bounded by a few seconds."""
+    while not work.result.is_done:
+        with suppress(KeyboardInterrupt):  # a repeated Ctrl-C; the caller raises the first
+            work.cancel()
+            wait_any([work.result])
 
 
 def block(
-    method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, T], R]
+    method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[Any]], R]
 ) -> Callable[Concatenate[Any, P], AbstractContextManager[R]]:
     """The same method for a `with` block; what it gives has a facade of this module."""
 
     @wraps(method)
     @contextmanager
     def run(self: Facade[Runner, Any], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
-        with self.runner.hold(method(self._inner, *args, **kwargs)) as value:
-            yield facade(self.runner, value)
+        def reopen() -> Handle[T]:
+            again = Held(self.runner.thread, method(self._inner, *args, **kwargs))
+            return Handle(again.enter(), block=again)
+
+        with self.runner.hold(method(self._inner, *args, **kwargs)) as held:
+            yield facade(self.runner, Handle(held.entered(), recreate=reopen, block=held))
 
     return run
 
@@ -160,7 +187,7 @@ def block(
 class Items(Facade[Runner, AsyncIterator[T]], Iterator[T]):
     """A stream of items: `for item in items`, or `next(items)`."""
 
-    def __init__(self, runner: Runner, inner: AsyncIterator[T]) -> None:
+    def __init__(self, runner: Runner, inner: Handle[AsyncIterator[T]]) -> None:
         super().__init__(runner, inner)
         self._kept: list[T] = []  # an item that came while Ctrl-C interrupted the wait for it
 
@@ -174,33 +201,88 @@ class Items(Facade[Runner, AsyncIterator[T]], Iterator[T]):
             raise StopIteration from None
 
 
+class Loss(LossFacade[Runner]):
+    """The `lost` event of a lease. Any thread may poll it or wait for it."""
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the lease is lost, like `threading.Event.wait`. Return False on timeout."""
+        return self.is_set() or wait_any([self._interrupted], timeout) or self.is_set()
+
+
+class Scan(Items[m.KeyValue]):
+    """The keys of a range, read in pages at one revision."""
+
+    revision = Attribute[int]()
+
+
+class Snapshot(Items[bytes]):
+    """A backup of a member, in chunks."""
+
+    remaining_bytes = Attribute[int]()
+    version = Attribute[str]()
+
+
 class Watch(Items[m.Event]):
     """The events of a key or a range: `for event in watch`."""
 
-    _inner: core.Watch
+    header = Attribute[m.ResponseHeader]()
+    next_revision = Attribute[int]()
+    next_response = Call(core.Watch.next_response)
+    revisions = part(core.Watch.revisions, Items[list[m.Event]])
+
+
+class Lease(LeaseFacade[Runner]):
+    """A lease that is kept alive during its block."""
 
     @property
-    def next_revision(self) -> int:
-        """Every event before this revision has been received; a later watch can start here."""
-        return self._inner.next_revision
+    def lost(self) -> Loss:
+        return Loss(self.runner, self._handle)
 
-    def revisions(self) -> Iterator[list[m.Event]]:
-        """The same events in lists, one for each revision."""
-        return Items(self.runner, self._inner.revisions())
+
+class Lock(TurnFacade[Runner, Turn]):
+    """A held lock. Fence writes with `guard` or `revision`."""
+
+    @property
+    def lease(self) -> Lease:
+        return Lease(self.runner, self._lease)
+
+
+class Leadership(Lock):
+    """A won election. Fence writes with `guard` or `revision`."""
+
+    proclaim = Call(core.Leadership.proclaim)
 
 
 class Mirror(MirrorFacade[Runner]):
-    """The keys of a range and their values, as a mapping. Keys may be given as text."""
+    """A read-only mapping that follows a key range. Keys may be given as text.
 
-    changes = part(core.Mirror.changes, Items[int])
+    It can change between any two reads. `snapshot()`, `items()` and `dict(mirror)` each return a single revision.
+    """
+
+    def changes(self) -> Items[int]:
+        """Yield the revision now and after each change."""
+        return _Changes(self)
+
+    def wait_changed(self, since: int | None = None) -> int:
+        """Wait for a change after revision `since` (default: the current one), and return the new revision."""
+        current = self.revision
+        return self.runner.run(partial(self._inner.wait_changed, current if since is None else since))
 
 
-class Leadership(LeadershipFacade[Runner]):
-    """An election that is won."""
+class _Changes(Items[int]):
+    def __init__(self, mirror: Mirror) -> None:
+        super().__init__(mirror.runner, Handle(mirror._inner.changes()))  # noqa: SLF001 # the mirror's own iterator
+        self._mirror = mirror
+
+    def __next__(self) -> int:
+        super().__next__()
+        return self._mirror.revision  # this read also discards the snapshot of an earlier `keys()`
 
 
 class Election(Facade[Runner, core.Election]):
     """One election, by its name."""
+
+    _survives_fork = True
 
     campaign = block(core.Election.campaign, Leadership)
     leader = Call(core.Election.leader)
@@ -229,7 +311,7 @@ class Transaction(TransactionFacade[Runner]):
 class Client(ClientFacade[Runner]):
     """Calls to a cluster; made by `connect`, and closed by the end of its `with` block or by `close`."""
 
-    def __init__(self, runner: Runner, inner: core.Client, held: Held[core.Client] | None = None) -> None:
+    def __init__(self, runner: Runner, inner: Handle[core.Client], held: Held[core.Client] | None = None) -> None:
         super().__init__(runner, inner)
         self._held = held  # None: somebody else closes it
 
@@ -239,7 +321,7 @@ class Client(ClientFacade[Runner]):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close()
         if kind is None:
-            self.runner.raise_put_off()
+            self.runner.raise_deferred()
 
     def close(self) -> None:
         """Cancel what is under way, close the connections, and end the thread."""
@@ -251,11 +333,15 @@ class Client(ClientFacade[Runner]):
 
         It holds for everything that is made by it too: `next(watch)` waits as long at most.
         """
-        return Client(self.runner.within(seconds), self._inner)
+        return Client(self.runner.within(seconds), self._handle)
 
-    scan = part(core.Client.scan, Items[m.KeyValue])
+    lease = block(core.Client.lease, Lease)
+    lock = block(core.Client.lock, Lock)
+    read_lock = block(core.Client.read_lock, Lock)
+    write_lock = block(core.Client.write_lock, Lock)
+    scan = part(core.Client.scan, Scan)
     watch = block(core.Client.watch, Watch)
-    snapshot = block(core.Client.snapshot, Items[bytes])
+    snapshot = block(core.Client.snapshot, Snapshot)
     mirror = block(core.Client.mirror, Mirror)
     register = block(core.Client.register, RegistrationFacade[Runner])
     election = part(core.Client.election, Election)
@@ -263,12 +349,12 @@ class Client(ClientFacade[Runner]):
     queue = part(core.Client.queue, Queue)
 
     def transact(self, function: Callable[[Transaction], T]) -> T:
-        """Run a function that reads and writes as if it were alone, again when it was not; what it returns."""
+        """Run a function as a serializable transaction, retrying on conflict, and return its result."""
         attempts = self._inner.attempts()
         while True:
             transaction = attempts.begin()
             try:
-                result = function(Transaction(self.runner, transaction))
+                result = function(Transaction(self.runner, Handle(transaction)))
             except core.Compacted:  # it took too long
                 continue
             if self.runner.run(partial(attempts.commit, transaction)):
@@ -281,9 +367,14 @@ def _connected(
     @wraps(connect_core)
     def connect(*args: P.args, **kwargs: P.kwargs) -> Client:
         runner = Runner(TrioThread(), None)
+
+        def reconnect() -> Handle[core.Client]:
+            kwargs.pop("random", None)  # a copy of the parent's generator would repeat its lease IDs
+            return Handle(Held(runner.thread, connect_core(*args, **kwargs), outlives_others=True).enter())
+
         try:
             held = Held(runner.thread, connect_core(*args, **kwargs), outlives_others=True)
-            return Client(runner, held.value.result(), held)
+            return Client(runner, Handle(held.enter(), recreate=reconnect), held)
         except BaseException:
             runner.thread.stop()
             raise

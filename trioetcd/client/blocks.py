@@ -1,11 +1,28 @@
-"""Runs tasks beside a block, without wrapping the block's exceptions in a group."""
+"""Support for the client's `async with` blocks: background tasks, and the leases that a block depends on."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from typing import Final, Protocol
 
 import trio
+
+
+class HeldLease(Protocol):
+    """The part of `Lease` that is checked before a request is sent."""
+
+    @property
+    def is_lost(self) -> bool: ...
+
+    def lost_error(self) -> Exception: ...
+
+    def abandon(self) -> None: ...
+
+
+HELD_LEASES: Final[ContextVar[tuple[HeldLease, ...]]] = ContextVar("trioetcd.client.leases", default=())
+"""The leases whose blocks enclose the current task."""
 
 
 @asynccontextmanager

@@ -1,18 +1,18 @@
-"""Calls to whichever endpoint answers: failover, repetitions, tokens.
+"""Sends calls to a working endpoint: failover, retries and auth tokens.
 
-This module alone decides which calls are repeated:
+This module is the only place that decides which calls are retried:
 
-    the connection could not be opened,     every call goes on to the next endpoint: nothing was sent, or nobody has
-    or the server refused to take the call  looked at it
-    no endpoint could be connected to       every call begins again, for `retry_seconds`
-    it broke after the request was sent     reads go on, at the same endpoint when the connection was a kept one, which
-                                            the server may have closed; a write raises Unavailable: it may have happened
-    no endpoint agrees on TLS, or on gRPC   raises Unavailable at once, with the reasons
-    the server said UNAVAILABLE             reads go on, and begin again for `retry_seconds`; a write raises what the
-                                            server said
-    the server said that the token is not   every call is sent once more, with a new token: it was not looked at. One
-    valid, or from before a change of users call asks for the token, the others wait for it
-    the server said that auth is off        calls go without a token until a server asks for one
+    connecting failed, or the server        any call moves to the next endpoint, because no server processed it
+    refused the stream
+    no endpoint accepts connections         any call is retried for `retry_seconds`
+    the connection broke after sending      reads are retried, first at the same endpoint if the connection was reused;
+                                            a write raises Unavailable, because it may have been applied
+    no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
+    the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
+    the token is invalid or outdated        any call is sent once more with a new token, which one call requests
+    auth is disabled                        calls carry no token until a server requires one
+
+After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import HELD_LEASES
 from trioetcd.client.endpoints import Endpoint, parse_endpoints
 from trioetcd.client.errors import EtcdError, Unavailable
 from trioetcd.client.link import CannotConnect, Link, SaysNothing, reason_of
@@ -41,6 +42,9 @@ T = TypeVar("T")
 
 _START_SECONDS: Final = 3.0
 """The time for which a restarted member waits for a quorum before it serves what needs none."""
+
+_SUSPECT_SECONDS: Final = 0.04
+"""A call that is cancelled after waiting this long counts against its endpoint, which may be frozen or partitioned."""
 
 STALE_TOKEN: Final = (
     ErrorKind.INVALID_AUTH_TOKEN.message,
@@ -156,6 +160,9 @@ class Channel:
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
         """One unary call. A cancelled write may or may not have happened."""
+        for lease in HELD_LEASES.get():
+            if lease.is_lost:
+                lease.abandon()  # the next checkpoint, which precedes sending, raises Cancelled
         token = self._session.token
         if token is None:
             token = await self._get_token()
@@ -165,9 +172,13 @@ class Channel:
             preferred = self._links.preferred
             shared = preferred.shared
             if shared is not None:  # most calls end here; the rest looks for another way
+                started_at = trio.current_time()
                 try:
                     answer: T = await shared.call(method, request, token)
                     return answer
+                except trio.Cancelled:
+                    self._note_cancelled(preferred, started_at)
+                    raise
                 except (Untouched, *BROKEN, EtcdError) as error:
                     self._judge(preferred, error, [], repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
@@ -243,10 +254,15 @@ class Channel:
         method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
+            started_at = trio.current_time()
             try:
                 answer = await link.call(method, request, token, repeatable=repeatable)
+            except trio.Cancelled:
+                self._note_cancelled(link, started_at)
+                raise
             except (CannotConnect, *BROKEN, EtcdError) as error:
                 self._judge(link, error, failures, repeatable=repeatable)
+                self._links.avoid(link)
                 if link.closed:
                     break
             else:
@@ -257,6 +273,10 @@ class Channel:
             raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
         raise _NobodyServes(failures) from failures[-1]
 
+    def _note_cancelled(self, link: Link, started_at: float) -> None:
+        if trio.current_time() - started_at >= _SUSPECT_SECONDS:
+            self._links.avoid(link)
+
     def _judge(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
         """Add a failure to those after which another endpoint may be asked; raise the others."""
         if isinstance(error, CannotConnect | Untouched):
@@ -264,9 +284,10 @@ class Channel:
         elif isinstance(error, BROKEN):
             failures.append(_at(link, "the connection broke", error))
             if not repeatable:
+                self._links.avoid(link)
                 raise _unavailable("the request may or may not have taken effect", failures) from error
         elif isinstance(error, Unavailable):
-            self.prefer_next()
+            self._links.avoid(link)
             failures.append(error)
             if not repeatable:
                 raise error
@@ -297,17 +318,32 @@ class Channel:
             raise
 
     async def _open_stream(self, request: object, token: str, stack: AsyncExitStack) -> Messages:
-        method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
             try:
-                messages = await stack.enter_async_context(link.stream(method, request, token))
+                messages = await stack.enter_async_context(self._stream_at(link, request, token))
             except (CannotConnect, Untouched) as error:
                 failures.append(_at(link, "cannot connect", error))
             else:
                 self._links.preferred = link
                 return messages
         raise _unavailable("no endpoint can be connected to", failures) from failures[-1]
+
+    @asynccontextmanager
+    async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
+        started_at, is_open = trio.current_time(), False
+        try:
+            async with link.stream(self._methods[type(request)], request, token) as messages:
+                is_open = True
+                yield messages
+        except (CannotConnect, Untouched, Unavailable, *BROKEN):
+            self._links.avoid(link)
+            raise
+        except trio.Cancelled:
+            # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
+            if not is_open or isinstance(request, m.WatchRequest):
+                self._note_cancelled(link, started_at)
+            raise
 
     async def sync_endpoints(self) -> None:
         """Go on with the client URLs of the voting members, whichever endpoints there were before.

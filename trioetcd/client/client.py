@@ -160,7 +160,7 @@ class Client(Calls):
         def watch(start_revision: int) -> AbstractAsyncContextManager[Watch]:
             return self.watch(key, prefix=prefix, range_end=range_end, start_revision=start_revision)
 
-        return open_mirror(read=read, watch=watch)
+        return open_mirror(read=read, watch=watch, random=self._random)
 
     def lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
         """Wait for the lock of a name, first come, first served, and hold it during the block.

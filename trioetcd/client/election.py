@@ -24,12 +24,22 @@ class WatchOpener(Protocol):
         ...
 
 
+def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
+    """Accept `line`, the name that `queue` had in version 0.1.0."""
+    given = [one for one in (queue, line) if one is not None]
+    if len(given) != 1:
+        raise TypeError("expected exactly one of the keyword arguments 'queue' and 'line'")
+    return given[0]
+
+
 class Leadership(Turn):
     """An election that is won."""
 
-    def __init__(self, *, queue: KeyQueue, place: Place, lease: Lease) -> None:
+    def __init__(
+        self, *, queue: KeyQueue | None = None, place: Place, lease: Lease, line: KeyQueue | None = None
+    ) -> None:
         super().__init__(place=place, lease=lease)
-        self._queue = queue
+        self._queue = _either(queue, line)
 
     async def proclaim(self, value: Text) -> None:
         """Proclaim another value; raises LeaseLost when the leadership is gone."""
@@ -43,8 +53,8 @@ class Observation:
     unless the history was compacted while no server could be reached.
     """
 
-    def __init__(self, *, queue: KeyQueue, open_watch: WatchOpener) -> None:
-        self._queue = queue
+    def __init__(self, *, queue: KeyQueue | None = None, open_watch: WatchOpener, line: KeyQueue | None = None) -> None:
+        self._queue = _either(queue, line)
         self._open_watch = open_watch
         self._connection = AsyncExitStack()
         self._watch: Watch | None = None
@@ -103,11 +113,12 @@ class Election:
     def __init__(
         self,
         *,
-        queue: KeyQueue,
+        queue: KeyQueue | None = None,
         open_lease: Callable[[int], AbstractAsyncContextManager[Lease]],
         open_watch: WatchOpener,
+        line: KeyQueue | None = None,
     ) -> None:
-        self._queue = queue
+        self._queue = _either(queue, line)
         self._open_lease = open_lease
         self._open_watch = open_watch
 

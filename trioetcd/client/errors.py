@@ -4,6 +4,7 @@ EtcdError
 ├─ Unavailable              no endpoint answered, or the cluster cannot; a write may or may not have happened
 ├─ DeadlineExceeded         the server gave up; a write may or may not have happened
 ├─ Compacted                the revision that was asked for is gone: `revision` is the oldest that is left, or 0
+│  └─ RolledBack            a watch found the cluster at a lower revision than before
 ├─ FutureRevision           the revision that was asked for has not been written yet
 ├─ NotFound                 ├─ LeaseNotFound   ├─ MemberNotFound   └─ KeyNotFound
 ├─ InvalidArgument          the request itself is wrong   └─ RequestTooLarge
@@ -31,6 +32,10 @@ class EtcdError(Exception):
         self.code = code
         self.message = message
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default would call the constructor with `args`, and fail in the parent of a multiprocessing worker.
+        return Exception.__new__, (type(self), *self.args), vars(self)
+
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.code.name}, {self.message!r})"
 
@@ -50,6 +55,13 @@ class Compacted(EtcdError):
         super().__init__(code, message)
         self.revision = revision
         """The oldest revision that can be asked for; 0 when the server did not say."""
+
+
+class RolledBack(Compacted):
+    """The cluster is at a lower revision than a watch has already seen: it was restored from a backup, or replaced.
+
+    As after a compaction, read the current state and start a new watch. `revision` is the cluster's current revision.
+    """
 
 
 class FutureRevision(EtcdError):

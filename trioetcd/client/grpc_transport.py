@@ -309,6 +309,7 @@ class GrpcConnection:
                     data = bytes(await self._stream.receive_some(_RECEIVE_BYTES))
                     if not data:
                         self._failure = "the server closed the connection"
+                        http.is_going = True  # no write may start here while the tasks shut down
                         break
                     self._has_received = True
                     self.is_silent = False

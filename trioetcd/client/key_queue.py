@@ -50,6 +50,11 @@ class Turn:
         return f"<{type(self).__name__} {self.key!r} of revision {self.revision}>"
 
     @property
+    def lost(self) -> bool:
+        """True if the lease is lost, so that another client may have taken over."""
+        return self.lease.is_lost
+
+    @property
     def key(self) -> bytes:
         """The key that stands for the turn."""
         return self._place.key

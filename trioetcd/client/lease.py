@@ -1,15 +1,14 @@
-"""A lease that lives as long as a block: a task beside the block keeps it alive, and ends the block if it cannot.
+"""A lease tied to a block: a background task keeps it alive, and cancels the block if it cannot.
 
-    ends at     when the lease may have ended on the server, by this clock: the moment before the last request that was
-                answered was sent, and the time to live that the answer told. A server never counts a lease shorter.
-
-So the block is cancelled before anyone else can be granted what the lease stood for, also when every server is away.
+The local deadline is the time at which the last successful renewal was sent, plus the TTL in its response. A server
+never expires a lease earlier, so the block is cancelled before another client can take over what the lease protects,
+even when no server is reachable.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from random import Random
 from typing import Final
@@ -20,7 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.api.go_text import lease_text
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import sole_error
+from trioetcd.client.blocks import HELD_LEASES, sole_error
 from trioetcd.client.channel import Caller
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
 
@@ -44,9 +43,40 @@ class Lease:
         self._channel = channel
         self._renewed_at = granted_at  # or later, by the server's count
         self._life = trio.CancelScope(deadline=granted_at + ttl_seconds)
+        self._clock = trio.lowlevel.current_clock()
+        self._block: trio.CancelScope | None = None  # while the block runs
 
     def __repr__(self) -> str:
         return f"<Lease {lease_text(self.id)}, {self.ttl_seconds} s{', lost' if self.lost.is_set() else ''}>"
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the lease may have expired. Reads the clock, so it is correct right after a process pause."""
+        return (self._block is not None and self._clock.current_time() >= self._life.deadline) or self.lost.is_set()
+
+    def lost_error(self) -> LeaseLost:
+        return LeaseLost(
+            f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
+        )
+
+    def abandon(self) -> None:
+        """Set `lost` and cancel the block."""
+        self.lost.set()
+        if self._block is not None:
+            self._block.cancel()
+
+    @contextmanager
+    def guarding(self, block: trio.CancelScope) -> Iterator[None]:
+        """Have each request from the current task check this lease first, in case the event loop was stalled."""
+        self._block = block
+        HELD_LEASES.set((*HELD_LEASES.get(), self))
+        try:
+            yield
+        finally:
+            if self.is_lost:
+                self.lost.set()
+            self._block = None
+            HELD_LEASES.set(tuple(lease for lease in HELD_LEASES.get() if lease is not self))
 
     async def catch_up(self) -> None:
         """Renew a lease whose grant took longer than it lives: it may have been asked for until a server was there."""
@@ -55,6 +85,7 @@ class Lease:
 
     async def keep(self, block: trio.CancelScope) -> None:
         """Keep the lease alive until cancelled; raises nothing. When it is gone: set `lost`, and cancel `block`."""
+        HELD_LEASES.set(())  # renewals need no check of the enclosing leases
         with self._life:
             while await self._renew():
                 pass
@@ -67,9 +98,12 @@ class Lease:
         attempt_seconds = self.ttl_seconds / _ATTEMPTS
         while True:
             sent_at = trio.current_time()
-            with trio.move_on_after(attempt_seconds), suppress(EtcdError):
-                return await self._ask()
-            self._channel.prefer_next()
+            with trio.move_on_after(attempt_seconds):  # on timeout, the channel moves to the next endpoint
+                try:
+                    return await self._ask()
+                except EtcdError as error:
+                    if not isinstance(error, Unavailable):  # after which it has moved on too
+                        self._channel.prefer_next()
             await trio.sleep_until(sent_at + attempt_seconds)
 
     async def _ask(self) -> bool:
@@ -95,7 +129,8 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
         await lease.catch_up()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lease.keep, nursery.cancel_scope)
-            yield lease
+            with lease.guarding(nursery.cancel_scope):
+                yield lease
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
         error = sole_error(group)
@@ -105,9 +140,7 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
     if error is not None:
         raise error
     if lease.lost.is_set():
-        raise LeaseLost(
-            f"the lease {lease_text(lease.id)} ended, or could not be kept alive for its {lease.ttl_seconds} s"
-        )
+        raise lease.lost_error()
 
 
 async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, chance: Random) -> m.LeaseGrantResponse:

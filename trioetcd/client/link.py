@@ -111,18 +111,16 @@ class Link:
 
     async def _call_json(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         kept = await self._take_kept()
-        connection = kept or await self._dial_json()
+        connection = kept or await self._dial_json(must_greet=not repeatable)
         try:
             with self._silence.wait():
                 return await connection.call(method, request, token)
         except ServerSilent:
             raise
         except BROKEN as error:
-            if kept is None and isinstance(error, ServerGone) and not self.endpoint.tls:
-                await self._refuse_wrong_scheme()
-                error.add_note("if it speaks TLS there, its URL begins with https://")
             if self.endpoint.tls and not self._has_spoken:
                 error.add_note(_MAYBE_REJECTED)
+            self._has_spoken = False
             if kept is None or not repeatable:
                 raise
         finally:
@@ -192,12 +190,14 @@ class Link:
                 await self._tasks.start(connection.run)
                 self._grpc = connection
         except NoGrpc as error:
+            self._has_spoken = False
             try:
                 if connection is not None and connection.is_silent and self.endpoint.tls:
                     error.add_note(_MAYBE_REJECTED)
-                    self._has_spoken = False
                 elif connection is not None and (connection.is_silent or self._transport == "grpc"):
                     await self._refuse_wrong_scheme()  # else the answer in JSON tells
+                if connection is not None and connection.is_silent and self._transport == "grpc":
+                    raise CannotConnect(f"it is down, or it does not serve gRPC: {reason_of(error)}") from None
                 self._note_no_grpc(error)
             except CannotConnect as failure:
                 dial.error = failure
@@ -229,10 +229,14 @@ class Link:
             await connection.discard()
         return None
 
-    async def _dial_json(self) -> JsonConnection:
-        """A new connection. The first one is used when the server has said something: it may be frozen."""
+    async def _dial_json(self, *, must_greet: bool = False) -> JsonConnection:
+        """Open a connection. Before the first call and before a write, check that a server responds on it.
+
+        A frozen server and a TCP proxy in front of a dead one both accept connections. A write sent there could not be
+        retried at another endpoint.
+        """
         connection = await self._open_json()
-        if self._has_spoken:
+        if self._has_spoken and not must_greet:
             return connection
         return await self._greet(connection, is_new=True) or await self._open_json()
 
@@ -245,10 +249,16 @@ class Link:
             is_usable = connection.reusable
         except trio.TooSlowError as error:
             raise SaysNothing("it takes connections and says nothing") from error
-        except BROKEN as error:  # in plaintext, the next call diagnoses the problem
-            if is_new and self.endpoint.tls:
-                self._has_grpc = self._transport != "json"  # gRPC failed for the same reason
-                raise CannotConnect(f"{reason_of(error)}; {_MAYBE_REJECTED}") from error
+        except BROKEN as error:
+            if not is_new:
+                return None
+            self._has_grpc = self._transport != "json"  # a closed connection says nothing about gRPC support
+            if self.endpoint.tls:
+                error.add_note(_MAYBE_REJECTED)
+            elif isinstance(error, ServerGone):
+                await self._refuse_wrong_scheme()
+                error.add_note("if it speaks TLS there, its URL begins with https://")
+            raise CannotConnect(reason_of(error)) from error
         finally:
             if not is_usable:
                 await connection.discard()

@@ -41,6 +41,11 @@ class Links:
         order = self.in_order()
         self.preferred = order[1 % len(order)]
 
+    def avoid(self, link: Link) -> None:
+        """Move on from an endpoint that failed. Any number of failures at one endpoint move the preference once."""
+        if link is self.preferred:
+            self.prefer_next()
+
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
         """Send new calls to these endpoints, of which there must be one at least.
 

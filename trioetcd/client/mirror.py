@@ -1,146 +1,184 @@
-"""A mapping that follows a range of keys: read once at one revision, then kept up to date by a watch.
+"""A mapping that follows a key range: read once at one revision, then kept up to date by a watch.
 
-    read at revision R -> watch from R + 1 -> each revision's events are applied together
+    read at revision R -> watch from R + 1 -> apply each revision's events atomically
          ^                                          |
-         +--- the history was compacted meanwhile --+
+         +--- compaction, or a broken connection ---+
 
-So the mapping is always what the server had at `revision`, though it may be behind.
+The mapping always equals the server's state at `revision`, although it may lag. The range is read again after a broken
+connection because the cluster may have been restored from a backup, which revision numbers do not always reveal.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from random import Random
 
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import beside
-from trioetcd.client.errors import Compacted
+from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, Unavailable
 from trioetcd.client.keys import Text, to_bytes
 from trioetcd.client.scan import Scan
 from trioetcd.client.watch import Watch
 
+Schedule = Callable[[Callable[[], None]], object]
 
-class Mirror(Mapping[bytes, bytes]):
-    """The keys of a range and their values; made by `Client.mirror`. Keys may be given as text."""
 
-    def __init__(self) -> None:
-        self.revision = 0
-        """The revision of the cluster at which the mapping is exact."""
-        self._pairs: dict[bytes, m.KeyValue] = {}
-        self._changed = trio.Event()
+class Contents(Mapping[bytes, bytes]):
+    """The keys and values of a range at one revision. A single read never sees part of an update, in any thread."""
+
+    def __init__(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
+        self.revision = revision
+        """The cluster revision at which the mapping is exact."""
+        self._pairs = pairs
+        self._lock = threading.RLock()
+        self._replicas: list[tuple[Contents, Schedule]] = []
 
     def __getitem__(self, key: Text) -> bytes:
-        return self._pairs[to_bytes(key)].value
+        return self.pair(key).value
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, str | bytes) and to_bytes(key) in self._pairs
+        with self._lock:
+            return isinstance(key, str | bytes) and to_bytes(key) in self._pairs
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._pairs)
+        with self._lock:
+            return iter([*self._pairs])
 
     def __len__(self) -> int:
-        return len(self._pairs)
+        with self._lock:
+            return len(self._pairs)
 
     def __repr__(self) -> str:
-        return f"<Mirror of {len(self)} keys at revision {self.revision}>"
+        return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
 
     def pair(self, key: Text) -> m.KeyValue:
-        """A key with its revisions, version and lease. Raises KeyError."""
-        return self._pairs[to_bytes(key)]
+        """Return a key with its revisions, version and lease. Raises KeyError."""
+        with self._lock:
+            return self._pairs[to_bytes(key)]
+
+    def snapshot(self) -> Contents:
+        """Return a copy that stays at the current revision."""
+        with self._lock:
+            return Contents(self._pairs.copy(), self.revision)
+
+    def replicate(self, schedule: Schedule) -> Contents:
+        """Return a copy whose updates are passed to `schedule`, to be run in another thread's event loop."""
+        with self._lock:
+            replica = self.snapshot()
+            self._replicas.append((replica, schedule))
+            return replica
+
+    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+        with self._lock:
+            for key, pair in changes.items():
+                if pair is None:
+                    self._pairs.pop(key, None)
+                else:
+                    self._pairs[key] = pair
+            self.revision = revision
+            for replica, schedule in self._replicas:
+                schedule(partial(Contents._update, replica, changes, revision))
+
+
+class Mirror(Contents):
+    """A read-only mapping that follows a key range; created by `Client.mirror`. Keys may be given as text."""
+
+    def __init__(self) -> None:
+        super().__init__({}, 0)
+        self._changed = trio.Event()
+        self._rollbacks = 0
+        self._rolled_back_from = 0
 
     def changes(self) -> Changes:
-        """Tell the revision now, and then after each change: `async for revision in mirror.changes()`.
+        """Yield the revision now and after each change: `async for revision in mirror.changes()`.
 
-        Changes that come while the loop's body runs are told as one.
+        Changes that arrive while the loop body runs are reported as one.
         """
         return Changes(self)
 
     async def wait_changed(self, since: int | None = None) -> int:
-        """Wait until a key has changed after revision `since`, or after now; the mapping's revision then."""
-        seen = self.revision if since is None else since  # before the checkpoint, in which a change may come
+        """Wait for a change after revision `since` (default: the current one), and return the new revision.
+
+        A restore of the cluster also counts as a change. The returned revision may then be lower than `since`.
+        """
+        seen = self.revision if since is None else since  # before the checkpoint, during which a change may arrive
+        rollbacks = self._rollbacks
         await trio.lowlevel.checkpoint()
-        while self.revision <= seen:
-            await self._changed.wait()
+        if not self.revision < seen == self._rolled_back_from:
+            while self.revision <= seen and self._rollbacks == rollbacks:
+                await self._changed.wait()
         return self.revision
 
     def replace(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
-        """Take a whole state."""
-        is_same = pairs == self._pairs
-        self._pairs = pairs
-        if not is_same or not self.revision:
-            self._advance(revision)
+        """Replace the contents with the result of a full read."""
+        if pairs == self._pairs and 0 < self.revision <= revision:
+            return
+        if revision <= self.revision:
+            self._rollbacks += 1
+            self._rolled_back_from = self.revision
+        self._update(dict.fromkeys(self._pairs) | pairs, revision)
 
     def apply(self, events: list[m.Event]) -> None:
-        """Take the events of one revision."""
-        for event in events:
-            assert event.kv is not None, "every event has a key"
-            if event.is_delete:
-                self._pairs.pop(event.kv.key, None)
-            else:
-                self._pairs[event.kv.key] = event.kv
-        if events and events[-1].kv is not None:
-            self._advance(events[-1].kv.mod_revision)
+        """Apply the events of one revision."""
+        if events and (last := events[-1].kv) is not None:
+            self._update({event.key: None if event.is_delete else event.kv for event in events}, last.mod_revision)
 
-    def _advance(self, revision: int) -> None:
-        self.revision = revision
+    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+        super()._update(changes, revision)
         self._changed.set()
         self._changed = trio.Event()
 
 
 class Changes:
-    """The revisions at which a mirror was found changed; made by `Mirror.changes`."""
+    """The iterator returned by `Mirror.changes`."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
-        self._seen = 0  # below every revision
+        self._next_change = trio.Event()
+        self._next_change.set()
 
     def __aiter__(self) -> Changes:
         return self
 
     async def __anext__(self) -> int:
-        self._seen = await self._mirror.wait_changed(since=self._seen)
-        return self._seen
-
-
-class Follower:
-    """Keeps a mirror up to date."""
-
-    def __init__(
-        self,
-        *,
-        mirror: Mirror,
-        read: Callable[[], Scan],
-        watch: Callable[[int], AbstractAsyncContextManager[Watch]],
-    ) -> None:
-        self._mirror = mirror
-        self._read = read
-        self._watch = watch
-
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Follow until cancelled; `started` once the mirror is filled. Raises what the server refuses with."""
-        is_started = False
-        while True:
-            scan = self._read()
-            try:
-                pairs = {pair.key: pair async for pair in scan}
-                async with self._watch(scan.revision + 1) as watch:
-                    self._mirror.replace(pairs, scan.revision)
-                    if not is_started:
-                        is_started = True
-                        task_status.started()
-                    async for events in watch.revisions():
-                        self._mirror.apply(events)
-            except Compacted:
-                continue  # read again: what was missed is in the state
+        await self._next_change.wait()
+        self._next_change = self._mirror._changed  # noqa: SLF001 # the mirror's own iterator
+        return self._mirror.revision
 
 
 @asynccontextmanager
 async def open_mirror(
-    *, read: Callable[[], Scan], watch: Callable[[int], AbstractAsyncContextManager[Watch]]
+    *, read: Callable[[], Scan], watch: Callable[[int], AbstractAsyncContextManager[Watch]], random: Random
 ) -> AsyncIterator[Mirror]:
-    """A mirror that is filled, and followed for as long as the block."""
+    """Fill a mirror and keep it up to date during the block."""
     mirror = Mirror()
-    async with beside(Follower(mirror=mirror, read=read, watch=watch).run):
+
+    async def follow(*, task_status: trio.TaskStatus[None]) -> None:
+        backoff = Backoff(random)
+        while True:
+            scan = read()
+            try:
+                pairs = {pair.key: pair async for pair in scan}
+                async with watch(scan.revision + 1) as events:
+                    events.reconnects = False
+                    mirror.replace(pairs, scan.revision)
+                    task_status.started()
+                    task_status = trio.TASK_STATUS_IGNORED
+                    async for revision in events.revisions():
+                        mirror.apply(revision)
+                        backoff.reset()
+            except (Compacted, FutureRevision):
+                continue  # the next read includes whatever was missed
+            except (Unavailable, DeadlineExceeded):
+                if not mirror.revision:
+                    raise
+                await trio.sleep(backoff.next_seconds())
+
+    async with beside(follow):
         yield mirror

@@ -1,140 +1,277 @@
-"""A Trio loop in a thread of its own, for programs that have none: the core of the blocking and the asyncio client.
+"""A Trio event loop in a background thread, on which the blocking and asyncio clients run the Trio client.
 
-    caller's thread                          Trio's thread
-    call(function) -> Work     ---------->   a task runs the function; `future` has its result, or its error
-    Held(thread, context)      ---------->   a task enters the context, gives its value, and stays until `leave`
+    caller's thread                 Trio thread
+    Work(thread, function).start()  a task runs the function and stores its outcome in `result`
+    Held(thread, context).start()   a task enters the context, stores its `value`, and stays inside until `leave`
 
-What is given up is cancelled there, and its end can be waited for: nothing goes on behind the caller's back.
+Construction and `start` are separate steps, and `cancel` is valid at any point after construction. A caller that is
+interrupted by Ctrl-C can therefore always cancel the operation and learn its outcome.
 """
 
 from __future__ import annotations
 
+import os
 import threading
-from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import trio
 
+from trioetcd.client.blocks import HELD_LEASES, HeldLease
+
 T = TypeVar("T")
 
+_CLOSED: Final = "this client is closed"
 
-def takes_signals() -> bool:
-    """True in the thread in which signals, and so interrupts, arrive."""
-    return threading.current_thread() is threading.main_thread()
+
+class Result(Generic[T]):
+    """An outcome that the Trio thread sets once and other threads wait for.
+
+    Unlike `concurrent.futures.Future`, it has no shared lock that a KeyboardInterrupt could leave acquired.
+    """
+
+    _value: T
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self.has_value = False
+        self.error: Exception | None = None
+        self._callbacks: list[Callable[[], object]] = []
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.is_done and not self.has_value and self.error is None
+
+    def set(self, value: T) -> None:
+        self._value, self.has_value = value, True
+        self.finish()
+
+    def finish(self, error: Exception | None = None) -> None:
+        """Wake the waiters, unless already done. Without a value or an error, the result counts as cancelled."""
+        if not self.is_done:
+            self.error, self.is_done = error, True
+            for callback in self._callbacks.copy():
+                callback()
+
+    def get(self) -> T:
+        """Wait for the outcome, then return the value or raise the error."""
+        if not self.is_done:
+            wait_any([self])
+        if not self.has_value:
+            raise self.error or RuntimeError(_CLOSED)
+        return self._value
+
+    @staticmethod
+    @contextmanager
+    def notifying(results: Sequence[Result[Any]], callback: Callable[[], object]) -> Iterator[None]:
+        """Call `callback`, from any thread and possibly more than once, when any of the results is done."""
+        lists = [result._callbacks for result in results]  # noqa: SLF001 # the same class
+        for callbacks in lists:
+            callbacks.append(callback)
+        try:
+            if any(result.is_done for result in results):
+                callback()
+            yield
+        finally:
+            for callbacks in lists:
+                callbacks.remove(callback)
+
+
+def wait_any(results: Sequence[Result[Any]], seconds: float | None = None) -> bool:
+    """Block until one of the results is done. Return False on timeout."""
+    latch = threading.Lock()
+    latch.acquire()
+
+    def wake() -> None:
+        with suppress(RuntimeError):  # already woken by another result
+            latch.release()
+
+    with Result.notifying(results, wake):
+        return latch.acquire(timeout=-1 if seconds is None else min(max(seconds, 0), threading.TIMEOUT_MAX))
 
 
 class Work(Generic[T]):
-    """A function that runs in Trio's thread."""
+    """One call of an async function in the Trio thread."""
 
-    def __init__(self, thread: TrioThread) -> None:
-        self.future: Future[T] = Future()
+    def __init__(
+        self, thread: TrioThread, function: Callable[[], Awaitable[T]], *, outlives_others: bool = False
+    ) -> None:
+        """With `outlives_others`, `TrioThread.stop` cancels this work last, because other work depends on it."""
+        self.result: Result[T] = Result()
         self._thread = thread
+        self._function = function
+        self._outlives_others = outlives_others
         self._scope = trio.CancelScope()
+        self._has_task = False
 
-    async def run(self, function: Callable[[], Awaitable[T]]) -> None:
-        """Run it; what becomes of it is said by `future` alone."""
-        try:
-            with self._scope:
-                self.future.set_result(await function())
-        except Exception as error:  # noqa: BLE001 # it is raised where the future is waited for
-            self.future.set_exception(error)
-        finally:
-            _cancel_undone(self.future)
+    def start(self) -> None:
+        self._submit(self._spawn)
 
     def cancel(self) -> None:
-        """Give it up. `future` is done once nothing of it is left."""
-        self._thread.run_soon(self._scope.cancel)
+        """Request cancellation. `result` is done once the function has exited."""
+        self._submit(self._cancel)
 
+    def _submit(self, step: Callable[[], None]) -> None:
+        try:
+            self._thread.run_soon(step)
+        except RuntimeError:  # the loop has exited; `Result.get` reports that
+            self.result.finish()
 
-def _cancel_undone(future: Future[Any]) -> None:
-    """Cancel a future without a result, and tell those who wait for it."""
-    if not future.done():
-        future.cancel()
-        future.set_running_or_notify_cancel()
+    def _spawn(self) -> None:
+        self._has_task = self._thread.spawn(self._run, outlives_others=self._outlives_others)
+        if not self._has_task:
+            self.result.finish()
+
+    def _cancel(self) -> None:
+        self._scope.cancel()
+        if not self._has_task:
+            self.result.finish()
+
+    async def _run(self) -> None:
+        try:
+            with self._scope:
+                self.result.set(await self._function())
+        except Exception as error:  # noqa: BLE001 # raised in the caller's thread
+            self.result.finish(error)
+        finally:
+            self.result.finish()
 
 
 class _BlockFailed(Exception):
-    """Raised in a context whose block has failed in the caller's thread."""
+    """Raised inside a context whose block failed in the caller's thread."""
 
 
-class Held(Generic[T]):
-    """A context that is entered in Trio's thread: `value` is what it gives, `end` has the error of its end."""
+class Held(Work[None], Generic[T]):
+    """An async context manager that stays entered while another thread runs its block.
+
+    Attributes:
+        value: set once the context has been entered.
+        interrupted: set if the context cancels its block, for example because a lease was lost.
+        result: done once the context has exited, or could not be entered.
+    """
 
     def __init__(
         self, thread: TrioThread, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
     ) -> None:
-        """`outlives_others`: at the end of the thread it is cancelled last, as what the others use."""
-        self.value: Future[T] = Future()
-        self._thread = thread
+        super().__init__(thread, self._stay, outlives_others=outlives_others)
+        self.value: Result[T] = Result()
+        self.interrupted: Result[None] = Result()
         self._context = context
+        self._leases: tuple[HeldLease, ...] = ()
         self._leaving = trio.Event()
         self._has_failed = False
-        self._work = thread.call(self._stay, outlives_others=outlives_others)
-        self.end = self._work.future
 
-    async def _stay(self) -> None:
-        try:
-            async with self._context as value:
-                self.value.set_result(value)
-                await self._leaving.wait()
-                if self._has_failed:
-                    raise _BlockFailed
-        except _BlockFailed:
-            return
-        except Exception as error:
-            if self.value.done():
-                raise
-            self.value.set_exception(error)
-        finally:
-            _cancel_undone(self.value)
+    def enter(self) -> T:
+        """Start, and block until the context has been entered."""
+        self.start()
+        wait_any([self.value, self.result])
+        return self.entered()
+
+    def entered(self) -> T:
+        """Return the context's value, or raise the error that prevented entering it."""
+        if not self.value.is_done:
+            self.result.get()
+        return self.value.get()
+
+    def raise_if_interrupted(self) -> None:
+        for lease in self._leases:
+            if lease.is_lost:  # known from the clock, even if the Trio thread has not run since
+                raise lease.lost_error()
+        if self.interrupted.is_done:
+            self.result.get()
 
     def leave(self, *, has_failed: bool) -> None:
-        """Let the context end."""
+        """Exit the context, or cancel entering it."""
+        self._has_failed = has_failed
+        self._submit(self._leaving.set if self.value.is_done else self._cancel)
 
-        def set_leaving() -> None:
-            self._has_failed = has_failed
-            self._leaving.set()
+    async def _stay(self) -> None:
+        with suppress(_BlockFailed):
+            async with self._context as value:
+                self._leases = HELD_LEASES.get()
+                self.value.set(value)
+                try:
+                    await self._leaving.wait()
+                except trio.Cancelled:
+                    self.interrupted.set(None)
+                    raise
+                if self._has_failed:
+                    raise _BlockFailed
 
-        self._thread.run_soon(set_leaving)
 
-    def cancel(self) -> None:
-        """Give it up, also while it is being entered."""
-        self._work.cancel()
+class Handle(Generic[T]):
+    """An object that belongs to a Trio thread, and the means to replace it after `fork`, which copies no threads.
+
+    The child keeps the inherited object referenced, so that no finalizer touches sockets shared with the parent.
+    """
+
+    def __init__(
+        self, value: T, *, recreate: Callable[[], Handle[T]] | None = None, block: Held[Any] | None = None
+    ) -> None:
+        self.value = value
+        self.block = block
+        self._recreate = recreate
+        self._pid = os.getpid()
+        # Keyed by process ID: a lock may have been held by another thread at the time of the fork.
+        self._locks: dict[int, threading.Lock] = {}
+        self._replacements: dict[int, Handle[T]] = {}
+
+    @property
+    def is_inherited(self) -> bool:
+        return self._pid != os.getpid()
+
+    def current(self, *, may_recreate: bool = True) -> Handle[T]:
+        """Return the handle for this process. Raises RuntimeError if the object cannot cross a fork."""
+        pid = os.getpid()
+        if pid == self._pid:
+            return self
+        if self._recreate is None or not may_recreate:
+            raise RuntimeError("this object was opened before fork() and belongs to the parent process; open a new one")
+        with self._locks.setdefault(pid, threading.Lock()):
+            if pid not in self._replacements:
+                self._replacements[pid] = self._recreate()
+            return self._replacements[pid]
 
 
 class TrioThread:
-    """The thread; it runs from here to `stop`."""
+    """A thread that runs a Trio event loop until `stop`."""
 
-    def __init__(self) -> None:
-        ready: Future[_Loop] = Future()
-        # A daemon, as a notebook may never say that it is done.
-        self._thread = threading.Thread(target=trio.run, args=(_serve, ready), name="trioetcd client", daemon=True)
+    def __init__(self, *, name: str = "trioetcd client", clock: trio.abc.Clock | None = None) -> None:
+        ready: Result[_Loop] = Result()
+        self.blocks: dict[object, list[Held[Any]]] = {}
+        """The open blocks of each calling thread or asyncio task, outermost first."""
+        self._pid = os.getpid()
+        # A daemon thread, because scripts and notebooks often exit without closing the client.
+        self._thread = threading.Thread(target=_run_loop, args=(ready, clock), name=name, daemon=True)
         self._thread.start()
-        self._loop = ready.result()
+        self._loop = ready.get()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child, where the thread does not exist."""
+        return self._pid != os.getpid()
 
     def stop(self) -> None:
-        """Cancel what runs, and wait until nothing is left."""
-        try:
-            self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
-        except trio.RunFinishedError:
-            return
-        self._thread.join()
+        """Cancel all work and wait for the thread to exit."""
+        if not self.is_inherited:
+            with suppress(trio.RunFinishedError):  # stopped before
+                self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
+            self._thread.join()
 
-    def call(self, function: Callable[[], Awaitable[T]], *, outlives_others: bool = False) -> Work[T]:
-        """Begin a function."""
-        work: Work[T] = Work(self)
-        nursery = self._loop.outer if outlives_others else self._loop.nursery
-        self.run_soon(lambda: nursery.start_soon(work.run, function))
-        return work
+    def spawn(self, function: Callable[[], Awaitable[None]], *, outlives_others: bool) -> bool:
+        """Start a task, or return False if the loop is stopping. Call this in the Trio thread."""
+        if self._loop.nursery.cancel_scope.cancel_called:
+            return False
+        (self._loop.outer if outlives_others else self._loop.nursery).start_soon(function)
+        return True
 
     def run_soon(self, function: Callable[[], object]) -> None:
-        """Have Trio's thread call a function that does not wait. Raises RuntimeError when it has ended."""
+        """Schedule a synchronous function, which must not raise. Raises RuntimeError if the loop has exited."""
         try:
             self._loop.token.run_sync_soon(function)
         except trio.RunFinishedError:
-            raise RuntimeError("this client is closed") from None
+            raise RuntimeError(_CLOSED) from None
 
 
 class _Loop(NamedTuple):
@@ -143,11 +280,18 @@ class _Loop(NamedTuple):
     nursery: trio.Nursery
 
 
-async def _serve(ready: Future[_Loop]) -> None:
+def _run_loop(ready: Result[_Loop], clock: trio.abc.Clock | None) -> None:
+    try:
+        trio.run(_serve, ready, clock=clock)
+    except OSError as error:  # no file descriptors left for the loop
+        ready.finish(error)
+
+
+async def _serve(ready: Result[_Loop]) -> None:
     async with trio.open_nursery() as outer:
         try:
             async with trio.open_nursery() as nursery:
-                ready.set_result(_Loop(trio.lowlevel.current_trio_token(), outer, nursery))
+                ready.set(_Loop(trio.lowlevel.current_trio_token(), outer, nursery))
                 await trio.sleep_forever()
         finally:
             outer.cancel_scope.cancel()

@@ -23,7 +23,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.channel import STALE_TOKEN, Caller
-from trioetcd.client.errors import Compacted, EtcdError, Unavailable, error_of_reason
+from trioetcd.client.errors import Compacted, DeadlineExceeded, EtcdError, RolledBack, Unavailable, error_of_reason
 from trioetcd.client.grpc_watches import FellBehind
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 
@@ -47,6 +47,9 @@ class Watch:
         self._backoff = Backoff(random)
         self._next_revision = request.start_revision  # 0 until the server has said where it begins
         self.header = m.ResponseHeader()  # of the newest response
+        self.reconnects = True
+        """If False, a broken connection raises Unavailable instead of resuming the watch."""
+        self._highest_revision = 0  # in any response header
         self._events: deque[m.Event] = deque()
         self._failure: EtcdError | None = None
         self._connection = AsyncExitStack()
@@ -109,7 +112,6 @@ class Watch:
             try:
                 await self._connect()
             except _BROKEN as error:
-                self._channel.prefer_next()
                 if attempts <= 0 and not await self._backoff.wait_until(deadline):
                     if isinstance(error, Unavailable):
                         raise
@@ -135,9 +137,12 @@ class Watch:
                 return response
         except FellBehind:  # what was read slowly goes on where it is
             await self.aclose()
-        except _BROKEN:
-            await self.aclose()
-            self._channel.prefer_next()
+        except _BROKEN as error:
+            self._messages = None
+            # Passing the error on lets the channel move away from the endpoint that failed.
+            await self._connection.__aexit__(type(error), error, error.__traceback__)
+            if not self.reconnects:
+                raise Unavailable(Code.UNAVAILABLE, f"the watch was interrupted: {error}") from error
             await trio.sleep(self._backoff.next_seconds())
         return None
 
@@ -154,8 +159,24 @@ class Watch:
                     raise
                 raise refused from error
             self._take(response)
+            await self._check_rollback()
             self._connection = connection.pop_all()
             self._messages = messages
+
+    async def _check_rollback(self) -> None:
+        """Raise RolledBack if the cluster has lost revisions. A resumed watch would silently skip their successors."""
+        seen = min(self._highest_revision, self._next_revision - 1)
+        if not 0 < self.header.revision < seen:
+            return
+        # The member may only be lagging. A linearizable read returns the revision of the cluster.
+        request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
+        try:
+            header = (await self._channel.call(request, m.RangeResponse)).header
+        except DeadlineExceeded as error:
+            raise Unavailable(Code.UNAVAILABLE, error.message) from error
+        if header is not None and header.revision < seen:
+            message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
+            raise self._refused(RolledBack(Code.OUT_OF_RANGE, message, header.revision))
 
     def _create_request(self) -> m.WatchCreateRequest:
         asked = self._request
@@ -179,6 +200,7 @@ class Watch:
         """Note what a response says. Raises when it ends the watch."""
         self.header = response.header or self.header
         revision = response.header.revision if response.header is not None else 0
+        self._highest_revision = max(self._highest_revision, revision)
         if response.canceled:
             raise self._refused(_cancellation(response))
         if response.created:

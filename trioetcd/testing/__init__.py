@@ -1,10 +1,13 @@
-"""Simulated disks, networks and clusters in one process: for this project's tests and for those of its users.
+"""In-process clusters with simulated disks and networks, for application tests and for trioetcd's own.
 
-cluster         MemoryCluster: whole members on simulated machines; begin here
-simulation      simulate: run a function on a clock that jumps, with a seeded scheduler
-member          MemoryMember: one member of a cluster, to start, stop and kill
-network, disk   what lies between and under members, and the faults they have
-engines         the database on a simulated disk
-watch_recorder  records the events of watchers, and the true history
-watch_checks    the guarantees of a watch, as checks of such records
+fixtures        the pytest plugin
+server          MemoryServer: a cluster behind loopback ports, for any client library
+virtual         VirtualEtcd: the same faults inside a Trio event loop
+simulation      simulate: run a function on virtual time with a seeded scheduler
+cluster         MemoryCluster: members on simulated machines, with access to their internals
+member          MemoryMember: one member of such a cluster
+network, disk   the simulated network and file system, and their faults
+engines         the storage engine on a simulated disk
+watch_recorder  records the events that watchers receive, and the true history
+watch_checks    checks the watch guarantees against those records
 """

@@ -138,7 +138,8 @@ class MemoryCluster:
             "data_dir": Path("/data"),
             "listen_peer_urls": peer_urls,
             "initial_advertise_peer_urls": peer_urls,
-            "listen_client_urls": client_urls,
+            # The simulated network has no TLS: `MemoryServer` terminates it in front of an https URL.
+            "listen_client_urls": tuple(parse_url(str(url).replace("https:", "http:", 1)) for url in client_urls),
             "advertise_client_urls": client_urls,
             "initial_cluster": tuple(InitialMember(f"m{one}", (_peer_url(one),)) for one in range(self._size)),
         }

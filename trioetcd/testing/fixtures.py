@@ -1,26 +1,164 @@
-"""Fixtures for the tests of programs that use etcd.
+"""The pytest plugin: the `etcd`, `etcd_cluster` and `virtual_etcd` fixtures. See docs/PYTEST.md.
 
-In `conftest.py`: `from trioetcd.testing.fixtures import etcd, etcd_cluster  # noqa: F401`.
+pytest loads this module in every project that has trioetcd installed, so the server and Trio are only imported when a
+fixture is used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import inspect
+import sys
+from collections.abc import Callable, Generator, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from trioetcd.testing.server import MemoryServer
+if TYPE_CHECKING:
+    from trioetcd.testing.server import MemoryServer
+    from trioetcd.testing.virtual import VirtualEtcd
+
+VIRTUAL_SECONDS_MAX: Final = 600.0
+
+_LOGS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
+_SEED: Final = pytest.StashKey[int]()
+_FUNCTION: Final = pytest.StashKey[Callable[..., Any]]()
 
 
 @pytest.fixture
-def etcd() -> Iterator[MemoryServer]:
-    """An empty etcd of one member, in memory: `etcd.endpoints`, and `etcd.connect()` for a client."""
-    with MemoryServer() as server:
-        yield server
+def etcd(request: pytest.FixtureRequest) -> Iterator[MemoryServer]:
+    """An empty single-member etcd at `etcd.host` and `etcd.port`."""
+    yield from _serve(request, size=1)
 
 
 @pytest.fixture
-def etcd_cluster() -> Iterator[MemoryServer]:
-    """The same with three members, to `kill` and to `start`."""
-    with MemoryServer(3) as server:
+def etcd_cluster(request: pytest.FixtureRequest) -> Iterator[MemoryServer]:
+    """An empty three-member etcd cluster at `etcd_cluster.endpoints`, with fault injection."""
+    yield from _serve(request, size=3)
+
+
+@pytest.fixture
+def etcd_seed(request: pytest.FixtureRequest) -> int:
+    """The seed of this run, from `--etcd-seed` or the `etcd_seeds` marker. The default is 0."""
+    seed: int = getattr(request, "param", request.config.getoption("etcd_seed") or 0)
+    request.node.stash[_SEED] = seed
+    return seed
+
+
+@pytest.fixture
+def virtual_etcd(request: pytest.FixtureRequest, etcd_seed: int) -> VirtualEtcd:
+    """A three-member cluster on virtual time. The plugin runs the `async def` test under Trio."""
+    from trioetcd.testing.virtual import VirtualEtcd  # noqa: PLC0415 # see the module docstring
+
+    if not inspect.iscoroutinefunction(request.node.stash.get(_FUNCTION, None)):
+        pytest.fail(
+            "virtual_etcd must be an argument of an `async def` test; otherwise use etcd_cluster", pytrace=False
+        )
+    options = _options(request.node)
+    options.pop("virtual_timeout", None)
+    if options.pop("tls", False):
+        pytest.fail("virtual_etcd has no sockets and no TLS; use etcd_cluster to test TLS", pytrace=False)
+    cluster = VirtualEtcd(seed=etcd_seed, **options)
+    request.node.stash.setdefault(_LOGS, {})["virtual_etcd"] = cluster.logs
+    return cluster
+
+
+def _serve(request: pytest.FixtureRequest, *, size: int) -> Iterator[MemoryServer]:
+    from trioetcd.testing.server import MemoryServer  # noqa: PLC0415 # see the module docstring
+
+    options = _options(request.node)
+    options.pop("virtual_timeout", None)
+    server = MemoryServer(options.pop("size", size), **options)
+    request.node.stash.setdefault(_LOGS, {})[str(request.fixturename)] = server.logs
+    with server:
         yield server
+
+
+def _options(item: pytest.Item) -> dict[str, Any]:
+    """Merge the `etcd` markers of a test, its class and its module. The closest marker wins."""
+    markers = [*item.iter_markers("etcd")]
+    if any(marker.args for marker in markers):
+        pytest.fail("the etcd marker takes only keywords, such as size=5", pytrace=False)
+    return {name: value for marker in reversed(markers) for name, value in marker.kwargs.items()}
+
+
+class _PlainImports:
+    """Imports trioetcd from its normal bytecode.
+
+    pytest rewrites the assertions in every module of a distribution that has a plugin. For the whole server, that
+    would add seconds to the first run in each new environment.
+    """
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None = None, _target: object = None) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.startswith("trioetcd.") else None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    finder = _PlainImports()
+    sys.meta_path.insert(0, finder)
+    early_config.add_cleanup(lambda: sys.meta_path.remove(finder) if finder in sys.meta_path else None)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.getgroup("trioetcd").addoption("--etcd-seed", type=int, help="run virtual_etcd tests with only this seed")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "etcd(size, auth, tls, **settings): configure the etcd fixtures")
+    config.addinivalue_line("markers", "etcd_seeds(count): repeat a virtual_etcd test with seeds 0 to count - 1")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    marker = metafunc.definition.get_closest_marker("etcd_seeds")
+    if marker is None:
+        return
+    count = marker.args[0] if marker.args else marker.kwargs.get("count")
+    if not isinstance(count, int) or count < 1 or "etcd_seed" not in metafunc.fixturenames:
+        name = metafunc.definition.name
+        pytest.fail(f"{name}: etcd_seeds needs a positive count and the virtual_etcd fixture", pytrace=False)
+    chosen = metafunc.config.getoption("etcd_seed")
+    metafunc.parametrize("etcd_seed", range(count) if chosen is None else [chosen], indirect=True, ids="seed{}".format)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    # pytest-trio and pytest-asyncio later replace the function with one that starts their own event loop.
+    if isinstance(item, pytest.Function) and "virtual_etcd" in item.fixturenames:
+        item.stash[_FUNCTION] = item.obj
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    if "virtual_etcd" not in pyfuncitem.stash.get(_LOGS, {}):
+        return None
+    import trio  # noqa: PLC0415 # see the module docstring
+
+    from trioetcd.testing.simulation import simulate  # noqa: PLC0415 # see the module docstring
+
+    function = pyfuncitem.stash[_FUNCTION]
+    fixtures: dict[str, Any] = pyfuncitem.funcargs
+    arguments = {name: fixtures[name] for name in inspect.signature(function).parameters if name in fixtures}
+    seconds = _options(pyfuncitem).get("virtual_timeout", VIRTUAL_SECONDS_MAX)
+
+    async def run() -> None:
+        async with fixtures["virtual_etcd"].running():
+            with trio.move_on_after(seconds):
+                await function(**arguments)
+                return
+        pytest.fail(f"still running after {seconds:g} virtual seconds; see @pytest.mark.etcd(virtual_timeout=...)")
+
+    simulate(run, seed=fixtures["etcd_seed"])
+    return True
+
+
+@pytest.hookimpl(hookwrapper=True)  # the old style, which pytest 7 also loads
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    report = (yield).get_result()
+    if report.failed:
+        for name, logs in item.stash.get(_LOGS, {}).items():
+            report.sections.append((f"{name} member logs", logs()))
+        if (seed := item.stash.get(_SEED, None)) is not None:
+            report.sections.append(("etcd seed", f"Failed with seed {seed}. Reproduce it with --etcd-seed={seed}"))
+    if report.when == "teardown" and _LOGS in item.stash:
+        del item.stash[_LOGS]  # pytest keeps items until the session ends, and this would keep their clusters

@@ -28,6 +28,7 @@ class MemoryNetwork:
     def __init__(self) -> None:
         self._listeners: dict[str, MemoryListener] = {}
         self._cut: set[tuple[str, str]] = set()
+        self._paused: set[str] = set()
         self._connections: list[_Connection] = []
         self._changed = trio.lowlevel.ParkingLot()
         self.dials = 0
@@ -45,6 +46,17 @@ class MemoryNetwork:
     def heal(self) -> None:
         """Undo all partitions; what was held back arrives."""
         self._cut.clear()
+        self._deliver()
+
+    def pause(self, name: str) -> None:
+        """Hold all traffic to and from a host until `resume`."""
+        self._paused.add(name)
+
+    def resume(self, name: str) -> None:
+        self._paused.discard(name)
+        self._deliver()
+
+    def _deliver(self) -> None:
         self._changed.unpark_all()
         for pipe in self._pipes():
             pipe.wake()
@@ -66,7 +78,7 @@ class MemoryNetwork:
 
     def is_cut(self, a: str, b: str) -> bool:
         """True if nothing gets from host `a` to host `b`."""
-        return (a, b) in self._cut
+        return (a, b) in self._cut or a in self._paused or b in self._paused
 
     def listen(self, name: str, url: str) -> MemoryListener:
         """Listen at a URL; raises OSError when another does."""
@@ -90,7 +102,7 @@ class MemoryNetwork:
         connection = _Connection(self, name, listener.host)
         self._forget_closed()
         self._connections.append(connection)
-        listener.put(connection)
+        listener.put(connection.server)
         return connection.client
 
     def close_listener(self, url: str) -> None:
@@ -128,15 +140,18 @@ class MemoryListener(trio.abc.Listener["MemoryStream"]):
         self.host = host
         self._network = network
         self._url = url
-        self._put, self._take = trio.open_memory_channel[_Connection](math.inf)
+        self._put, self._take = trio.open_memory_channel[MemoryStream](math.inf)
 
-    def put(self, connection: _Connection) -> None:
-        """A connection has arrived."""
-        self._put.send_nowait(connection)
+    def put(self, stream: MemoryStream | _Connection | None = None, *, connection: _Connection | None = None) -> None:
+        """Queue the server's end of a new connection. Version 0.2.0 took the whole `connection` instead."""
+        given = stream or connection
+        if given is None:
+            raise TypeError("put() needs a stream")
+        self._put.send_nowait(given.server if isinstance(given, _Connection) else given)
 
     async def accept(self) -> MemoryStream:
         """Wait for a connection."""
-        return (await self._take.receive()).server
+        return await self._take.receive()
 
     async def aclose(self) -> None:
         """Stop listening: dials are refused from now on, and connections that nobody accepted are reset."""
@@ -188,10 +203,7 @@ class _Connection:
 
     def reset(self) -> None:
         """Break both directions; what was under way is lost."""
-        for pipe in self.pipes:
-            pipe.broken = True
-            pipe.data.clear()
-            pipe.wake()
+        self.server.reset()
 
 
 class MemoryStream(trio.abc.HalfCloseableStream):
@@ -201,6 +213,17 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         self._sends = sends
         self._receives = receives
         self._closed = False
+
+    @property
+    def is_broken(self) -> bool:
+        return self._receives.broken
+
+    def reset(self) -> None:
+        """Break both directions and discard the data in flight."""
+        for pipe in (self._receives, self._sends):
+            pipe.broken = True
+            pipe.data.clear()
+            pipe.wake()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send, waiting while the buffer is full."""

@@ -1,113 +1,232 @@
-"""A cluster in memory for programs that are not Trio's, or not Python's: it answers on ports of 127.0.0.1.
+"""An in-memory cluster behind loopback ports, for any client library in any language.
 
-    with MemoryServer() as server:
-        run_my_program(server.endpoints)
+    with MemoryServer(3) as etcd:
+        run_my_program(etcd.endpoints)
 
-The members are those of `MemoryCluster`, in a thread of their own and on the real clock. Each has a port, behind which
-connections are handed on to its place in the network in memory; so it can be killed and started, and connections can be
-cut, while the program runs.
+The members are a `VirtualEtcd` that runs in a background thread on the real clock. Each port relays connections into
+the simulated network, so a member keeps its port when it is killed and restarted. TLS is terminated at the relay.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import ssl
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
+from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, Self
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final, Literal, Self, TypeVar
 
 import trio
 
-from trioetcd.client import blocking
+from trioetcd.client import Tls, blocking
 from trioetcd.client.thread import Held, TrioThread
 from trioetcd.config import parse_url
-from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.network import MemoryHost
+from trioetcd.testing.network import MemoryStream
+from trioetcd.testing.virtual import VirtualEtcd
+
+T = TypeVar("T")
 
 _HOST: Final = "127.0.0.1"
 _RECEIVE_BYTES: Final = 65_536
-_FAST: Final = {"heartbeat_interval_ms": 20, "election_timeout_ms": 200}
-"""Short timeouts: the members are close to each other, and tests are to be quick."""
+_FAST_ELECTIONS: Final = {"heartbeat_interval_ms": 20, "election_timeout_ms": 200}
 
 
 class MemoryServer:
-    """`size` members; keyword arguments are those of `MemoryCluster`, or of `MemberConfig` for every member.
+    """A cluster of `size` members, numbered from 0. Its methods block, and may be called from any thread.
+
+    `auth` enables authentication. `tls=True` serves HTTPS, and `tls="mutual"` also requires a client certificate. Other
+    keywords are those of `MemoryCluster` or `MemberConfig`.
 
     Attributes:
-        endpoints: the members' client URLs; members are known by their number in this list.
+        host: the address of all members.
+        port: the port of member 0.
+        ports: the ports, by member number.
+        endpoints: the client URLs, by member number.
+        credentials: the root user's name and password, with `auth`.
+        tls: the paths `ca`, `cert` and `key` for clients, with `tls`.
     """
 
-    def __init__(self, size: int = 1, **options: Any) -> None:
-        self._sockets = [socket.create_server((_HOST, 0)) for _ in range(size)]
-        self.endpoints = [f"http://{_HOST}:{one.getsockname()[1]}" for one in self._sockets]
-        self._size = size
-        self._options = _FAST | options
+    def __init__(
+        self, size: int = 1, *, auth: bool = False, tls: bool | Literal["mutual"] = False, **options: Any
+    ) -> None:
+        if tls not in (False, True, "mutual"):
+            raise ValueError(f"expected True, False or 'mutual' for tls, not {tls!r}")
+        with ExitStack() as stack:
+            self._sockets = [stack.enter_context(socket.create_server((_HOST, 0))) for _ in range(size)]
+            self.ports: list[int] = [one.getsockname()[1] for one in self._sockets]
+            self.endpoints = [f"{'https' if tls else 'http'}://{_HOST}:{port}" for port in self.ports]
+            urls = [parse_url(url) for url in self.endpoints]
+            self._etcd = VirtualEtcd(size, auth=auth, client_urls=urls, **_FAST_ELECTIONS | options)
+            self.tls: Tls | None = None
+            self._ssl_context: ssl.SSLContext | None = None
+            if tls:
+                folder = Path(stack.enter_context(TemporaryDirectory(prefix="trioetcd-tls-")))
+                self.tls, self._ssl_context = _make_tls(folder, is_mutual=tls == "mutual")
+            self._cleanup = stack.pop_all()
+        self.host, self.port = _HOST, self.ports[0]
+        self.credentials = self._etcd.credentials
+        self._clock = _AdjustableClock()
+        self._relays: dict[MemoryStream, tuple[trio.CancelScope, trio.Event]] = {}
 
     def __enter__(self) -> Self:
-        self._runner = blocking.Runner(TrioThread(), None)
-        try:
-            self._held = Held(self._runner.thread, self._serve())
-            self._cluster = self._held.value.result()
-        except BaseException:
-            self._runner.thread.stop()
-            raise
+        with self._cleanup as stack:
+            thread = TrioThread(name="trioetcd test cluster", clock=self._clock)
+            stack.callback(thread.stop)
+            self._runner = blocking.Runner(thread, None)
+            self._held = Held(thread, self._serve())
+            self._held.enter()
+            self._cleanup = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._runner.thread.stop()
+        self._cleanup.close()
+        if self._held.result.error is not None:
+            raise self._held.result.error
 
-    def connect(self, **options: Any) -> blocking.Client:
-        """A client of all members, to prepare and to look; see `trioetcd.client.blocking`."""
-        return blocking.connect(self.endpoints, **options)
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """The keywords that trioetcd's three `connect` functions need for `auth` and `tls`."""
+        return {"credentials": self.credentials, "tls": self.tls}
+
+    def connect(self, *members: int, **options: Any) -> blocking.Client:
+        """Open a blocking client of the given members, or of all members."""
+        endpoints = [str(self._etcd.member(number).config.advertise_client_urls[0]) for number in members]
+        return blocking.connect(endpoints or self.endpoints, **self.client_options | options)
+
+    def logs(self) -> str:
+        """Return the most recent log lines of all members, interleaved with the injected faults."""
+        return self._etcd.logs()
+
+    def leader(self) -> int:
+        """Wait for a leader that can reach a quorum, and return its number. Raises AssertionError without a quorum."""
+        return self._run(self._etcd.leader)
 
     def kill(self, number: int) -> None:
-        """End a member as a power failure does; what was synced stays on its disk."""
-        self._runner.run(self._cluster.members[number].kill)
+        """Cut a member's power: its connections break, and data that it has not synced is lost."""
+        self._run(self._etcd.kill, number)
+        self._run(self._close_broken_relays)
 
     def start(self, number: int) -> None:
-        """Start a member that was killed; return when it serves clients."""
-        self._runner.run(self._cluster.members[number].start)
+        """Restart a killed member from its disk."""
+        self._run(self._etcd.start, number)
+
+    def pause(self, number: int) -> None:
+        """Make a member unresponsive to clients and peers. Its connections stay open."""
+        self._run(self._etcd.pause, number)
+
+    def resume(self, number: int) -> None:
+        """Undo `pause`. Data sent in the meantime is delivered."""
+        self._run(self._etcd.resume, number)
+
+    def partition(self, number: int, *more: int) -> None:
+        """Separate the given members from the others. Clients can still reach both sides."""
+        self._run(self._etcd.partition, number, *more)
+
+    def heal(self) -> None:
+        """Undo all partitions."""
+        self._run(self._etcd.heal)
 
     def cut_connections(self) -> None:
-        """Break every connection of a client; new ones are taken."""
+        """Reset all client connections. New connections are accepted."""
+        self._run(self._etcd.cut_connections)
+        self._run(self._close_broken_relays)
 
-        def cut() -> None:
-            for member in self._cluster.members:
-                self._cluster.network.drop_connections("client", member.name)
+    def slow_disk(self, number: int, seconds: float) -> None:
+        """Set a member's fsync latency. Zero restores a fast disk."""
+        self._run(self._etcd.slow_disk, number, seconds)
 
-        self._runner.thread.run_soon(cut)
+    def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision."""
+        return self._run(self._etcd.compact)
+
+    def advance(self, seconds: float) -> None:
+        """Move the members' clock forward, and wait until the leases that expired have been revoked.
+
+        Client clocks do not move. To the cluster, it looks as if all clients had been frozen for that long.
+        """
+        self._run(partial(self._etcd.advance, seconds, jump=self._clock.jump))
+
+    def _run(self, function: Callable[..., Awaitable[T]], *args: object) -> T:
+        self._held.raise_if_interrupted()
+        return self._runner.run(partial(function, *args))
 
     @asynccontextmanager
-    async def _serve(self) -> AsyncIterator[MemoryCluster]:
-        urls = [parse_url(url) for url in self.endpoints]
-        async with (
-            MemoryCluster(self._size, client_urls=urls, **self._options) as cluster,
-            trio.open_nursery() as nursery,
-        ):
-            for sock, url in zip(self._sockets, self.endpoints, strict=True):
-                sock.setblocking(False)
+    async def _serve(self) -> AsyncIterator[None]:
+        async with self._etcd.running(), trio.open_nursery() as nursery:
+            for sock, url in zip(self._sockets, self._etcd.endpoints, strict=True):
                 listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
-                hand_on = partial(_hand_on, cluster.network.host("client"), url)
-                nursery.start_soon(trio.serve_listeners, hand_on, [listener])
-            yield cluster
+                nursery.start_soon(trio.serve_listeners, partial(self._relay, url), [listener])
+            yield
             nursery.cancel_scope.cancel()
 
+    async def _relay(self, url: str, accepted: trio.SocketStream) -> None:
+        """Copy bytes between a client and a member until either side closes."""
+        try:
+            inside = await self._etcd.cluster.network.dial("client", url)
+        except OSError:
+            return  # the member is down, so the client's connection is closed
+        outside: trio.abc.Stream = accepted
+        if self._ssl_context is not None:
+            outside = trio.SSLStream(accepted, self._ssl_context, server_side=True, https_compatible=True)
+        closed = trio.Event()
+        try:
+            async with accepted, inside, trio.open_nursery() as nursery:
+                self._relays[inside] = nursery.cancel_scope, closed
+                nursery.start_soon(_copy, outside, inside, nursery.cancel_scope)
+                nursery.start_soon(_copy, inside, outside, nursery.cancel_scope)
+        finally:
+            del self._relays[inside]
+            closed.set()
 
-async def _hand_on(host: MemoryHost, url: str, outside: trio.SocketStream) -> None:
-    """Carry a connection's bytes to a member and back, until either side ends it."""
-    try:
-        inside = await host.dial(url)
-    except OSError:
-        return  # the member is down: the client sees its connection closed
-    async with inside, trio.open_nursery() as nursery:
-        nursery.start_soon(_carry, outside, inside, nursery.cancel_scope)
-        nursery.start_soon(_carry, inside, outside, nursery.cancel_scope)
+    async def _close_broken_relays(self) -> None:
+        """Make a fault visible on the clients' sockets before the test continues."""
+        for inside, (scope, closed) in [*self._relays.items()]:
+            if inside.is_broken:
+                scope.cancel()
+                await closed.wait()
 
 
-async def _carry(source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope) -> None:
+async def _copy(source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope) -> None:
     try:
         while data := await source.receive_some(_RECEIVE_BYTES):
             await target.send_all(data)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # the other direction ends with it
+        pass  # handled like a clean close
     both.cancel()
+
+
+def _make_tls(folder: Path, *, is_mutual: bool) -> tuple[Tls, ssl.SSLContext]:
+    """Create one self-signed certificate that serves as CA, server and client certificate."""
+    from trioetcd.tls.self_signed import make_self_signed  # noqa: PLC0415 # importing cryptography takes 0.1 s
+
+    made = make_self_signed([_HOST, "localhost"], years=1, now=datetime.fromtimestamp(time.time(), UTC))
+    cert, key = folder / "cert.pem", folder / "key.pem"
+    cert.write_bytes(made.certificate)
+    key.write_bytes(made.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cert, key)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    if is_mutual:
+        context.load_verify_locations(cert)
+        context.verify_mode = ssl.CERT_REQUIRED
+    return Tls(ca=str(cert), cert=str(cert), key=str(key)), context
+
+
+class _AdjustableClock(trio.abc.Clock):
+    """Real time since the start, plus all jumps."""
+
+    def start_clock(self) -> None:
+        self._offset = -time.perf_counter()
+
+    def jump(self, seconds: float) -> None:
+        self._offset += seconds
+
+    def current_time(self) -> float:
+        return time.perf_counter() + self._offset
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()

@@ -1,0 +1,97 @@
+"""Runs one `async def` test against the Trio, asyncio or blocking client."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractContextManager
+from typing import Any
+
+import pytest
+import trio
+
+from trioetcd import client as core
+from trioetcd.client import aio, blocking
+from trioetcd.client.facade import Facade
+
+Test = Callable[[], Coroutine[Any, Any, None]]
+
+
+class Trio:
+    connect = staticmethod(core.connect)
+
+    def run(self, test: Test) -> None:
+        trio.run(test)
+
+    async def within(self, seconds: float, client: Any, call: Callable[[Any], Awaitable[Any]]) -> Any:
+        with trio.move_on_after(seconds):
+            return await call(client)
+        raise TimeoutError
+
+
+class Asyncio:
+    connect = staticmethod(aio.connect)
+
+    def run(self, test: Test) -> None:
+        async def main() -> None:
+            await test()
+            await asyncio.sleep(0)
+            assert asyncio.current_task().cancelling() == 0
+
+        asyncio.run(main())
+
+    async def within(self, seconds: float, client: Any, call: Callable[[Any], Awaitable[Any]]) -> Any:
+        async with asyncio.timeout(seconds):
+            return await call(client)
+
+
+class Blocking:
+    def connect(self, *args: Any, **options: Any) -> AsyncSyntax:
+        return AsyncSyntax(blocking.connect(*args, **options))
+
+    def run(self, test: Test) -> None:
+        with pytest.raises(StopIteration):
+            test().send(None)  # no event loop: the coroutine never suspends
+
+    async def within(self, seconds: float, client: Any, call: Callable[[Any], Awaitable[Any]]) -> Any:
+        return await call(client.within(seconds))
+
+
+Flavor = Trio | Asyncio | Blocking
+FLAVORS = {"trio": Trio(), "asyncio": Asyncio(), "blocking": Blocking()}
+
+
+class AsyncSyntax:
+    """Lets `await`, `async with` and `anext` be written for an object of the blocking client. Calls still block."""
+
+    def __init__(self, target: Any) -> None:
+        self._target = target
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self._target, name)
+        if not inspect.ismethod(value):
+            return _wrap(value)
+
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            return value(*args, **kwargs)
+
+        if inspect.iscoroutinefunction(getattr(getattr(aio, type(self._target).__name__, None), name, None)):
+            return call
+        return lambda *args, **kwargs: _wrap(value(*args, **kwargs))
+
+    def __getitem__(self, key: Any) -> Any:
+        return self._target[key]
+
+    async def __aenter__(self) -> Any:
+        return _wrap(self._target.__enter__())
+
+    async def __aexit__(self, *error: object) -> Any:
+        return self._target.__exit__(*error)
+
+    async def __anext__(self) -> Any:
+        return next(self._target)
+
+
+def _wrap(value: Any) -> Any:
+    return AsyncSyntax(value) if isinstance(value, Facade | AbstractContextManager) else value

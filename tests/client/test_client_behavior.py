@@ -1,0 +1,241 @@
+"""One behavioral suite for the Trio, asyncio and blocking clients."""
+
+# ruff: noqa: PT012 # what raises is the end of a whole block
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from tests.client.flavors import FLAVORS, Flavor
+from trioetcd import client as core
+from trioetcd.client import LeaseLost, aio, blocking, delete_op, put_op
+from trioetcd.testing.server import MemoryServer
+
+TURNS = {
+    "lock": lambda client: client.lock("name", ttl=2),
+    "campaign": lambda client: client.election("name").campaign(ttl=2),
+}
+LEASED = TURNS | {
+    "barrier": lambda client: client.barrier("name").hold(ttl=2),
+    "work": lambda client: client.queue("queue").work(ttl=2),
+}
+
+
+@pytest.fixture
+def etcd() -> Iterator[MemoryServer]:
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.fixture
+def cluster() -> Iterator[MemoryServer]:
+    with MemoryServer(3) as server:
+        yield server
+
+
+def for_each_client(test: Callable[..., Any]) -> Callable[..., None]:
+    def run(**arguments: Any) -> None:
+        arguments["flavor"].run(partial(test, **arguments))
+
+    run.__signature__ = inspect.signature(test)
+    return pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))(run)
+
+
+@for_each_client
+async def test_keys_watches_and_recipes(flavor: Flavor, etcd: MemoryServer) -> None:
+    async with flavor.connect(etcd.endpoints) as root:
+        client = root.namespace("app/")
+        async with client.watch("k", prefix=True) as watch:
+            written = await client.txn(success=[put_op("k1", "a"), put_op("k2", "b")])
+            assert [event.key for event in await anext(watch.revisions())] == [b"k1", b"k2"]
+            assert watch.header.revision == watch.next_revision - 1 == written.header.revision
+        scan = client.scan("k", prefix=True)
+        assert ((await anext(scan)).value, scan.revision) == (b"a", written.header.revision)
+        async with client.register("service", "up") as registration, client.read_lock("l"), client.read_lock("l"):
+            with pytest.raises(TypeError):
+                registration.update(None)
+            assert await root.get_value("app/service") == b"up"
+        await client.queue("q").put("item")
+        with pytest.raises(KeyError):
+            async with client.queue("q").work():
+                raise KeyError
+        assert await client.queue("q").get() == b"item"
+        assert (await client.leases()).leases == []
+
+
+@pytest.mark.parametrize("block", LEASED)
+@for_each_client
+async def test_a_lost_lease_interrupts_a_waiting_call(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        await client.queue("queue").put("item")
+        with pytest.raises(LeaseLost):
+            async with LEASED[block](client):
+                etcd.advance(3)
+                await flavor.within(10, client, lambda client: client.queue("empty").get())
+        assert await client.queue("queue").get() == b"item"
+
+
+@for_each_client
+async def test_nothing_is_written_after_waiting_for_the_loss(flavor: Flavor, etcd: MemoryServer) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        with pytest.raises(LeaseLost):
+            async with client.lease(2) as lease:
+                assert not lease.lost.is_set()
+                await client.lease_revoke(lease)
+                await lease.lost.wait()
+                await client.put("late", "write")
+        assert lease.lost.is_set()
+        assert await client.get_value("late") is None
+
+
+@for_each_client
+async def test_nothing_is_written_after_a_stall_past_the_ttl(
+    flavor: Flavor, etcd: MemoryServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        with pytest.raises(LeaseLost):
+            async with client.lock("name", ttl=30) as lock:
+                # As after SIGSTOP and SIGCONT: the client's clock has moved, and its timers have not fired yet.
+                monkeypatch.setattr("trio._core._run.perf_counter", lambda: time.perf_counter() + 31)
+                await client.put("late", "write")
+        assert await client.get_value("late") is None
+        assert lock.lost
+
+
+@pytest.mark.parametrize("block", TURNS)
+@for_each_client
+async def test_holders_can_fence_their_writes(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        async with TURNS[block](client) as first:
+            assert (await client.get(first.key)).kvs[0].lease == first.lease.id
+        assert not first.lost
+        async with TURNS[block](client) as second:
+            assert second.revision > first.revision
+            assert (await client.txn(compare=[second.guard])).succeeded
+            assert not (await client.txn(compare=[first.guard])).succeeded
+
+
+@pytest.mark.parametrize("wire", ["auto", "grpc", "json"])
+@for_each_client
+async def test_writes_skip_an_endpoint_that_accepts_and_closes(
+    flavor: Flavor, cluster: MemoryServer, wire: str
+) -> None:
+    async with flavor.connect(cluster.endpoints, transport=wire) as connected:
+        await connected.put("k", "before")
+        cluster.kill(0)
+        cluster.leader()
+        async with flavor.connect(cluster.endpoints, transport=wire) as new:
+            await new.put("k", "new")
+        with suppress(core.Unavailable):  # one write may use the connection before its closing is noticed
+            await connected.put("k", "perhaps")
+        await connected.put("k", "after")
+        assert await connected.get_value("k") == b"after"
+
+
+@pytest.mark.parametrize("wire", ["grpc", "json"])
+@for_each_client
+async def test_a_timeout_moves_on_from_a_paused_member(flavor: Flavor, cluster: MemoryServer, wire: str) -> None:
+    leader = cluster.leader()
+    async with flavor.connect([cluster.endpoints[leader - 1], cluster.endpoints[leader]], transport=wire) as client:
+        await client.put("k", "v")
+        cluster.pause(leader - 1)
+        with pytest.raises(TimeoutError):
+            await flavor.within(0.3, client, lambda client: client.get("k"))
+        assert await flavor.within(4, client, lambda client: client.get_value("k")) == b"v"
+
+
+@for_each_client
+async def test_a_copy_of_a_mirror_has_one_revision(flavor: Flavor, etcd: MemoryServer) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        await client.txn(success=[put_op("k/a", "1"), put_op("k/b", "1"), put_op("k/c", "1")])
+        async with client.mirror("k/", prefix=True) as mirror:
+            before = mirror.snapshot()
+
+            class ChangesMidway:
+                keys = staticmethod(mirror.keys)
+
+                def __getitem__(self, key: bytes) -> bytes:
+                    if key == b"k/b":
+                        with etcd.connect() as other:
+                            other.txn(success=[put_op("k/a", "2"), put_op("k/b", "2"), delete_op("k/c")])
+                        time.sleep(0.1)  # for the client's thread, if there is one, to receive it
+                    return mirror[key]
+
+            assert dict(ChangesMidway()) == {b"k/a": b"1", b"k/b": b"1", b"k/c": b"1"} == before
+            await mirror.wait_changed(since=before.revision)
+            assert dict(mirror) == dict(mirror.items()) == {b"k/a": b"2", b"k/b": b"2"}
+
+
+def replace_cluster(etcd: MemoryServer) -> None:
+    etcd.kill(0)
+    etcd._etcd.member(0).wipe()  # not offered to users: in a larger cluster it violates Raft's assumptions
+    etcd.start(0)
+    with etcd.connect() as client:
+        client.put("k/new", "1")
+
+
+@for_each_client
+async def test_a_mirror_follows_a_cluster_that_went_back(flavor: Flavor, etcd: MemoryServer) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        for _ in range(5):
+            await client.put("k/old", "1")
+        async with client.mirror("k/", prefix=True) as mirror:
+            changes = mirror.changes()
+            assert await anext(changes) == 6
+            replace_cluster(etcd)
+            while await anext(changes) != 2:
+                pass
+            assert dict(mirror) == {b"k/new": b"1"}
+            assert await mirror.wait_changed(since=6) == 2
+
+
+@for_each_client
+async def test_a_watch_reports_a_cluster_that_went_back(flavor: Flavor, etcd: MemoryServer) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        for _ in range(5):
+            await client.put("k/old", "1")
+        async with client.watch("k/", prefix=True) as watch:
+            replace_cluster(etcd)
+            with pytest.raises(core.Compacted, match="went back from revision 6 to 2"):
+                await anext(watch)
+
+
+def test_a_lost_lease_does_not_affect_other_threads(etcd: MemoryServer) -> None:
+    with etcd.connect() as client, ThreadPoolExecutor() as pool:
+        with pytest.raises(LeaseLost), client.lease(2) as lease:
+            assert not lease.lost.wait(0)
+            client.lease_revoke(lease)
+            assert pool.submit(lease.lost.wait).result()
+            pool.submit(client.put, "k", "v").result()
+        assert client.get_value("k") == b"v"
+
+
+@pytest.mark.parametrize("error", [LeaseLost("gone"), core.Compacted(core.errors.Code.OUT_OF_RANGE, "old", 7)])
+def test_errors_can_be_sent_between_processes(error: Exception) -> None:
+    copy = pickle.loads(pickle.dumps(error))
+    assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+
+
+INTERNAL = {
+    "Client": {"attempts"},
+    "Lease": {"abandon", "catch_up", "guarding", "keep", "lost_error"},
+    "Mirror": {"apply", "replace", "replicate"},
+    "Transaction": {"commit"},
+    "Watch": {"aclose", "next_revision_events", "start"},
+}
+
+
+@pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
+def test_every_method_of_the_trio_client_is_available(module: Any) -> None:
+    for name in (*INTERNAL, "Barrier", "Election", "Leadership", "Lock", "Queue", "Scan", "Snapshot"):
+        public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
+        assert public - set(dir(getattr(module, name))) == INTERNAL.get(name, set()), name

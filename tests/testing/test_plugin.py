@@ -1,0 +1,160 @@
+"""The faults of the pytest fixtures, and what the plugin reports."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import etcd3gw
+import grpc
+import pytest
+import trio
+
+from trioetcd.client import Compacted, EtcdError, Tls, Unavailable
+from trioetcd.testing.server import MemoryServer
+from trioetcd.testing.simulation import simulate
+from trioetcd.testing.virtual import VirtualEtcd
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
+def test_a_faulty_leader_is_replaced_and_rejoins(fault: str) -> None:
+    with MemoryServer(3) as etcd:
+        old = etcd.leader()
+        getattr(etcd, fault)(old)
+        assert etcd.leader() != old
+        with etcd.connect(etcd.leader()) as client:
+            client.put("k", "v")
+        {"kill": etcd.start, "pause": etcd.resume, "partition": lambda _: etcd.heal()}[fault](old)
+        with etcd.connect(old) as client:
+            assert client.get_value("k") == b"v"
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_advance_expires_exactly_the_leases_that_are_due(size: int) -> None:
+    with MemoryServer(size) as etcd, etcd.connect() as client:
+        for ttl in (60, 120, 86_400):
+            client.put(str(ttl), lease=client.lease_grant(ttl))
+        for seconds, left in ((30, 3), (30, 2), (60, 1), (86_400, 0)):
+            etcd.advance(seconds)
+            client.put("written", "immediately")
+            assert client.get("0", range_end="9").count == left
+
+
+def test_compact_discards_history() -> None:
+    with MemoryServer(auth=True) as etcd, etcd.connect() as client:
+        client.put("k", "1")
+        client.put("k", "2")
+        assert etcd.compact() == etcd.compact() == 3
+        with pytest.raises(Compacted):
+            client.get("k", revision=2)
+        with etcd.connect(credentials=None) as anonymous, pytest.raises(EtcdError, match="user name is empty"):
+            anonymous.get("k")
+
+
+def test_mutual_tls_works_with_other_libraries() -> None:
+    with MemoryServer(tls="mutual") as etcd:
+        tls = etcd.tls
+        gateway = etcd3gw.client(
+            etcd.host,
+            etcd.port,
+            protocol="https",
+            ca_cert=tls.ca,
+            cert_key=tls.key,
+            cert_cert=tls.cert,
+            api_path="/v3/",
+        )
+        with gateway.session:
+            gateway.session.trust_env = False  # REQUESTS_CA_BUNDLE would override ca_cert
+            assert gateway.members()[0]["clientURLs"] == etcd.endpoints
+        files = grpc.ssl_channel_credentials(*(Path(path).read_bytes() for path in (tls.ca, tls.key, tls.cert)))
+        with grpc.secure_channel(f"{etcd.host}:{etcd.port}", files) as channel:
+            assert channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=30)
+        with etcd.connect(tls=Tls(ca=tls.ca), retry_seconds=0) as client, pytest.raises(Unavailable):
+            client.get("k")
+    assert not Path(tls.key).exists()
+
+
+def test_slow_disk_delays_every_write_until_it_is_reset() -> None:
+    async def main() -> None:
+        async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+            for seconds in (0.3, 0.005, 0):
+                await trio.sleep(5)
+                await etcd.slow_disk(0, seconds)
+                started_at = trio.current_time()
+                await client.put("k", "v")
+                assert trio.current_time() - started_at == pytest.approx(seconds, abs=0.002)
+
+    simulate(main)
+
+
+def test_misuse_is_explained() -> None:
+    with pytest.raises(ValueError, match="at least one member"):
+        MemoryServer(0)
+    with MemoryServer() as etcd:
+        with pytest.raises(IndexError, match="from 0 to 0, not 1"):
+            etcd.kill(1)
+        with pytest.raises(ValueError, match="non-negative"):
+            etcd.advance(-1)
+        etcd.kill(0)
+        with pytest.raises(AssertionError, match="without a quorum: m0 is down"):
+            etcd.leader()
+
+
+PROJECT = """
+import sys
+import pytest
+
+def test_the_plugin_imports_no_server():
+    assert not {"trioetcd.api", "trioetcd.client", "trioetcd.node"} & set(sys.modules)
+
+def test_fails(etcd):
+    assert "pytest" not in repr(sys.modules["trioetcd.nursery_server"].__loader__)
+    etcd.kill(0)
+    assert False
+
+@pytest.mark.etcd_seeds(3)
+async def test_seeded(virtual_etcd, etcd_seed):
+    await virtual_etcd.kill(await virtual_etcd.leader())
+    await virtual_etcd.leader()
+    assert etcd_seed != 1
+
+@pytest.mark.etcd(size=1, virtual_timeout=5)
+async def test_hangs(virtual_etcd):
+    async with virtual_etcd.connect() as client:
+        await client.queue("empty").get()
+
+async def test_skips(virtual_etcd):
+    pytest.skip()
+
+def test_not_async(virtual_etcd):
+    pass
+"""
+
+
+@pytest.mark.process
+def test_failures_show_logs_and_a_seed_that_reproduces_them(tmp_path: Path) -> None:
+    (tmp_path / "test_app.py").write_text(PROJECT)
+
+    def run(*arguments: str) -> str:
+        command = [sys.executable, "-m", "pytest", "--strict-markers", "-p", "trioetcd.testing.fixtures", *arguments]
+        environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+        ).stdout
+
+    def seeded_log(output: str) -> str:
+        return output.split("virtual_etcd member logs")[1].split("etcd seed", maxsplit=1)[0]
+
+    first = run()
+    assert "3 failed, 3 passed, 1 skipped, 1 error" in first
+    assert "test: kill  member=m0" in first.split("- etcd member logs")[1].split("test_seeded")[0]
+    assert "Reproduce it with --etcd-seed=1" in first
+    assert "still running after 5 virtual seconds" in first
+    assert "must be an argument of an `async def` test" in first
+    assert "ExceptionGroup" not in first
+    again = run("--etcd-seed=1", "-k", "seeded", "-p", "pytest_trio.plugin", "-o", "trio_mode=true")
+    assert "1 failed, 5 deselected" in again
+    assert "leader" in seeded_log(again)
+    assert seeded_log(again) == seeded_log(first)

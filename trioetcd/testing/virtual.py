@@ -1,0 +1,225 @@
+"""A cluster with fault injection for application tests, inside the caller's Trio event loop.
+
+This is the `virtual_etcd` fixture, and the implementation behind `MemoryServer`. It exposes only what an application
+can observe. Use `MemoryCluster` to inspect the internals of members.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from datetime import UTC, datetime
+from random import Random
+from typing import Any, Final, Self
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client import Client, Compacted, Endpoint, connect
+from trioetcd.client.blocks import sole_error
+from trioetcd.config import LogConfig
+from trioetcd.config.member import BCRYPT_COST_MIN
+from trioetcd.log import LogSink, make_logger
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import START_OF_TIME, MemoryMember
+
+LOG_LINES_MAX: Final = 1000
+
+
+class VirtualEtcd:
+    """A cluster of `size` members, numbered from 0: `async with VirtualEtcd().running() as etcd`.
+
+    `auth` enables authentication, with the user in `credentials`. Other keywords are passed to `MemoryCluster`.
+    """
+
+    def __init__(self, size: int = 3, *, seed: int = 0, auth: bool = False, **options: Any) -> None:
+        if size < 1:
+            raise ValueError(f"a cluster needs at least one member, not {size}")
+        self.credentials = ("root", "root-password") if auth else None
+        self.random = Random(f"{seed} test")  # noqa: S311 # reproducible by design
+        """A seeded generator for the test's own choices."""
+        self._sink = _RecentLines()
+        log = make_logger(LogConfig(format="console"), sink=self._sink, now=_member_time)
+        defaults: dict[str, Any] = {"log": log, "bcrypt_cost": BCRYPT_COST_MIN}
+        self.cluster = MemoryCluster(size, seed=seed, **defaults | options)
+        self._log = log.bind(logger="test")
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[Self]:
+        """Run the cluster during the block. Errors from the block are not wrapped in an exception group."""
+        try:
+            async with self.cluster:
+                if self.credentials is not None:
+                    await self._enable_auth(*self.credentials)
+                yield self
+            return
+        except BaseExceptionGroup as group:
+            error = sole_error(group)
+        raise error
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client URLs, by member number. They are only reachable with `client_options`."""
+        return [member.client_url for member in self.cluster.members]
+
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """The keywords that `trioetcd.client.connect` needs to reach this cluster."""
+        return {"open_stream": self._dial, "transport": "grpc", "random": self.random, "credentials": self.credentials}
+
+    def connect(self, *members: int, **options: Any) -> AbstractAsyncContextManager[Client]:
+        """Open a client of the given members, or of all members."""
+        endpoints = [self.member(number).client_url for number in members] or self.endpoints
+        return connect(endpoints, **self.client_options | options)
+
+    def logs(self) -> str:
+        """Return the most recent log lines of all members, interleaved with the injected faults."""
+        return b"".join(self._sink.lines.copy()).decode()
+
+    def member(self, number: int) -> MemoryMember:
+        members = self.cluster.members
+        if not isinstance(number, int) or not -len(members) <= number < len(members):
+            raise IndexError(f"expected a member number from 0 to {len(members) - 1}, not {number!r}")
+        return members[number]
+
+    async def leader(self) -> int:
+        """Wait for a leader that can reach a quorum, and return its number. Raises AssertionError without a quorum."""
+        await trio.lowlevel.checkpoint()
+        if not self._has_quorum():
+            raise AssertionError(f"no leader can be elected without a quorum: {self.cluster.describe()}")
+        return self.cluster.members.index(await self.cluster.wait_for(self._working_leader, "a leader"))
+
+    async def kill(self, number: int) -> None:
+        """Cut a member's power: its connections break, and data that it has not synced is lost."""
+        member = self._note("kill", number)
+        await member.kill()
+        self.cluster.network.resume(member.name)
+
+    async def start(self, number: int) -> None:
+        """Restart a killed member from its disk."""
+        await self._note("start", number).start()
+
+    async def pause(self, number: int) -> None:
+        """Make a member unresponsive to clients and peers. Its connections stay open."""
+        self.cluster.network.pause(self._note("pause", number).name)
+        await trio.lowlevel.checkpoint()
+
+    async def resume(self, number: int) -> None:
+        """Undo `pause`. Data sent in the meantime is delivered."""
+        self.cluster.network.resume(self._note("resume", number).name)
+        await trio.lowlevel.checkpoint()
+
+    async def partition(self, number: int, *more: int) -> None:
+        """Separate the given members from the others. Clients can still reach both sides."""
+        side = [self._note("partition", one) for one in (number, *more)]
+        for member in side:
+            for other in self.cluster.members:
+                if other not in side:
+                    self.cluster.network.partition(member.name, other.name)
+        await trio.lowlevel.checkpoint()
+
+    async def heal(self) -> None:
+        """Undo all partitions."""
+        self._log.info("heal")
+        self.cluster.heal()
+        await trio.lowlevel.checkpoint()
+
+    async def cut_connections(self) -> None:
+        """Reset all client connections. New connections are accepted."""
+        self._log.info("cut_connections")
+        for member in self.cluster.members:
+            self.cluster.network.drop_connections("client", member.name)
+        await trio.lowlevel.checkpoint()
+
+    async def slow_disk(self, number: int, seconds: float) -> None:
+        """Set a member's fsync latency. Zero restores a fast disk."""
+        _check_duration(seconds)
+        self._note("slow_disk", number).disk_seconds = seconds
+        await trio.lowlevel.checkpoint()
+
+    async def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision."""
+        async with self.connect(await self.leader()) as client:
+            header = (await client.get(b"\0", count_only=True)).header
+            assert header is not None, "every range response has a header"
+            self._log.info("compact", revision=header.revision)
+            with suppress(Compacted):  # already compacted at this revision
+                await client.compact(header.revision, physical=True)
+            return header.revision
+
+    async def advance(self, seconds: float, *, jump: Callable[[float], None] | None = None) -> None:
+        """Let time pass, and wait until the leases that expired have been revoked.
+
+        `jump` moves the event loop's clock forward. Without it this sleeps, which takes no real time on a mock clock.
+        """
+        _check_duration(seconds)
+        leader = self.member(await self.leader()) if self._has_quorum() else None
+        are_revoked = None if leader is None else _watch_expiry(leader, seconds)
+        self._log.info("advance", seconds=seconds)
+        if jump is not None:
+            jump(seconds)
+        await trio.sleep(seconds if jump is None else 0)
+        if are_revoked is not None:
+            await self.cluster.wait_for(are_revoked, "the revocation of expired leases")
+
+    def _note(self, fault: str, number: int) -> MemoryMember:
+        member = self.member(number)
+        self._log.info(fault, member=member.name)
+        return member
+
+    def _quorum_of(self, member: MemoryMember) -> list[MemoryMember]:
+        """Return the running members that `member` can reach, if they are a majority."""
+        reached = [one for one in self.cluster.running if not self.cluster.network.is_cut(member.name, one.name)]
+        return reached if len(reached) > len(self.cluster.members) // 2 else []
+
+    def _has_quorum(self) -> bool:
+        return any(map(self._quorum_of, self.cluster.running))
+
+    def _working_leader(self) -> MemoryMember | None:
+        leader = self.cluster.leader()
+        if leader is None or leader.parts.machine.applied.term != leader.parts.leadership.term:
+            return None
+        return leader if {one.parts.leadership.lead for one in self._quorum_of(leader)} == {leader.id} else None
+
+    async def _dial(self, endpoint: Endpoint) -> trio.abc.Stream:
+        return await self.cluster.network.dial("client", endpoint.url)
+
+    async def _enable_auth(self, user: str, password: str) -> None:
+        async with self.connect(credentials=None) as client:
+            await client.call(m.AuthUserAddRequest(name=user, password=password))
+            await client.call(m.AuthRoleAddRequest(name="root"))
+            await client.call(m.AuthUserGrantRoleRequest(user=user, role="root"))
+            await client.call(m.AuthEnableRequest())
+        await self.cluster.wait_converged()
+
+
+def _watch_expiry(leader: MemoryMember, seconds: float) -> Callable[[], bool]:
+    """Return a predicate that holds once every lease with at most `seconds` left has been revoked or renewed."""
+    lessor = leader.parts.lessor
+    leases = filter(None, map(lessor.find, lessor.lease_ids()))
+    due = [(lease, lease.expires_at) for lease in leases if lessor.remaining_seconds(lease) <= seconds]
+    return lambda: (
+        not leader.is_leader or all(lessor.find(lease.id) is not lease or lease.expires_at != at for lease, at in due)
+    )
+
+
+def _check_duration(seconds: float) -> None:
+    if not 0 <= seconds < math.inf:
+        raise ValueError(f"expected a finite, non-negative number of seconds, not {seconds!r}")
+
+
+def _member_time() -> datetime:
+    return datetime.fromtimestamp(START_OF_TIME + trio.current_time(), UTC)
+
+
+class _RecentLines(LogSink):
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: deque[bytes] = deque(maxlen=LOG_LINES_MAX)
+
+    def msg(self, line: bytes) -> None:
+        self.lines.append(line)
+
+    debug = info = warning = error = critical = msg
