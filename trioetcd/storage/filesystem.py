@@ -14,12 +14,13 @@ Everything here blocks. Errors of a file system are `OSError`, as the system giv
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final, Protocol
+
+from trioetcd.storage import syscalls
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -181,6 +182,8 @@ class OsFile:
         except OSError as error:
             if error.errno == errno.ENXIO:  # nothing was written behind `end`
                 return end
+            if error.errno in (errno.ENOTTY, errno.ENOTSUP):  # a file system without holes, such as HFS+
+                return self.size()
             raise
 
     def read(self, offset: int, size: int, /) -> bytes:
@@ -198,11 +201,11 @@ class OsFile:
 
     def preallocate(self, size: int, /) -> None:
         """See `File`."""
-        os.posix_fallocate(self._descriptor, 0, size)
+        syscalls.preallocate(self._descriptor, size)
 
     def sync(self) -> None:
         """See `File`."""
-        os.fdatasync(self._descriptor)
+        syscalls.sync_data(self._descriptor)
 
     def close(self) -> None:
         """See `File`."""
@@ -253,7 +256,7 @@ class OsFileSystem:
         """See `FileSystem`."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            syscalls.sync_all(descriptor)
         finally:
             os.close(descriptor)
 
@@ -272,7 +275,7 @@ def lock_directory(path: Path) -> Iterator[None]:
     descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
     try:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            syscalls.lock_nowait(descriptor)
         except BlockingIOError:
             holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
             raise DirectoryInUse(path, holder) from None

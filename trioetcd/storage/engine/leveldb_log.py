@@ -28,6 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd.storage import syscalls
 from trioetcd.storage.engine.leveldb_format import FIRST, FULL, LAST, Broken, read_parts
 from trioetcd.storage.filesystem import OsFileSystem, replace_file
 from trioetcd.storage.wal.record import crc32c
@@ -116,7 +117,7 @@ def _sync_file(path: Path) -> None:
     try:
         write_in_steps(descriptor)
         if os.fstat(descriptor).st_nlink:  # else it was removed meanwhile
-            os.fdatasync(descriptor)
+            syscalls.sync_data(descriptor)
     finally:
         os.close(descriptor)
 
@@ -144,7 +145,7 @@ def cut_file(path: Path, end: int) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
         os.ftruncate(descriptor, end)
-        os.fsync(descriptor)
+        syscalls.sync_all(descriptor)
     finally:
         os.close(descriptor)
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trioetcd.storage import syscalls
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_log import RaftLog, begins_with_first_entry, read_log
@@ -79,7 +79,7 @@ def unused(file: Path) -> Iterator[None]:
     """Hold the lock that etcd holds on its database while it runs. Raises `SourceInUse`."""
     with file.open("rb") as locked:
         try:
-            fcntl.flock(locked, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            syscalls.lock_nowait(locked, shared=True)
         except BlockingIOError as error:
             raise SourceInUse(f"{file} is in use: stop etcd first") from error
         except OSError as error:  # a file system without locks, where no etcd runs
