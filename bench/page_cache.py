@@ -17,10 +17,10 @@ from typing import TypeAlias
 import trio
 
 from trioetcd.cli.member.serve import serve_member
-from trioetcd.cli.production.environment import production_environment
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.nursery_server import run_member
+from trioetcd.production.environment import production_environment
 from trioetcd.storage.filesystem import File, OsFileSystem
 
 Write: TypeAlias = tuple[int, bytes]

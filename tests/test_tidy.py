@@ -32,7 +32,7 @@ BANS = (
     Ban(
         "time.",
         "clocks are passed in",
-        owners=("cli/production/clock.py", "cli/production/environment.py", "http11/responses.py"),
+        owners=("production/clock.py", "production/environment.py", "http11/responses.py", "testing/server.py"),
     ),
     Ban(
         "datetime.datetime.now",
@@ -45,7 +45,7 @@ BANS = (
         "random.",
         "chance is passed in as a Random",
         owners=(
-            "cli/production/environment.py",
+            "production/environment.py",
             "cli/proxy/gateway.py",
             "cli/proxy/grpc_proxy.py",
             "client/client.py",
@@ -59,14 +59,14 @@ BANS = (
     Ban(
         "trio.to_thread.",
         "blocking work is passed in",
-        owners=("cli/production/environment.py", "cli/process/log_upkeep.py"),
+        owners=("production/environment.py", "cli/process/log_upkeep.py"),
     ),
     Ban(
         "threading.",
         "there is one thread, and Trio has it",
         owners=(
-            "cli/production/wal_thread.py",
-            "client/thread.py",
+            "production/wal_thread.py",
+            *("client/blocking.py", "client/facade.py", "client/mirror.py", "client/thread.py"),
         ),
     ),
     Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio.py",)),
@@ -81,10 +81,10 @@ BANS = (
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),
-    Ban("os.fsync", "syncs belong to the file system", owners=DISK),
-    Ban("os.fdatasync", "syncs belong to the file system", owners=DISK),
-    Ban("trio.open_tcp_listeners", "the network is passed in", owners=("cli/production/tcp.py",)),
-    Ban("trio.open_tcp_stream", "the network is passed in", owners=("cli/production/tcp.py", "client/")),
+    Ban("os.fsync", "syncs belong to the file system", owners=("storage/syscalls.py",)),
+    Ban("os.fdatasync", "syncs belong to the file system", owners=("storage/syscalls.py",)),
+    Ban("trio.open_tcp_listeners", "the network is passed in", owners=("production/tcp.py",)),
+    Ban("trio.open_tcp_stream", "the network is passed in", owners=("production/tcp.py", "client/")),
     Ban("print", "what happens is logged"),
     Ban("pickle.", "what comes from the network or the disk is never executed"),
 )

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from trioetcd.cli.production.certificates import MemberTls, member_tls
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, parse_urls
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.log import null_logger
+from trioetcd.production.certificates import MemberTls, member_tls
 from trioetcd.storage.filesystem import OsFileSystem
 
 DECEMBER_2026 = 1_797_000_000.0

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd.cli.production.processors import has_quota
+from trioetcd.production.processors import has_quota
 
 V1 = "5:memory:/m\n1:cpu,cpuacct:/a/b\n0::/\n"
 

@@ -11,10 +11,10 @@ import trio
 import trio.lowlevel
 
 from tests.harness.tiers import require
-from trioetcd.cli.production.profiler import Profiler
 from trioetcd.frontend import Cors
 from trioetcd.frontend.pprof import encode_profile, pprof_rows
 from trioetcd.node.monitoring.profiling import CodeLocation, ProfilerBusy
+from trioetcd.production.profiler import Profiler
 
 
 async def busy_with_one_thing() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from trioetcd.cli.production.tcp import TcpDialer, TcpNetwork
 from trioetcd.config import parse_url, parse_urls
+from trioetcd.production.tcp import TcpDialer, TcpNetwork
 from trioetcd.sockets import LeanSocketStream
 
 

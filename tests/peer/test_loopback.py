@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
-from trioetcd.cli.production.tcp import TcpDialer, TcpNetwork
 from trioetcd.config import parse_url
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.transport import Transport
+from trioetcd.production.tcp import TcpDialer, TcpNetwork
 
 
 class Ends:

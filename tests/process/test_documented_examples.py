@@ -52,13 +52,26 @@ def test_documented_programs_are_well_typed(tmp_path: Path) -> None:
     assert code == 0, report + errors
 
 
+def fenced(kind: str, *pages: str) -> list[str]:
+    text = "\n".join((ROOT / page).read_text() for page in pages)
+    found = re.findall(rf"^```python {kind}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    assert found
+    return found
+
+
 def test_documented_tests_pass(tmp_path: Path) -> None:
-    """The page shows them for the tests of a user's own program."""
-    pieces = re.findall(
-        r"^```python testing\n(.*?)^```$", (ROOT / "docs/CLIENT.md").read_text(), re.MULTILINE | re.DOTALL
-    )
-    for name, piece in zip(("conftest.py", "test_ports.py", "test_clock.py"), pieces, strict=True):
-        (tmp_path / name).write_text(piece)
-    command = [sys.executable, "-m", "pytest", "-q", "-o", "trio_mode=true", "-p", "no:cacheprovider", str(tmp_path)]
+    for number, code in enumerate(fenced("testing", "README.md", "docs/PYTEST.md")):
+        (tmp_path / f"test_{number}.py").write_text(code)
+    # An editable install made before the entry point was declared would not load the plugin by itself.
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "trioetcd.testing.fixtures"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_documented_embedding_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for program in fenced("embedded", "README.md", "docs/EMBEDDING.md") * 2:
+        exec(compile(program, "<example>", "exec"), {"__name__": "__main__"})
+    assert "run number 2" in capsys.readouterr().out

@@ -14,7 +14,6 @@ import trio
 from tests.frontend.fakes import FakeMember
 from tests.frontend.test_frontend_inline import SteppedKv
 from tests.tls.authority import Authority
-from trioetcd.cli.production.tcp import TcpNetwork
 from trioetcd.client import Client, EtcdError, Tls, Unavailable, connect, endpoints
 from trioetcd.client.link import Transport
 from trioetcd.config import Url
@@ -25,6 +24,7 @@ from trioetcd.frontend.hosts import guard_hosts
 from trioetcd.http11 import ClientConnection
 from trioetcd.log import null_logger
 from trioetcd.node.environment import Environment
+from trioetcd.production.tcp import TcpNetwork
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.tls.client import TlsClient

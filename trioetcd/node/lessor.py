@@ -150,7 +150,7 @@ class Lessor:
         """Begin to measure the leases as leader in `term`. Raises, each time it is tried, if the state is sealed."""
         self._demote()
         leases = self._machine.leases
-        with garbage.paused():  # it took 400 of 500 ms while the schedule of 100,000 leases was made
+        with garbage.paused_if_settled():  # it took 400 of 500 ms while the schedule of 100,000 leases was made
             self._start_all(leases, self._clock())
         self._term, self._leases = term, leases
 

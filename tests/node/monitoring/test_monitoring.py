@@ -16,7 +16,6 @@ from trio.testing import MockClock
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS
-from trioetcd.cli.production.tcp import TcpDialer
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
 from trioetcd.config.tracing import TracingConfig
@@ -28,6 +27,7 @@ from trioetcd.node.monitoring.collector import Collector
 from trioetcd.node.monitoring.slow_work import SlowWork
 from trioetcd.node.monitoring.subjects import subject_of
 from trioetcd.node.monitoring.traces import SPANS_MAX, Tracer
+from trioetcd.production.tcp import TcpDialer
 from trioetcd.testing.cluster import MemoryCluster
 
 

@@ -17,12 +17,12 @@ from trioetcd import http2, http11
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS
-from trioetcd.cli.production.tcp import TcpDialer
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.calls import EndedCall
 from trioetcd.node.monitoring.collector import Collector
 from trioetcd.node.monitoring.traces import SPANS_MAX, Tracer
+from trioetcd.production.tcp import TcpDialer
 from trioetcd.testing.cluster import MemoryCluster
 
 TRACEPARENT = (b"traceparent", f"00-{'ab' * 16}-{'cd' * 8}-01".encode())

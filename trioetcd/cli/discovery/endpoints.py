@@ -12,11 +12,11 @@ from typing import Final
 import trio
 
 from trioetcd.cli.discovery.srv import Record, look_up
-from trioetcd.cli.production.tcp import connect
 from trioetcd.config import StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile, TlsConfig
 from trioetcd.log import Logger
+from trioetcd.production.tcp import connect
 from trioetcd.tls.client import TlsClient
 
 _SERVICES: Final = {"https": "_etcd-client-ssl", "http": "_etcd-client"}

@@ -20,10 +20,10 @@ import dns.rdatatype
 import dns.resolver
 import trio
 
-from trioetcd.cli.production.names import resolve
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, join_urls, same_urls
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.log import Logger
+from trioetcd.production.names import resolve
 
 QUERY_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0

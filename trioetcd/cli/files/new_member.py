@@ -11,7 +11,6 @@ from pathlib import Path
 import trio
 
 from trioetcd.cli.commands import product_name
-from trioetcd.cli.production.names import resolve
 from trioetcd.config import MemberConfig
 from trioetcd.config.member import parse_initial_cluster
 from trioetcd.config.url import parse_urls
@@ -19,6 +18,7 @@ from trioetcd.log import Logger
 from trioetcd.node.startup.initial_cluster import check_initial_cluster
 from trioetcd.node.startup.ownership import ETCD_GUARD, OWNER_FILE, RESTORING
 from trioetcd.node.startup.restore import Identity, restore
+from trioetcd.production.names import resolve
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import LOCK_FILE, OsFileSystem
 from trioetcd.storage.machine import StateMachine

@@ -19,7 +19,6 @@ from trioetcd.cli.commands import product_name
 from trioetcd.cli.process.log_upkeep import answer_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.production.clock import PlainClock
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_replace
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
@@ -33,6 +32,7 @@ from trioetcd.node.upkeep.file_descriptors import (
     descriptor_limit,
     raise_descriptor_limit,
 )
+from trioetcd.production.clock import PlainClock
 
 UMASK: Final = 0o077
 """Everything a member writes is its owner's alone; LevelDB, left to itself, makes files that anyone may read."""
@@ -68,6 +68,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
         _require_descriptors(descriptor_limit())
+        _require_unix()
         os.umask(UMASK)
         sink = open_sink(config.log.outputs, rotation=config.log.rotation)
         log = make_logger(config.log, sink=sink)
@@ -145,8 +146,8 @@ async def run_production_member(
     """The member as it runs in production: real disk, network, clock and randomness."""
     # Imported here, so that a configuration that is refused does not wait for the whole tree to load.
     from trioetcd.cli.process.bus_error import explained_bus_errors  # noqa: PLC0415 # see above
-    from trioetcd.cli.production.environment import production_environment  # noqa: PLC0415 # see above
     from trioetcd.nursery_server import run_member  # noqa: PLC0415 # see above
+    from trioetcd.production.environment import production_environment  # noqa: PLC0415 # see above
     from trioetcd.storage.engine.folder import explain_unreadable  # noqa: PLC0415 # see above
 
     if config.discovery is not None and not has_log(config.wal_directory):
@@ -209,6 +210,11 @@ def _expected_failure(error: BaseException, config: MemberConfig, progress: _Pro
     if isinstance(error, OSError) and error.errno in _START_ERRNOS and not progress.is_up:
         return f"cannot start: {error.strerror or error}"
     return None
+
+
+def _require_unix() -> None:
+    if sys.platform == "win32":
+        raise ConfigError("the server needs LevelDB and Unix file APIs; on Windows, run it in WSL or a container")
 
 
 def _require_descriptors(limit: int) -> None:

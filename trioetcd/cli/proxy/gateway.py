@@ -14,11 +14,11 @@ import trio
 
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.production.tcp import TcpNetwork, connect
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.production.tcp import TcpNetwork, connect
 from trioetcd.proxy.gateway import Endpoint, Gateway
 
 

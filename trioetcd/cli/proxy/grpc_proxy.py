@@ -17,9 +17,6 @@ import trio
 from trioetcd.cli.ctl.settings import tls_of
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
-from trioetcd.cli.production.certificates import CertificateMaker
-from trioetcd.cli.production.profiler import Profiler
-from trioetcd.cli.production.tcp import TcpNetwork
 from trioetcd.client.client import open_channel
 from trioetcd.client.endpoints import network as client_network
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
@@ -27,6 +24,9 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.production.certificates import CertificateMaker
+from trioetcd.production.profiler import Profiler
+from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
 from trioetcd.proxy.registry import Place, Registry
 from trioetcd.proxy.upstream import Upstream

@@ -14,15 +14,16 @@ from typing import Final
 
 import trio
 
-from trioetcd.cli.production.certificates import member_tls
-from trioetcd.cli.production.names import resolve
-from trioetcd.cli.production.processors import is_processor_scarce
-from trioetcd.cli.production.profiler import Profiler
-from trioetcd.cli.production.tcp import TcpDialer, TcpNetwork
-from trioetcd.cli.production.wal_thread import open_wal_thread
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
+from trioetcd.production.certificates import member_tls
+from trioetcd.production.names import resolve
+from trioetcd.production.processors import is_processor_scarce
+from trioetcd.production.profiler import Profiler
+from trioetcd.production.tcp import TcpDialer, TcpNetwork
+from trioetcd.production.wal_thread import open_wal_thread
+from trioetcd.storage.engine.binding import require_leveldb
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.unsynced_filesystem import UnsyncedFileSystem
@@ -36,6 +37,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
 
     Raises `ConfigError` for certificates that cannot be used.
     """
+    require_leveldb()
     filesystem = UnsyncedFileSystem() if config.unsafe_no_fsync else OsFileSystem()
     tls = member_tls(config, filesystem=filesystem, wall_seconds=time.time, log=log)
     limiter = trio.CapacityLimiter(THREADS_MAX)

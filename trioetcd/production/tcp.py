@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from trioetcd.cli.production.unix_socket import UnixListener
 from trioetcd.config import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, parse_url
+from trioetcd.production.unix_socket import UnixListener
 from trioetcd.sockets import LeanSocketStream
 from trioetcd.tls.client import TlsClient
 from trioetcd.tls.listener import TlsListener

@@ -1,0 +1,137 @@
+"""Members embedded in Trio, asyncio and blocking programs."""
+
+# ruff: noqa: PT012 # what raises is the end of a whole block
+
+from __future__ import annotations
+
+import errno
+import gc
+import logging
+import os
+import resource
+import signal
+import socket
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from tests.client.flavors import FLAVORS, AsyncSyntax
+from trioetcd.api import messages as m
+from trioetcd.client import EtcdError, connect
+from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, aio, blocking, embed
+from trioetcd.storage.filesystem import DiskFailure
+
+EMBED: dict[str, Callable[..., Any]] = {
+    "trio": embed,
+    "asyncio": aio.embed,
+    "blocking": lambda *args, **settings: AsyncSyntax(blocking.embed(*args, **settings)),
+}
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+def test_data_survives_a_block_that_fails(flavor: str, tmp_path: Path) -> None:
+    async def test() -> None:
+        with pytest.raises(KeyError):
+            async with EMBED[flavor](tmp_path) as client, client.lock("l"):
+                await client.put("k", "v")
+                with pytest.raises(StartRefused):
+                    async with EMBED[flavor](tmp_path):
+                        pass
+                raise KeyError
+        async with EMBED[flavor](tmp_path) as client:
+            assert [(kv.key, kv.value) for kv in (await client.get("", prefix=True)).kvs] == [(b"k", b"v")]
+
+    FLAVORS[flavor].run(test)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+def test_a_disk_failure_is_raised_in_the_host(flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "injected")
+
+    async def test() -> None:
+        with pytest.raises(DiskFailure, match="injected"):
+            async with EMBED[flavor](tmp_path) as client:
+                for name in ("pwrite", "pwritev", "fdatasync"):
+                    monkeypatch.setattr(os, name, fail)
+                with suppress(EtcdError):
+                    await client.put("k", "v")
+                await client.queue("empty").get()
+
+    FLAVORS[flavor].run(test)
+
+
+async def test_a_cancelled_block_releases_its_lock(tmp_path: Path) -> None:
+    with trio.CancelScope() as scope:
+        async with embed(tmp_path) as client, client.lock("l"):
+            scope.cancel()
+            await trio.sleep_forever()
+    async with embed(tmp_path) as client:
+        assert (await client.leases()).leases == []
+
+
+async def test_the_host_process_is_left_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
+) -> None:
+    caplog.set_level(logging.INFO, "trioetcd")
+    monkeypatch.setenv("ETCD_NAME", "ignored")
+    monkeypatch.chdir(tmp_path)
+    forbidden = {
+        gc: ("disable", "enable", "freeze", "set_threshold"),
+        os: ("umask",),
+        resource: ("setrlimit",),
+        signal: ("signal", "setitimer"),
+        socket.socket: ("bind",),
+        logging.Logger: ("addHandler", "setLevel"),
+    }
+    used: list[str] = []
+    with monkeypatch.context() as patched:
+        for owner, names in forbidden.items():
+            for name in names:
+                patched.setattr(owner, name, lambda *_, name=name: used.append(name))
+        async with embed("data", audit_log="audit.log") as client, client.lease(10):
+            assert (await client.member_list()).members[0].name == "default"
+            await client.call(m.AuthRoleAddRequest(name="audited"))
+    assert used == []
+    assert "ready to serve client requests" in caplog.text
+    assert capfd.readouterr() == ("", "")
+    assert (tmp_path / "data/member").stat().st_mode & 0o077 == 0
+    assert "audited" in (tmp_path / "audit.log").read_text()
+
+
+async def test_members_form_a_cluster_and_report_their_removal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    shared = {"initial_cluster": {name: f"unix://{name}:1" for name in "abc"}, "strict_reconfig_check": False}
+    async with AsyncExitStack() as stack:
+        a = await stack.enter_async_context(embed("a", name="a", wait_ready=False, **shared))
+        await stack.enter_async_context(embed("b", name="b", listen_client_urls=["unix://b:2"], **shared))
+        with pytest.raises(MemberRemoved):
+            async with embed("c", name="c", **shared) as c:
+                written = await c.put("k", "v")
+                await a.call(m.MemberRemoveRequest(ID=written.header.member_id))
+                await trio.sleep_forever()
+        async with connect(["unix://b:2"]) as outside:
+            assert await outside.get_value("k") == await a.get_value("k") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("settings", "error", "message"),
+    [
+        ({"snapshot_cont": 5}, TypeError, "did you mean 'snapshot_count'"),
+        ({"snapshot_count": "many"}, ConfigError, "snapshot-count"),
+        ({"name": b"a"}, TypeError, "for name, not bytes"),
+        ({"log_level": "debug"}, ConfigError, "standard logger"),
+        ({"enable_pprof": True}, ConfigError, "whole host process"),
+        ({"initial_cluster": {"a": "unix://a:1"}}, ConfigError, "'default' is not a member"),
+    ],
+)
+def test_invalid_settings_create_nothing(
+    tmp_path: Path, settings: dict[str, Any], error: type[Exception], message: str
+) -> None:
+    with pytest.raises(error, match=message), blocking.embed(tmp_path / "data", **settings):
+        pass
+    assert [*tmp_path.iterdir()] == []

@@ -1,0 +1,11 @@
+"""The import paths that `trioetcd.production` had in releases 0.1.0 (a module) and 0.2.0 (a package)."""
+
+import sys
+from importlib import import_module
+
+from trioetcd.production.environment import THREADS_MAX, production_environment
+
+__all__ = ["THREADS_MAX", "production_environment"]
+
+for _name in ("certificates", "clock", "environment", "names", "processors", "profiler", "tcp", "unix_socket"):
+    globals()[_name] = sys.modules[f"{__name__}.{_name}"] = import_module(f"trioetcd.production.{_name}")

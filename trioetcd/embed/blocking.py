@@ -1,0 +1,30 @@
+"""Run a durable etcd member in a background thread of a synchronous program: `with embed("data") as client`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from os import PathLike
+
+from trioetcd.client.blocking import Client, Runner
+from trioetcd.client.thread import Handle, TrioThread
+from trioetcd.embed import member
+
+
+@contextmanager
+def embed(
+    data_dir: str | PathLike[str],
+    *,
+    credentials: tuple[str, str] | None = None,
+    wait_ready: bool = True,
+    **settings: object,
+) -> Iterator[Client]:
+    """Like `trioetcd.embed.embed`, with a blocking client. If the member fails, the next call raises its error."""
+    thread = TrioThread(name="trioetcd member")
+    try:
+        runner = Runner(thread, None)
+        running = member.embed(data_dir, credentials=credentials, wait_ready=wait_ready, **settings)
+        with runner.hold(running) as held, Client(runner, Handle(held.entered())) as client:
+            yield client
+    finally:
+        thread.stop()

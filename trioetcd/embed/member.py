@@ -1,0 +1,189 @@
+"""The lifecycle of an embedded member, and its connection to the host program.
+
+The member is the production task tree. Everything that `trioetcd serve` does to its process (signal handlers, umask,
+resource limits, garbage collector settings, environment variables) is left out.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing
+from dataclasses import replace
+from functools import partialmethod
+from os import PathLike
+from typing import Any
+
+import trio
+
+from trioetcd.client import Client, Endpoint, connect
+from trioetcd.client.blocks import sole_error
+from trioetcd.config import MemberConfig, Url
+from trioetcd.config.build import member_config
+from trioetcd.config.sources import look_up
+from trioetcd.embed.settings import IN_PROCESS_URL, to_flags
+from trioetcd.log import open_file
+from trioetcd.node.environment import Environment, Network
+from trioetcd.nursery_server import run_member
+from trioetcd.production.environment import production_environment
+from trioetcd.sockets import LeanSocketStream
+
+
+class MemberRemoved(Exception):
+    """The embedded member stopped because it was removed from its cluster."""
+
+
+@asynccontextmanager
+async def embed(
+    data_dir: str | PathLike[str],
+    *,
+    credentials: tuple[str, str] | None = None,
+    wait_ready: bool = True,
+    **settings: object,
+) -> AsyncIterator[Client]:
+    """Run a member that stores its data in `data_dir`, and yield a client connected to it.
+
+    `settings` are the flags of `trioetcd serve`, with underscores. No port is opened unless they contain a URL.
+    `credentials` are the client's user and password. With `wait_ready`, the block starts when the member serves
+    requests, which in a new cluster requires a quorum.
+
+    Raises TypeError and ConfigError for invalid settings, StartRefused for an unusable data directory, and OSError for
+    an address in use. If the member fails later, the block is cancelled and the member's error is raised. However the
+    block exits, the member shuts down gracefully and transfers leadership.
+    """
+    flags = to_flags({**settings, "data_dir": data_dir})
+    parsed = look_up(flags, {})
+    config = member_config(parsed)
+    # The host may change its working directory while the member runs.
+    config = replace(config, data_dir=config.data_dir.absolute(), wal_dir=config.wal_dir and config.wal_dir.absolute())
+    log = _StandardLogger({"member": config.name})
+    for warning in (*parsed.warnings, *config.warnings):
+        log.warning(warning)
+    ready = trio.Event()
+    with ExitStack() as stack:
+        environment = production_environment(config, log=log)
+        network = _ClientNetwork(environment.network, config.listen_client_urls)
+        environment = replace(
+            environment,
+            network=network,
+            peer_network=environment.peer_network if "listen-peer-urls" in flags else _NoNetwork(),
+            notify=lambda state: ready.set() if state == "READY=1" else None,
+            sample_stacks=None,
+            command_line=(),
+        )
+        if config.audit_log is not None:
+            audit = stack.enter_context(closing(open_file(config.audit_log.absolute(), flag="audit-log", follows=True)))
+            environment = replace(environment, write_audit=audit.write)
+        async with (
+            _running(config, environment),
+            connect([IN_PROCESS_URL], credentials=credentials, open_stream=network.dial, transport="grpc") as client,
+        ):
+            if wait_ready:
+                await ready.wait()
+            yield client
+
+
+@asynccontextmanager
+async def _running(config: MemberConfig, environment: Environment) -> AsyncIterator[None]:
+    stop, scope = trio.Event(), trio.CancelScope()
+
+    async def run(*, task_status: trio.TaskStatus[Any]) -> None:
+        try:
+            with scope:
+                await run_member(config, environment=environment, stop=stop, task_status=task_status)
+        except ExceptionGroup as group:
+            failure: BaseException = group
+            while isinstance(failure, ExceptionGroup) and len(failure.exceptions) == 1:  # one layer per nursery
+                failure = failure.exceptions[0]
+            raise failure from failure.__cause__
+        if not stop.is_set():
+            raise MemberRemoved(f"member {config.name!r} was removed from its cluster")
+
+    try:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(run)
+            scope.shield = True  # a cancelled block still needs the member to release its locks
+            try:
+                yield
+            finally:
+                stop.set()
+        return
+    except BaseExceptionGroup as group:
+        error = sole_error(group)
+    raise error
+
+
+class _InProcessListener(trio.abc.Listener[trio.abc.Stream]):
+    """Accepts socket pairs, which other processes cannot connect to."""
+
+    def __init__(self) -> None:
+        self._send, self._receive = trio.open_memory_channel[trio.SocketStream](math.inf)
+        self._is_closed = False
+
+    def connect(self) -> trio.abc.Stream:
+        if self._is_closed:
+            raise ConnectionRefusedError("the embedded member has stopped")
+        client, server = map(trio.SocketStream, trio.socket.socketpair())
+        self._send.send_nowait(server)
+        return LeanSocketStream.take_over(client)
+
+    async def accept(self) -> trio.SocketStream:
+        return await self._receive.receive()
+
+    async def aclose(self) -> None:
+        self._is_closed = True
+        for _ in range(self._receive.statistics().current_buffer_used):
+            self._receive.receive_nowait().socket.close()
+        self._receive.close()
+        await trio.lowlevel.checkpoint()
+
+
+class _ClientNetwork:
+    """Adds an in-process listener to the client URLs."""
+
+    def __init__(self, network: Network, client_urls: Sequence[Url]) -> None:
+        self._network = network
+        self._client_urls = tuple(client_urls)
+        self._listener = _InProcessListener()
+
+    async def listen(self, urls: Sequence[Url]) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
+        listeners = await self._network.listen([url for url in urls if str(url) != IN_PROCESS_URL])
+        if tuple(urls) != self._client_urls:
+            return listeners
+        self._listener = _InProcessListener()
+        return [*listeners, self._listener]
+
+    async def dial(self, _: Endpoint) -> trio.abc.Stream:
+        await trio.lowlevel.checkpoint()
+        return self._listener.connect()
+
+
+class _NoNetwork:
+    """The peer network of a member that has no peer URL."""
+
+    async def listen(self, urls: Sequence[Url]) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
+        return [_InProcessListener() for _ in urls]
+
+
+class _StandardLogger:
+    """Sends the member's log to the `logging` logger "trioetcd", which the host configures."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self._fields = fields
+        self._logger = logging.getLogger("trioetcd")
+
+    def bind(self, **fields: Any) -> _StandardLogger:
+        return _StandardLogger(self._fields | fields)
+
+    def _log(self, level: int, /, event: str, **fields: Any) -> None:
+        if self._logger.isEnabledFor(level):
+            exc_info = fields.pop("exc_info", None)
+            text = " ".join(f"{name}={value!r}" for name, value in (self._fields | fields).items())
+            self._logger.log(level, "%s %s", event, text, exc_info=exc_info)
+
+    debug = partialmethod(_log, logging.DEBUG)
+    info = partialmethod(_log, logging.INFO)
+    warning = partialmethod(_log, logging.WARNING)
+    error = partialmethod(_log, logging.ERROR)
+    critical = partialmethod(_log, logging.CRITICAL)

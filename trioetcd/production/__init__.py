@@ -1,0 +1,1 @@
+"""The real disk, network, clocks, randomness and threads of a member, for `trioetcd serve` and for embedding."""
