@@ -71,6 +71,7 @@ def member_config(
             pre_vote=boolean(text("pre-vote")),
             snapshot_count=integer(text("snapshot-count")),
             snapshot_catchup_entries=integer(text("experimental-snapshot-catchup-entries")),
+            max_learners=integer(text("experimental-max-learners")),
             max_wals=integer(text("max-wals")),
             max_snapshots=integer(text("max-snapshots")),
             max_request_bytes=integer(text("max-request-bytes")),

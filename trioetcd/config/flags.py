@@ -77,6 +77,7 @@ CLUSTERING: Final = (
     Flag("initial-cluster-state", "new", "new, or existing to join one.", choices=("new", "existing")),
     Flag("initial-cluster-token", "etcd-cluster", "Keeps clusters apart whose members have the same names and URLs."),
     Flag("strict-reconfig-check", "true", "Refuse changes of the members that endanger the quorum.", Kind.BOOLEAN),
+    Flag("experimental-max-learners", "1", "The maximum number of learners in the cluster.", Kind.INTEGER),
     Flag("advertise-client-urls", "http://localhost:2379", "Where clients reach this member.", Kind.URLS),
     Flag("discovery-srv", "", "Take the members from the SRV records of this domain."),
     Flag("discovery-srv-name", "", "The service is _etcd-server-NAME in place of _etcd-server."),

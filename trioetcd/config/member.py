@@ -96,6 +96,7 @@ class MemberConfig:
     initial_cluster_token: str = "etcd-cluster"  # noqa: S105 # it names a cluster, it opens nothing
     initial_cluster_state: ClusterState = "new"
     strict_reconfig_check: bool = True
+    max_learners: int = 1
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1000
     initial_election_tick_advance: bool = True
@@ -298,6 +299,7 @@ def _check_bounds(config: MemberConfig) -> Iterator[str]:
     least = {
         "snapshot-count": (config.snapshot_count, 1),
         "experimental-snapshot-catchup-entries": (config.snapshot_catchup_entries, 1),
+        "experimental-max-learners": (config.max_learners, 0),
         "max-wals": (config.max_wals, 0),
         "max-snapshots": (config.max_snapshots, 0),
         "max-request-bytes": (config.max_request_bytes, 1),

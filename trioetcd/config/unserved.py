@@ -32,7 +32,6 @@ REFUSED: Final = tuple(
         ("discovery", "", "Discovery over etcd's v2 API is gone from etcd 3.7; name the members in --initial-cluster."),
         ("discovery-proxy", "", "It is for --discovery, which is gone from etcd 3.7."),
         ("proxy", "off", "etcd's v2 proxy is gone from etcd 3.6; clients can be given all members' URLs."),
-        ("max-learners", "1", "A cluster has one learner at a time; promote it, then add the next."),
         # Of etcd 2.3 to 3.4; etcd 3.5 does not know them either.
         ("addr", "", "Gone since etcd 3.0; use --advertise-client-urls."),
         ("bind-addr", "", "Gone since etcd 3.0; use --listen-client-urls."),

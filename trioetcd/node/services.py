@@ -193,7 +193,7 @@ def make_services(
         lease=lease,
         lock=LockService(queues=queues, kv=kv),
         election=ElectionService(queues=queues, kv=kv, headers=headers),
-        cluster=_make_cluster(parts, headers, leader_calls, promotion_forwarder, wall_clock),
+        cluster=_make_cluster(config, parts, headers, leader_calls, promotion_forwarder, wall_clock),
         maintenance=_make_maintenance(config, parts, headers),
         auth=_make_auth(parts, headers, log),
         admission=Admission(
@@ -206,6 +206,7 @@ def make_services(
 
 
 def _make_cluster(
+    config: MemberConfig,
     parts: Parts,
     headers: Headers,
     leader_calls: LeaderCalls,
@@ -219,6 +220,9 @@ def _make_cluster(
         reconfiguration=parts.reconfiguration,
         check=parts.reconfig_check,
         promotion=parts.promotion,
+        proposals=parts.proposals,
+        known_requests=parts.known_requests,
+        max_learners=config.max_learners,
         leader_calls=leader_calls,
         forwarder=forwarder,
         wall_clock=wall_clock,

@@ -77,3 +77,10 @@ class AlarmEnded:
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)
+
+
+@message("trioetcd.storage.LearnerLimitSet")
+class LearnerLimitSet:
+    """Replicates `--max-learners`, so that members with different flags accept the same membership changes."""
+
+    limit: int = uint64(1)

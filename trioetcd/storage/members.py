@@ -21,11 +21,12 @@ import msgpack
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.internal_ops import ClusterVersionSet, MemberAttributes
+from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet, MemberAttributes
 from trioetcd.storage.part import Part
 from trioetcd.storage.schema import (
     MEMBER_PREFIX,
     META_CLUSTER_VERSION,
+    META_LEARNER_LIMIT,
     META_MEMBERS_CHANGED,
     REMOVED_MEMBER_PREFIX,
     id_key,
@@ -34,8 +35,7 @@ from trioetcd.storage.schema import (
 )
 from trioetcd.storage.writes import PendingWrites
 
-LEARNERS_MAX: Final = 1
-"""etcd 3.5's constant: more learners than this are refused."""
+_LEARNER_LIMIT_DEFAULT: Final = 1
 
 SUPERSEDED: Final = ApiError(Code.ABORTED, "the members have changed since this change of them was proposed")
 """The refusal of a change that builds on an older membership. Its proposer proposes it anew; no client sees this."""
@@ -137,7 +137,10 @@ class Membership(Part):
         changed_at = engine.get(META_MEMBERS_CHANGED)
         # Index of the last configuration change that was made, 0 before the first; moved only by `apply`.
         self.changed_at: int = 0 if changed_at is None else msgpack.unpackb(changed_at)
+        limit = engine.get(META_LEARNER_LIMIT)
+        self.learner_limit: int = _LEARNER_LIMIT_DEFAULT if limit is None else msgpack.unpackb(limit)
         self.changes = {
+            LearnerLimitSet: self._set_learner_limit,
             MemberAttributes: lambda one: self.set_attributes(one.member_id, one.name, one.client_urls),
             ClusterVersionSet: lambda one: self.set_cluster_version(one.version),
         }
@@ -193,7 +196,7 @@ class Membership(Part):
             return ErrorKind.MEMBER_NOT_ENOUGH_STARTED  # no quorum would be left
         if (adds or kind is ConfChangeType.UPDATE_NODE) and self._has_url(context.member.peer_urls, but=member_id):
             return ErrorKind.PEER_URL_EXIST
-        if adds and context.member.is_learner and self._learners() >= LEARNERS_MAX:
+        if adds and context.member.is_learner and self._learners() >= self.learner_limit:
             return ErrorKind.TOO_MANY_LEARNERS
         return None
 
@@ -252,6 +255,10 @@ class Membership(Part):
         """The version that all members speak, `X.Y.0`."""
         self.cluster_version = version
         self._writes.put(META_CLUSTER_VERSION, version.encode())
+
+    def _set_learner_limit(self, request: LearnerLimitSet) -> None:
+        self.learner_limit = request.limit
+        self._writes.put(META_LEARNER_LIMIT, msgpack.packb(request.limit))
 
     def _store(self, member: Member) -> None:
         self._members[member.id] = member

@@ -27,6 +27,7 @@ from trioetcd.storage.internal_ops import (
     ClusterVersionSet,
     DowngradeSet,
     HistoryExpired,
+    LearnerLimitSet,
     LeaseExpired,
     LeasesRemaining,
     MemberAttributes,
@@ -67,6 +68,7 @@ _OPERATIONS: Final[dict[int, type]] = {
     51: AlarmRaised,
     60: V2Request,
     61: AlarmEnded,
+    70: LearnerLimitSet,
 }
 _NUMBERS: Final = {cls: number for number, cls in _OPERATIONS.items()}
 

@@ -53,6 +53,7 @@ META_COMPACT_SCHEDULED: Final = META_PREFIX + b"compact-scheduled"  # in the bat
 META_COMPACT_FINISHED: Final = META_PREFIX + b"compact-finished"  # with the last slice of removals; <= scheduled
 META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"
 META_DOWNGRADE: Final = META_PREFIX + b"downgrade"  # the version to go back to; not there: none
+META_LEARNER_LIMIT: Final = META_PREFIX + b"learner-limit"
 META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the entry that changed them last
 
 _ID: Final = Struct(">Q")

@@ -97,6 +97,21 @@ async def test_a_learner_serves_little_until_it_is_promoted(autojump_clock: Mock
         assert leader.parts.promotion.succeeded == 1
 
 
+@pytest.mark.parametrize("limit", [0, 3])
+async def test_max_learners(autojump_clock: MockClock, limit: int) -> None:
+    async with MemoryCluster(3, max_learners=limit, strict_reconfig_check=False) as cluster:
+        leader = await cluster.wait_leader()
+        follower = cluster.others(leader)[0]
+        follower.config = replace(follower.config, max_learners=1)
+        adds = [m.MemberAddRequest(peerURLs=[f"http://10.0.1.{n}:2380"], isLearner=True) for n in range(limit + 1)]
+        for request in adds[:-1]:
+            await follower.kill()
+            await follower.start()
+            await leader.client.call(request)
+        assert await refusal_of(leader, adds[-1]) == ErrorKind.TOO_MANY_LEARNERS.message
+        assert len((await follower.client.member_list()).members) == 3 + limit
+
+
 async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         leader = await cluster.wait_leader()

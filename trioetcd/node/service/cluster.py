@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable
 
 from trioetcd.api import messages as m
 from trioetcd.node.calls import CallContext, peer_urls_of
+from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
+from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.protocols import PromotionForwarder
 from trioetcd.node.reconfig.changes import Reconfiguration
@@ -14,8 +16,10 @@ from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.headers import Headers
 from trioetcd.raft.types import ConfChangeType
+from trioetcd.storage.internal_ops import LearnerLimitSet
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member, compute_member_id
+from trioetcd.storage.requests import RaftRequest
 
 
 class ClusterService:
@@ -37,6 +41,9 @@ class ClusterService:
         leader_calls: LeaderCalls,
         forwarder: PromotionForwarder,
         wall_clock: Callable[[], float],
+        proposals: Proposals,
+        known_requests: KnownRequests,
+        max_learners: int,
     ) -> None:
         self._machine = machine
         self._reads = reads
@@ -47,6 +54,9 @@ class ClusterService:
         self._leader_calls = leader_calls
         self._forwarder = forwarder
         self._wall_clock = wall_clock
+        self._proposals = proposals
+        self._known_requests = known_requests
+        self._max_learners = max_learners
 
     async def member_list(self, request: m.MemberListRequest, _: CallContext) -> m.MemberListResponse:
         """List the members by ID; `linearizable` asks the leader first. The header has no revision."""
@@ -58,6 +68,9 @@ class ClusterService:
     async def member_add(self, request: m.MemberAddRequest, _: CallContext) -> m.MemberAddResponse:
         """Add a member, which is started afterwards with the URLs given here. Its ID is made of them and the time."""
         urls = peer_urls_of(request)
+        if request.isLearner and self._machine.members.learner_limit != self._max_learners:
+            await self._known_requests.check(LearnerLimitSet)
+            await self._proposals.submit(RaftRequest(LearnerLimitSet(self._max_learners)))
         added = Member(
             id=compute_member_id(urls, "", int(self._wall_clock())), peer_urls=urls, is_learner=request.isLearner
         )
