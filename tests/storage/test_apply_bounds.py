@@ -153,3 +153,11 @@ def test_a_transaction_that_would_copy_too_much_is_refused(machine: StateMachine
 def test_the_cost_of_an_entry_counts_deleted_keys_and_copied_values(machine: StateMachine) -> None:
     entries = ENTRIES["puts"], ENTRIES["revoke"], [m.PutRequest(KEYS[0], ignore_value=True)] * 8
     assert [machine.cost(entry(machine, *ops).proposal) for ops in entries] == [0, 0.1, 0.5]
+
+
+def test_large_values_of_other_keys_do_not_split_a_replay(machine: StateMachine) -> None:
+    start = machine.store.revision + 1
+    do(machine, PUT, *(m.PutRequest(key, bytes(20_000)) for key in KEYS), PUT)
+    stream = WatchStream(machine.watch_hub, lambda: None)
+    stream.create(m.WatchCreateRequest(PUT.key, start_revision=start))
+    assert [len(one.events) for one in deliveries(machine, stream)] == [2]

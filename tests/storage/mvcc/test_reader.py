@@ -200,3 +200,15 @@ def test_a_response_that_would_hold_too_much_memory_is_refused(monkeypatch: pyte
         machine.store.range(replace(everything, sort_target=m.SortTarget.VALUE))
     with pytest.raises(ApiError, match="more than 1000 bytes of memory"):
         complete(read_txn(machine.store, m.TxnRequest(success=[m.RequestOp(everything)] * 7)))
+
+
+def test_a_read_that_stalls_compaction_for_too_long_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trioetcd.storage.mvcc.compaction.HELD_STEPS_MAX", 3)
+    machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
+    puts = [m.PutRequest(b"k%d" % number) for number in range(5)]
+    do(machine, *puts)
+    reading = read_range(machine.store, m.RangeRequest(b"k", b"l"))
+    do(machine, *puts, m.CompactionRequest(11))
+    assert not all(machine.store.compaction.step() for _ in range(10))
+    with pytest.raises(ApiError, match="compacted"):
+        complete(reading)

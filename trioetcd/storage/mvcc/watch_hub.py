@@ -25,8 +25,8 @@ from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.deletion import PendingDeletion
-from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.mvcc.revision import main_of
+from trioetcd.storage.mvcc.records import decode_record, key_of
+from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of, revision_of_record
 from trioetcd.storage.mvcc.versions import Change, Versions
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
@@ -40,10 +40,10 @@ _TOLD_AT_ONCE_MAX: Final = 1_000
 _CHANGES_A_SLICE: Final = 1_000
 """As many revisions as etcd tells in one response."""
 _BYTES_A_SLICE: Final = 10 << 20
-_PREFERRED_BYTES: Final = 256 << 10
-_FEW_CHANGES: Final = 32
-"""A slice of history ends early at this size once it has this many changes, so that it stays in the CPU cache while it
-is encoded and sent. A few large values are still delivered together, which etcd's fragmentation tests expect."""
+_PREFERRED_BYTES: Final = 1 << 20
+_FEW_EVENTS: Final = 32
+"""A slice of history ends early once its events reach both this size and this number, because sending makes several
+copies of it. A few large values are still delivered together, as they are by etcd."""
 _CHANGES_A_STEP: Final = 500
 _BYTES_A_STEP: Final = 4 << 20
 
@@ -230,9 +230,8 @@ class WatchHub:
         if not ready:
             return False
         first = min(watcher.next_revision for watcher in ready)
-        kvs, last = yield from self._read(first, limit)
-        replay = _Replay([watcher for watcher in ready if watcher.next_revision <= last], self._previous_in_store)
-        yield from replay.match(kvs)
+        replay, newest = _Replay(ready, self._previous_in_store), self._store.written_revision
+        last = (yield from replay.read(self._store.records(max(first, 0), newest), limit)) or newest
         self._deliver(replay)
         for watcher in ready:
             if watcher not in self._unsynced:
@@ -267,25 +266,6 @@ class WatchHub:
             if len(behind) < _WATCHERS_A_SLICE:
                 return
             yield
-
-    def _read(self, first: int, limit: int) -> Generator[None, None, tuple[list[m.KeyValue], int]]:
-        """About `limit` changes from revision `first` on, whole revisions, and the last revision that they reach to."""
-        kvs: list[m.KeyValue] = []
-        size_bytes = step_bytes = 0
-        newest = self._store.written_revision
-        for _, raw in self._store.records(max(first, 0), newest):
-            kv = decode_record(raw)
-            is_full = len(kvs) >= limit or size_bytes >= (
-                _BYTES_A_SLICE if len(kvs) < _FEW_CHANGES else _PREFERRED_BYTES
-            )
-            if is_full and kv.mod_revision != kvs[-1].mod_revision:
-                return kvs, kvs[-1].mod_revision
-            kvs.append(kv)
-            size_bytes += len(raw)
-            if not len(kvs) % _CHANGES_A_STEP or size_bytes - step_bytes >= _BYTES_A_STEP:
-                step_bytes = size_bytes
-                yield
-        return kvs, newest
 
     def _deliver(self, replay: _Replay) -> None:
         for watcher, events in replay.events.items():
@@ -348,27 +328,37 @@ class _Replay:
         self._room = {watcher.stream: watcher.stream.room() for watcher in watchers}
         self._revision = 0
         self._previous_bytes = 0  # loaded for that revision
+        self._event_count = self._event_bytes = 0
         self.events: dict[Watcher, list[SharedEvent]] = {watcher: [] for watcher in watchers}
         self.stops: dict[Receiver, int] = {}  # the first revision that does not fit into a stream's queue
         self.oversized: dict[Watcher, int] = {}  # the revision that exceeded PREVIOUS_BYTES_MAX
 
-    def match(self, kvs: list[m.KeyValue]) -> Generator[None, None, None]:
-        step_bytes = 0
-        for number, kv in enumerate(kvs, 1):
-            if kv.mod_revision != self._revision:
-                self._revision, self._previous_bytes = kv.mod_revision, 0
-            loaded_bytes = self._add(kv)
-            self._previous_bytes += loaded_bytes
-            step_bytes += loaded_bytes
+    def read(self, records: Iterable[tuple[bytes, bytes]], limit: int) -> Generator[None, None, int | None]:
+        """Read whole revisions, up to about `limit` records. Return the last revision read, or None if none remain."""
+        read_bytes = step_bytes = 0
+        for number, (engine_key, record) in enumerate(records, 1):
+            revision = revision_of_record(engine_key) >> MAIN_SHIFT
+            if revision != self._revision:
+                has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
+                if has_enough or number > limit or read_bytes >= _BYTES_A_SLICE:
+                    return self._revision
+                self._revision, self._previous_bytes = revision, 0
+            if watchers := self._watchers.of(key_of(record)):
+                loaded_bytes = self._add(decode_record(record), watchers)
+                self._previous_bytes += loaded_bytes
+                step_bytes += loaded_bytes
+            read_bytes += len(record)
+            step_bytes += len(record)
             if not number % _CHANGES_A_STEP or step_bytes >= _BYTES_A_STEP:
                 step_bytes = 0
                 yield
+        return None
 
-    def _add(self, kv: m.KeyValue) -> int:
+    def _add(self, kv: m.KeyValue, watchers: list[Watcher]) -> int:
         """Give a change to the watchers that want it, and return the size of the previous value loaded for them."""
         revision, loaded_bytes = kv.mod_revision, 0
         shared: SharedEvent | None = None
-        for watcher in self._watchers.of(kv.key):
+        for watcher in watchers:
             stream = watcher.stream
             if not watcher.next_revision <= revision < self.stops.get(stream, revision + 1) or not watcher.wants(kv):
                 continue
@@ -382,6 +372,9 @@ class _Replay:
             self.events[watcher].append(shared)
             if not self._room[stream].take(shared):
                 self.stops[stream] = revision + 1
+        if shared is not None:
+            self._event_count += 1
+            self._event_bytes += shared.size_bytes
         return loaded_bytes
 
     def _give_up(self, watcher: Watcher) -> None:
