@@ -150,6 +150,23 @@ async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: 
         assert behind.parts.machine.store.index.live_count == 150
 
 
+async def test_entries_after_a_snapshot_in_transfer_are_kept_up_to_a_limit(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, memory_budget_bytes=1_200_000) as cluster:
+        leader = await cluster.wait_leader()
+
+        async def log_bytes_after(writes: int) -> int:
+            for _ in range(writes):
+                await leader.client.put("k", bytes(200_000))
+                await trio.sleep(0.2)
+            return leader.parts.driver.status().log_bytes
+
+        outgoing = leader.parts.snapshotter.open_outgoing(Message(MessageType.SNAP))
+        assert await log_bytes_after(10) > 2_000_000
+        assert await log_bytes_after(35) < 9 * 900_000
+        outgoing.close()
+        assert await log_bytes_after(8) < 900_000
+
+
 async def test_watchers_of_the_member_live_through_the_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind), trio.open_nursery() as nursery:
         revision = behind.parts.machine.store.revision

@@ -45,10 +45,17 @@ async def _call(run_blocking: RunBlocking, work: Callable[[], T]) -> T:
     return results[0]
 
 
+_TRANSFER_LOG_FACTOR: Final = 8
+"""The entries that follow an outgoing snapshot are kept during its transfer and for one more snapshot interval, up to
+this many times the log's usual limit. Without them a follower under load would need one snapshot after another."""
+
+
 class OutgoingSnapshot:
     """A view of the engine on its way to another member."""
 
-    def __init__(self, *, message: Message, view: View) -> None:
+    def __init__(self, *, message: Message, view: View, index: int) -> None:
+        self.index = index
+        self.is_closed = False
         self.message = message
         self._view = view
 
@@ -59,6 +66,7 @@ class OutgoingSnapshot:
     def close(self) -> None:
         """Close the view."""
         self._view.close()
+        self.is_closed = True
 
 
 class IncomingSnapshot:
@@ -132,6 +140,8 @@ class Snapshotter:
         self._clock = clock
         self._observe = observe
         self._log = log
+        self._transfer_log_bytes = _TRANSFER_LOG_FACTOR * log_bytes_max
+        self._transfers: dict[int, OutgoingSnapshot] = {}  # the latest, by follower
         self._wanted = Signal()
 
     def begin_if_due(self) -> None:
@@ -197,6 +207,9 @@ class Snapshotter:
         """Release old entries, but keep the last ones, so that a follower slightly behind needs no whole snapshot."""
         raft_log = self._raft_log
         compact_index = max(index - self._catchup_entries, raft_log.first_within(self._catchup_bytes, index) - 1)
+        if needed := [one.index for one in self._transfers.values()]:
+            self._transfers = {to: one for to, one in self._transfers.items() if not one.is_closed}
+            compact_index = max(min(compact_index, *needed), raft_log.first_within(self._transfer_log_bytes, index) - 1)
         if compact_index >= raft_log.first_index():
             raft_log.compact(compact_index)
             self._log.info("compacted Raft logs", compact_index=compact_index)
@@ -206,7 +219,11 @@ class Snapshotter:
         """A view of the state as it is now, and the message that names its position (newer than what was asked)."""
         position, view = self._machine.view()
         metadata = SnapshotMetadata(position.conf_state, position.index, position.term)
-        return OutgoingSnapshot(message=replace(message, snapshot=Snapshot(metadata)), view=view)
+        outgoing = OutgoingSnapshot(
+            message=replace(message, snapshot=Snapshot(metadata)), view=view, index=position.index
+        )
+        self._transfers[message.to] = outgoing
+        return outgoing
 
     def open_incoming(self, message: Message) -> IncomingSnapshot:
         """Prepare to receive the leader's engine, which stays in its own directory until `install`.
