@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from tests.clients.test_clients_kube_apiserver import LIFECYCLE, WRITERS, Load
 from tests.harness.calls import call, wait_for
 from tests.harness.certificates import Certificates
+from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.process.client import ALL_KEYS, text
@@ -52,50 +55,83 @@ def keys(member: Server) -> set[str]:
     return {text(kv["key"]) for kv in call(member, "/v3/kv/range", ALL_KEYS, seconds_max=30)["kvs"]}
 
 
-@pytest.mark.timeout(400)
-def test_a_cluster_migrates_and_rolls_back_without_losing_a_write(page: Page, tmp_path: Path) -> None:
-    members = cluster_of("newest-etcd", tmp_path, count=3, extra=KUBEADM_FLAGS)
-    certificates = Certificates(tmp_path)
-    certificates.secure(members)
-    links = {
-        ".venv/bin/etcdutl": program("etcdutl"),
-        "etcd": Path(sys.executable).with_name("trioetcd"),
-        "ca.crt": certificates.ca,
-        "healthcheck-client.crt": certificates.certificate,
-        "healthcheck-client.key": certificates.key,
-    }
-    for name, target in links.items():
-        (tmp_path / name).symlink_to(target)
-    peers = [f"{member.name}=https://127.0.0.1:{member.peer_port}" for member in members]
-    page.environment.update(CLUSTER=",".join(peers), PKI=str(tmp_path), ENDPOINT=members[0].client_url)
+class Deployment:
+    """Three etcd members with mutual TLS, whose program and data directories the pages' commands replace."""
 
-    def switch(block: str, command: list[str], suffix: str) -> None:
-        for number, member in enumerate(members):
-            page.environment.update(NAME=member.name, PEER_URL=peers[number].partition("=")[2])
-            page.run(block)
+    def __init__(self, page: Page) -> None:
+        self._page = page
+        members = self.members = cluster_of("newest-etcd", page.folder, count=3, extra=KUBEADM_FLAGS)
+        certificates = self.certificates = Certificates(page.folder)
+        certificates.secure(members)
+        links = {
+            ".venv/bin/etcdutl": program("etcdutl"),
+            "etcd": Path(sys.executable).with_name("trioetcd"),
+            "ca.crt": certificates.ca,
+            "healthcheck-client.crt": certificates.certificate,
+            "healthcheck-client.key": certificates.key,
+        }
+        for name, target in links.items():
+            (page.folder / name).symlink_to(target)
+        peers = self._peers = [f"{member.name}=https://127.0.0.1:{member.peer_port}" for member in members]
+        page.environment.update(CLUSTER=",".join(peers), PKI=str(page.folder), ENDPOINT=members[0].client_url)
+
+    def migrate(self) -> None:
+        self._switch(*self._page.blocks("A cluster"), [str(self._page.folder / "etcd")], "trioetcd")
+
+    def roll_back(self) -> None:
+        export, restore = self._page.blocks("Back to etcd")
+        self._page.run(export)
+        self._switch(restore, command_of("newest-etcd"), "etcd")
+
+    def _switch(self, block: str, command: list[str], suffix: str) -> None:
+        for number, member in enumerate(self.members):
+            self._page.environment.update(NAME=member.name, PEER_URL=self._peers[number].partition("=")[2])
+            self._page.run(block)
             member.use_program(command)
             member.command = [
                 *member.command,
                 f"--data-dir={member.data_dir}.{suffix}",
                 f"--listen-metrics-urls=http://127.0.0.1:{free_ports(1)[0]}",
-                f"--initial-cluster={','.join(peers[: number + 1])}",  # kubeadm adds members one at a time
+                f"--initial-cluster={','.join(self._peers[: number + 1])}",  # kubeadm adds members one at a time
                 f"--initial-cluster-state={'existing' if number else 'new'}",
             ]
 
+
+@pytest.mark.timeout(400)
+def test_a_cluster_migrates_and_rolls_back_without_losing_a_write(page: Page) -> None:
+    deployment = Deployment(page)
+    members = deployment.members
     with running(*members):
         acknowledged = stop_under_load(members, "etcd/")
-    switch(*page.blocks("A cluster"), [str(tmp_path / "etcd")], "trioetcd")
-    backup, restore_backup = page.blocks("Backup and restore", of="KUBERNETES.md")
+    deployment.migrate()
+    backup, restore = page.blocks("Backup and restore", of="KUBERNETES.md")
     with running(*members):
         assert keys(members[0]) >= acknowledged
         page.run(backup)
         acknowledged |= stop_under_load(members, "trioetcd/")
-    export, restore = page.blocks("Back to etcd")
-    page.run(export)
-    switch(restore, command_of("newest-etcd"), "etcd")
+    deployment.roll_back()
     with running(*members):
         assert keys(members[0]) >= acknowledged
-    assert "revision 1000000" in page.run(f'{restore_backup}trioetcd check "$NAME.restored"')
+    assert "revision 1000000" in page.run(f'{restore}trioetcd check "$NAME.restored"')
+
+
+@pytest.mark.timeout(600)
+def test_a_running_kube_apiserver_loses_no_write_and_no_event(page: Page) -> None:
+    deployment = Deployment(page)
+    members = deployment.members
+    api = KubeApiServer(members, deployment.certificates, page.folder)
+    with running(*members), ThreadPoolExecutor(WRITERS + 1) as pool, api:
+        load = Load(api, pool)
+        for switch in (deployment.migrate, deployment.roll_back):
+            load.wait_for_progress()
+            for member in members:
+                member.kill()
+            switch()
+            for member in members:
+                member.spawn()
+        load.wait_for_progress()
+        load.finish()
+    assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
 def test_copying_keys(page: Page) -> None:
