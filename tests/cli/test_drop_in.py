@@ -79,3 +79,11 @@ def test_errors_name_the_flag_as_it_was_typed(flag: str, named: str) -> None:
     output = run(f"trioetcd serve {flag}").output
     assert named in output
     assert ("experimental" in output) == ("experimental" in flag)
+
+
+def test_a_restore_script_may_move_only_the_member_directory(file: Path) -> None:
+    run(f"etcdutl snapshot restore {file.name}")
+    Path("volume").mkdir()
+    Path("default.etcd/member").rename("volume/member")
+    result = run("trioetcd check volume")
+    assert (result.exit_code, "revision 2" in result.output) == (0, True)

@@ -46,7 +46,8 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
         )
     owner = owner_of(filesystem, data_dir)
     if owner == OWN_NAME:
-        _check_format(filesystem, data_dir / OWNER_FILE)
+        if filesystem.exists(data_dir / OWNER_FILE):
+            _check_format(filesystem, data_dir / OWNER_FILE)
         return
     if owner is not None:
         hint = "; 'trioetcd utl import' can import it" if owner == "etcd" else ""
@@ -65,7 +66,7 @@ def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
     names = set(filesystem.list_directory(data_dir))
     if needs_conversion(filesystem, data_dir):
         return "etcd"
-    if OWNER_FILE in names:
+    if OWNER_FILE in names or filesystem.exists(data_dir / "member" / "db"):  # restore scripts move only `member`
         return OWN_NAME
     if "proxy" in names or any(filesystem.exists(data_dir / "member" / name) for name in ("snap", "wal")):
         return "etcd"
