@@ -12,7 +12,7 @@ import pytest
 
 from tests.harness.servers import REPOSITORY
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def test_the_command_measures_a_member(tmp_path: Path) -> None:

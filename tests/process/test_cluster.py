@@ -175,6 +175,7 @@ def first_difference(got: list[Event], expected: list[Event]) -> str:
     return f"{len(got)} events, the others saw {len(expected)}"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_kills_in_turn(tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)

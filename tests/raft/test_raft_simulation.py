@@ -41,6 +41,7 @@ KINDS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_every_rule_holds_in_every_run() -> None:
     summary = run_seeds(0, SEEDS, jobs=os.cpu_count() or 1)
