@@ -17,7 +17,7 @@ from trioetcd.client.methods import METHODS
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import null_logger
 from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
-from trioetcd.proxy.registry import Place, Registry
+from trioetcd.proxy.registry import ProxyAddress, Registry
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -115,7 +115,7 @@ async def proxied(
                 listeners=[cluster.network.host("proxy").listen(PROXY_URL)],
                 settings=ProxySettings(max_request_bytes, keepalive),
                 registry=Registry(
-                    upstream=upstream, own=Place("proxy", PROXY_URL), prefix="", lease_seconds=0, log=log
+                    upstream=upstream, own=ProxyAddress("proxy", PROXY_URL), prefix="", lease_seconds=0, log=log
                 ),
                 log=log,
                 stop=trio.Event(),

@@ -32,7 +32,7 @@ from trioetcd.api.services import RPCS
 from trioetcd.cli.proxy.grpc_proxy_command import grpc_proxy
 from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE, CallContext
-from trioetcd.proxy.registry import Place, Registry
+from trioetcd.proxy.registry import ProxyAddress, Registry
 from trioetcd.proxy.services import ProxyServices
 from trioetcd.proxy.watches import WatchSession
 from trioetcd.testing.cluster import MemoryCluster
@@ -226,7 +226,7 @@ async def test_clients_are_told_of_proxies_in_place_of_members(autojump_clock: M
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
 
         def registry(number: int, prefix: str = "proxies") -> Registry:
-            own = Place(f"host{number}", f"10.0.0.{number}:23790")
+            own = ProxyAddress(f"host{number}", f"10.0.0.{number}:23790")
             return Registry(upstream=upstream, own=own, prefix=prefix, lease_seconds=5, log=null_logger())
 
         async def told(one: Registry) -> dict[str, list[str]]:
@@ -262,7 +262,7 @@ async def test_a_proxy_serves_while_it_cannot_be_registered(autojump_clock: Mock
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         alarm = m.AlarmRequest(memberID=cluster.members[0].id, alarm=m.AlarmType.NOSPACE)
         await cluster.client.call(replace(alarm, action=m.AlarmAction.ACTIVATE))
-        own = Place("host", "10.0.0.1:23790")
+        own = ProxyAddress("host", "10.0.0.1:23790")
         registry = Registry(upstream=upstream, own=own, prefix="proxies", lease_seconds=5, log=null_logger())
         nursery.start_soon(registry.run)
         await trio.sleep(5)

@@ -22,7 +22,7 @@ from trioetcd.proxy.upstream import Upstream
 _RETRY_SECONDS: Final = 1.0
 
 
-class Place(NamedTuple):
+class ProxyAddress(NamedTuple):
     """A proxy's host name and advertised address."""
 
     host: str
@@ -32,7 +32,7 @@ class Place(NamedTuple):
 class Registry:
     """Registers this proxy and lists all of them. A dead proxy stays listed for up to `lease_seconds`."""
 
-    def __init__(self, *, upstream: Upstream, own: Place, prefix: str, lease_seconds: int, log: Logger) -> None:
+    def __init__(self, *, upstream: Upstream, own: ProxyAddress, prefix: str, lease_seconds: int, log: Logger) -> None:
         self._upstream = upstream
         self._own = own
         self._prefix = prefix
@@ -62,7 +62,7 @@ class Registry:
         members = [m.Member(name=host, clientURLs=[address]) for host, address in places or (self._own,)]
         return m.MemberListResponse(header=self._upstream.header, members=members)
 
-    async def _registered(self) -> Sequence[Place]:
+    async def _registered(self) -> Sequence[ProxyAddress]:
         try:
             found = await self._upstream.client.get(f"{self._prefix}/", prefix=True)
         except EtcdError as error:
@@ -71,11 +71,11 @@ class Registry:
         return [place for pair in found.kvs if (place := _place_of(pair.value)) is not None]
 
 
-def _place_of(value: bytes) -> Place | None:
+def _place_of(value: bytes) -> ProxyAddress | None:
     """Parse a registration; return None if it is malformed."""
     try:
         record: Any = json.loads(value)
         metadata = json.loads(record.get("Metadata") or "{}")
-        return Place(str(metadata.get("name", "")), str(record["Addr"]))
+        return ProxyAddress(str(metadata.get("name", "")), str(record["Addr"]))
     except (ValueError, KeyError, TypeError, AttributeError):
         return None

@@ -28,7 +28,7 @@ from trioetcd.production.certificates import CertificateMaker
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
-from trioetcd.proxy.registry import Place, Registry
+from trioetcd.proxy.registry import ProxyAddress, Registry
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.tls.server import TlsServer
@@ -89,7 +89,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         )
         registry = Registry(
             upstream=upstream,
-            own=Place(socket.gethostname(), options["advertise_client_url"] or address),
+            own=ProxyAddress(socket.gethostname(), options["advertise_client_url"] or address),
             prefix=options["resolver_prefix"].rstrip("/"),
             lease_seconds=options["resolver_ttl"],
             log=log,
