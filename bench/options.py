@@ -42,6 +42,7 @@ class Options:
     generator: str
     keys: int
     scale: float
+    soak_minutes: float | None
     out: Path
     results: bool
     json: Path | None
@@ -64,9 +65,9 @@ def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] 
         if unknown := set(given[option]) - set(choices):
             noun = "benchmarks" if option == "pieces" else option
             parser.error(f"unknown {noun}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
-    for option in ("seconds", "rounds", "members", "objects", "keys", "scale"):
+    for option in ("seconds", "rounds", "members", "objects", "keys", "scale", "soak_minutes"):
         if given[option] is not None and not 0 < given[option] < math.inf:
-            parser.error(f"--{option} must be positive")
+            parser.error(f"--{option.replace('_', '-')} must be positive")
     if not 0 <= given["fsync_ms"] < math.inf:
         parser.error("--fsync-ms must be zero or positive")
     servers = dict.fromkeys(given.pop("servers"))
@@ -88,7 +89,7 @@ def _parser(pieces: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--servers", type=_names, default=KINDS, help="default: etcd,trioetcd; `workloads` also accepts git revisions")
     add("--seconds", type=float, default=3.0, help="duration of each measurement (default: 3)")
     add("--rounds", type=int, default=2, help="number of rounds; the order of the servers alternates (default: 2)")
-    add("--members", type=int, help="cluster size (default: 3 for `workloads`; 1 for `load`, `neighbours`, `quota`)")
+    add("--members", type=int, help="cluster size (default: 3 for `workloads` and `rewrite`, otherwise 1)")
     add("--out", type=Path, default=Path(__file__).parent / "out", metavar="DIR", help="default: bench/out")
     add("--results", action="store_true", help="also write DIR/report.md, with charts, from all results in DIR")
     add("--json", type=Path, metavar="FILE", help="also write all results of this run to one file")
@@ -104,7 +105,8 @@ def _parser(pieces: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--connections", type=_numbers, default=(), help="connection counts (default: depends on the workload)")
     add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="load generator for JSON requests")
     add("--keys", type=int, default=1_000_000, help="number of keys for `keys` and `waits` (default: 1,000,000)")
-    add("--scale", type=float, default=1.0, help="size multiplier for `scale` and `catch-up` (default: 1)")
+    add("--scale", type=float, default=1.0, help="size multiplier for `scale`, `catch-up` and `rewrite` (default: 1)")
+    add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
 
 

@@ -6,7 +6,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from bench import catch_up, clients, durability, failover, fixtures, grpc, keys, layers, scale, waits, workloads
+from bench import (
+    catch_up,
+    clients,
+    durability,
+    failover,
+    fixtures,
+    grpc,
+    keys,
+    layers,
+    rewrite,
+    scale,
+    waits,
+    workloads,
+)
 from bench.load import LOADS, measure_members
 from bench.options import Options
 
@@ -48,6 +61,7 @@ PIECES = (
     Piece("clients", "the client library compared with other Python clients", clients.measure, clients.page),
     Piece("fixtures", "the pytest fixtures compared with three etcd processes", fixtures.measure, fixtures.page),
     Piece("keys", "many keys: memory, startup time, disk use", keys.measure, keys.page),
+    Piece("rewrite", "rewriting and compacting: bytes written, disk use, pauses", rewrite.measure, rewrite.page),
     Piece("scale", "cost per lease, watcher and key", scale.measure, scale.page),
     Piece("waits", "latency of other clients during one large request", waits.measure, waits.page),
     Piece("failover", "time without a leader after kill -9", failover.measure, failover.page),

@@ -39,7 +39,7 @@ def measure(options: Options) -> dict[str, Any]:
     found = {}
     for kind in options.kinds:
         with cluster(kind, members, extra=[f"--quota-backend-bytes={quota_bytes}"], filled=False) as (leader, servers):
-            found[kind] = trio.run(_run, leader, servers, keys, options.soak_minutes * 60)
+            found[kind] = trio.run(_run, leader, servers, keys, 60 * (options.soak_minutes or 0))
         print(f"{kind:8}  {found[kind]}", flush=True)
     settings = {"members": members, "keys": keys, "value bytes": VALUE_BYTES, "quota MiB": quota_bytes // MIB}
     return {"settings": settings, "members": found}

@@ -147,7 +147,7 @@ class Lessor:
         self._gone.clear()
 
     def _promote(self, term: int) -> None:
-        """Begin to measure the leases as leader in `term`. Raises, each time it is tried, if the state is sealed."""
+        """Begin to measure the leases as leader in `term`."""
         self._demote()
         leases = self._machine.leases
         with garbage.paused_if_settled():  # it took 400 of 500 ms while the schedule of 100,000 leases was made
