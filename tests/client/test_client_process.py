@@ -1,4 +1,4 @@
-"""The blocking client across `fork` and Ctrl-C."""
+"""Clients in real processes: `fork`, Ctrl-C and exit."""
 
 from __future__ import annotations
 
@@ -88,3 +88,30 @@ def test_ctrl_c_at_any_point_of_queue_get_loses_no_item() -> None:
                     client.status()
             assert (item, client.get("q/", prefix=True).count) == (b"item", 0)
         assert step > 20
+
+
+NEVER_CLOSED = """
+import contextlib, signal, sys
+from trioetcd.client.blocking import connect
+
+stack = contextlib.ExitStack()
+stack.enter_context(connect(sys.argv[1:]).mirror("k"))
+signal.alarm(20)
+"""
+
+
+@pytest.mark.process
+def test_a_program_exits_with_a_block_still_open() -> None:
+    with MemoryServer() as etcd:
+        command = [sys.executable, "-c", NEVER_CLOSED, *etcd.endpoints]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.process
+def test_the_cli_writes_past_an_endpoint_that_accepts_and_closes() -> None:
+    with MemoryServer(3) as etcd:
+        etcd.kill(0)
+        etcd.leader()
+        command = [sys.executable, "-m", "trioetcd", "put", "k", "v", f"--endpoints={','.join(etcd.endpoints)}"]
+        assert subprocess.run(command, capture_output=True, text=True, check=False).stdout == "OK\n"

@@ -111,12 +111,12 @@ class Runner(Blocking):
             held.entered()
             with self._inside(held):
                 yield held
-            if thread.is_inherited:
-                return  # the lock or lease belongs to the parent process
+            if thread.is_gone:
+                return  # after a fork, the lock or lease belongs to the parent process
             self._check_blocks()
             has_failed = False
         finally:
-            if not thread.is_inherited:
+            if not thread.is_gone:
                 held.leave(has_failed=has_failed)
                 wait_any([held.result])
         held.result.get()

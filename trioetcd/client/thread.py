@@ -11,6 +11,7 @@ interrupted by Ctrl-C can therefore always cancel the operation and learn its ou
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
@@ -248,13 +249,13 @@ class TrioThread:
         self._loop = ready.get()
 
     @property
-    def is_inherited(self) -> bool:
-        """True in a forked child, where the thread does not exist."""
-        return self._pid != os.getpid()
+    def is_gone(self) -> bool:
+        """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
+        return self._pid != os.getpid() or sys.is_finalizing()
 
     def stop(self) -> None:
         """Cancel all work and wait for the thread to exit."""
-        if not self.is_inherited:
+        if not self.is_gone:
             with suppress(trio.RunFinishedError):  # stopped before
                 self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
             self._thread.join()

@@ -70,10 +70,7 @@ class Upstream:
                 while (message := await messages.receive()) is not None:
                     yield message
         except STREAM_ERRORS as error:
-            failure = to_api_error(error)
-            if failure.code is Code.UNAVAILABLE:
-                self._channel.prefer_next()
-            raise failure from error
+            raise to_api_error(error) from error
 
     def open_watch(self, url: str, context: CallContext) -> AbstractAsyncContextManager[OpenMessages]:
         """Open a watch stream to one member. The caller applies `namespace` and handles `STREAM_ERRORS`."""

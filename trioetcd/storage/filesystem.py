@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -254,6 +255,8 @@ class OsFileSystem:
 
     def sync_directory(self, path: Path, /) -> None:
         """See `FileSystem`."""
+        if sys.platform == "win32":  # cannot open directories; only client commands that save a file get here
+            return
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             syscalls.sync_all(descriptor)

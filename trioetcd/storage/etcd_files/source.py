@@ -79,7 +79,7 @@ def unused(file: Path) -> Iterator[None]:
     """Hold the lock that etcd holds on its database while it runs. Raises `SourceInUse`."""
     with file.open("rb") as locked:
         try:
-            syscalls.lock_nowait(locked, shared=True)
+            syscalls.lock_nowait(locked.fileno(), shared=True)
         except BlockingIOError as error:
             raise SourceInUse(f"{file} is in use: stop etcd first") from error
         except OSError as error:  # a file system without locks, where no etcd runs
