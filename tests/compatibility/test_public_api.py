@@ -1,0 +1,71 @@
+"""Every name and call that a release offered still works. `record.py` produced the lists from the released commits."""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+import pydoc
+from itertools import takewhile
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.record import parameters
+from trioetcd.api.schema import bytes_, int64, message
+from trioetcd.testing.network import MemoryNetwork
+
+
+def accepts_old_calls(old: list[str], new: list[str]) -> bool:
+    def positional(names: list[str]) -> list[str]:
+        return [name.rstrip("=") for name in takewhile(lambda name: not name.startswith("*"), names)]
+
+    is_kept = all(name == "*" or name in new or f"{name}=" in new for name in old)
+    requires_no_more = all(name in old or name.endswith("=") or name.startswith("*") for name in new)
+    # A position may be renamed if the old name is still accepted as a keyword. Positions may not be reordered.
+    before, after = positional(old), positional(new)
+    is_in_order = len(after) >= len(before) and all(
+        a == b or a not in after for a, b in zip(before, after, strict=False)
+    )
+    return is_kept and requires_no_more and is_in_order
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
+def test_the_api_of_a_release_is_still_available(version: str) -> None:
+    broken = []
+    for line in Path(__file__).with_name(f"api-{version}.txt").read_text().splitlines():
+        name, is_callable, old = line.rstrip(")").partition("(")
+        try:
+            value = pkgutil.resolve_name(f"trioetcd.{name}")
+        except (ImportError, AttributeError):
+            broken.append(f"{name} is missing")
+            continue
+        new = parameters(value)
+        if is_callable and (new is None or not accepts_old_calls(old.split(), new)):
+            broken.append(f"{line} now takes {new}")
+    assert not broken, "\n".join(broken)
+
+
+@pytest.mark.parametrize("new", ["a", "b= a", "a b", "a c=", "a * b=", "a b= * c", "a c= b="])
+def test_an_incompatible_signature_is_detected(new: str) -> None:
+    assert accepts_old_calls(["a", "b="], ["a=", "b=", "c="])
+    assert not accepts_old_calls(["a", "b="], new.split())
+
+
+def test_a_message_shows_its_fields_before_its_first_use() -> None:
+    @message("test.Unused")
+    class Unused:
+        """A message."""
+
+        key: bytes = bytes_(1)
+        lease: int = int64(2)
+
+    assert [*inspect.signature(Unused).parameters] == ["key", "lease"]
+    assert "key: 'bytes' = b''" in pydoc.render_doc(Unused)
+
+
+async def test_a_listener_accepts_a_stream_by_its_released_keyword() -> None:
+    host = MemoryNetwork().host("a")
+    host.listen("first")
+    listener, stream = host.listen("second"), await host.dial("first")
+    listener.put(stream=stream)
+    assert await listener.accept() is stream

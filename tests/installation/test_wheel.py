@@ -1,0 +1,91 @@
+"""The built wheel, installed into new environments outside the checkout. These tests need a package index."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.tiers import require, require_full_run
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+ROOT = Path(__file__).parents[2]
+SMOKE = Path(__file__).with_name("smoke.py")
+PINNED = ("--constraint", ROOT / "constraints.txt")
+NEWEST_PYTHON = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())[-1]
+
+
+def run(*command: str | Path, cwd: Path | None = None) -> str:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST"))}
+    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def uv(*arguments: str | Path) -> str:
+    require_full_run()
+    return run(sys.executable, "-m", "uv", "--no-python-downloads", *arguments)
+
+
+def install(folder: Path, *requirements: str | Path, python: str | Path = sys.executable) -> Path:
+    uv("venv", "--no-project", "--python", python, folder / ".venv")
+    uv("pip", "install", "--python", folder / ".venv", *requirements)
+    return folder / ".venv/bin/python"
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("wheel")
+    uv("build", "--wheel", "--python", sys.executable, "--out-dir", folder, ROOT)
+    return next(folder.glob("*.whl"))
+
+
+def test_the_documented_tests_and_the_examples_pass_in_a_new_project(wheel: Path, tmp_path: Path) -> None:
+    python = install(tmp_path, wheel, *PINNED, "pytest", "aetcd", "etcd3gw", "fastapi", "uvicorn")
+    pages = "\n".join((ROOT / page).read_text() for page in ("README.md", "docs/PYTEST.md"))
+    for number, code in enumerate(re.findall(r"^```python testing\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
+        (tmp_path / f"test_{number}.py").write_text(code)
+    for example in (ROOT / "examples").glob("*.py"):
+        shutil.copy(example, tmp_path)
+    output = run(python, "-m", "pytest", "-v", "--strict-markers", cwd=tmp_path)
+    assert "test_partition_exposes_an_unfenced_lock[False-stale] PASSED" in output
+    assert "skipped" not in output
+
+
+def test_the_lowest_declared_versions_work(wheel: Path, tmp_path: Path) -> None:
+    lowest = ("--resolution=lowest-direct", "--only-binary=:all:", "--requirements", ROOT / "pyproject.toml")
+    python = install(tmp_path, wheel, *lowest)
+    (click_minimum,) = re.findall(r'"click>=([\d.]+)', (ROOT / "pyproject.toml").read_text())
+    assert f"click=={click_minimum}" in uv("pip", "freeze", "--python", python)
+    run(python, SMOKE, "client", "server", cwd=tmp_path)
+
+
+def test_the_newest_python_and_dependencies_work(wheel: Path, tmp_path: Path) -> None:
+    python: str | Path | None = shutil.which(f"python{NEWEST_PYTHON}")
+    if python is None:
+        prefix = tmp_path / "python"
+        run(require("micromamba"), "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={NEWEST_PYTHON}")
+        python = prefix / "bin/python"
+    run(install(tmp_path, wheel, python=python), SMOKE, "client", "server", cwd=tmp_path)
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.12", NEWEST_PYTHON])
+@pytest.mark.parametrize(
+    ("platform", "leveldb_since"),
+    [
+        ("x86_64-manylinux_2_28", "3.11"),
+        ("aarch64-manylinux_2_28", "3.12"),
+        ("aarch64-apple-darwin", "3.12"),
+        ("x86_64-pc-windows-msvc", None),
+    ],
+)
+def test_installing_needs_no_compiler(platform: str, leveldb_since: str | None, version: str) -> None:
+    target = (f"--python-platform={platform}", f"--python-version={version}", "--python", sys.executable)
+    resolved = uv("pip", "compile", "--only-binary=:all:", *target, *PINNED, ROOT / "pyproject.toml")
+    assert ("\nplyvel" in resolved) == (leveldb_since is not None and version >= leveldb_since)
