@@ -1,6 +1,6 @@
-"""The server side that clients talk to: listeners, connections, and the adapters from HTTP to the service layer.
+"""The client-facing server: listeners, connections, and adapters from HTTP to the service layer.
 
-`build_routes` makes the table of everything that is served, `ClientListener` serves it.
+`build_routes` creates the routing table, and `ClientListener` serves it.
 """
 
 from __future__ import annotations

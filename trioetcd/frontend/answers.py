@@ -1,4 +1,4 @@
-"""Answers of streams in each wire format. An event for many watchers is encoded once per format."""
+"""Encodes stream responses. An event shared by many watchers is encoded once per wire format."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ _BYTES_A_SLICE: Final = 2 << 20
 
 
 async def prepare_json_line(answer: WatchMessage) -> None:
-    """Await this before `json_line` of a message that `is_large`: it encodes the events in several turns."""
+    """Pre-encode a large message's events for `json_line` without blocking the event loop."""
     await _encode_events(answer.delivery, _json_event_with_prev if answer.delivery.prev_kv else _json_event)
 
 
 async def prepare_protobuf(answer: WatchMessage) -> None:
-    """As `prepare_json_line`, for `protobuf`."""
+    """Pre-encode a large message's events for `protobuf` without blocking the event loop."""
     await _encode_events(answer.delivery, _proto_event_with_prev if answer.delivery.prev_kv else _proto_event)
 
 
 def is_large(answer: object) -> TypeGuard[WatchMessage]:
-    """True if an answer has more than one turn should encode: one revision may have a million events."""
+    """Return True if encoding the response in one step would block the event loop."""
     if not isinstance(answer, WatchMessage):
         return False
     count = len(answer.delivery.events)
@@ -34,7 +34,7 @@ def is_large(answer: object) -> TypeGuard[WatchMessage]:
 
 
 async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent], bytes]) -> None:
-    """Encode the events, a few per turn of the event loop; each event caches its encoding."""
+    """Encode the events in batches, yielding between them. Each event caches its encoding."""
 
     def slices() -> Iterator[bool]:
         left_events, left_bytes = _EVENTS_A_SLICE, _BYTES_A_SLICE
@@ -50,7 +50,7 @@ async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent]
 
 
 def json_line(answer: object) -> bytes:
-    """An answer as the gateway writes it: one line, newline included."""
+    """Encode a response as one newline-terminated line of JSON, as etcd's gateway does."""
     if not isinstance(answer, WatchMessage):
         return json_codec.encode_stream_result(json_codec.encode(answer))
     event = _json_event_with_prev if answer.delivery.prev_kv else _json_event
@@ -59,7 +59,6 @@ def json_line(answer: object) -> bytes:
 
 
 def protobuf(answer: object) -> bytes:
-    """An answer as one protobuf message."""
     if not isinstance(answer, WatchMessage):
         return proto_codec.encode(answer)
     event = _proto_event_with_prev if answer.delivery.prev_kv else _proto_event

@@ -1,4 +1,4 @@
-"""Builds the front end for clients from the configuration: JSON, gRPC, and the pages of some flags."""
+"""Builds the client front end from the configuration: JSON, gRPC and optional pages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Listener = trio.abc.Listener[trio.abc.Stream]
 
 
 class ClientFrontEnd:
-    """Makes the listeners for clients; their owner runs and stops them."""
+    """Creates the client listeners. The caller runs and stops them."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class ClientFrontEnd:
         self._engine: Engine = "h11" if config.http_engine == "h11" else "httptools"
 
     def make_listeners(self, listeners: Sequence[Listener], http_listeners: Sequence[Listener]) -> list[ClientListener]:
-        """Listeners for everything; with `http_listeners`, gRPC on the first ones and HTTP on those alone."""
+        """Create the API listeners. If `http_listeners` is not empty, they serve HTTP and `listeners` only gRPC."""
         config = self._config
         routes = build_routes(
             member=self._member,
@@ -68,7 +68,7 @@ class ClientFrontEnd:
         return [self._make(listeners, nothing, grpc=self._make_grpc()), self._make(http_listeners, routes, grpc=None)]
 
     def make_metrics_listener(self, listeners: Sequence[Listener]) -> ClientListener:
-        """A listener for metrics and health."""
+        """Create a listener for the metrics and health endpoints."""
         return ClientListener(
             listeners=listeners,
             routes=build_metrics_routes(member=self._member),
@@ -110,22 +110,22 @@ class ClientFrontEnd:
         if not self._config.enable_ui:
             disabled = Fixed(self._cors, 404, TEXT, b"404 page not found: start this member with --enable-ui\n")
             return dict.fromkeys(("/ui", "/ui/"), Route(disabled, frozenset()))
-        from trioetcd.frontend.ui import ui_routes  # noqa: PLC0415 # few members have it
+        from trioetcd.frontend.ui import ui_routes  # noqa: PLC0415 # rarely enabled
 
         return ui_routes(overview=self._cluster.get)
 
     def _pprof_routes(self) -> Mapping[str, Route]:
-        """The profiles of `--enable-pprof`; a simulated member has none."""
+        """Return the `--enable-pprof` routes. A simulated member has none."""
         sample = self._environment.sample_stacks
         if sample is None or not self._config.enable_pprof:
             return {}
-        from trioetcd.frontend.pprof import pprof_rows  # noqa: PLC0415 # few members have it
+        from trioetcd.frontend.pprof import pprof_rows  # noqa: PLC0415 # rarely enabled
 
         return pprof_rows(sample=sample, command_line=self._environment.command_line, cors=self._cors)
 
     def _v2_routes(self) -> Mapping[str, Route]:
         if not self._config.enable_v2:
             return {}
-        from trioetcd.frontend.v2.rows import v2_rows  # noqa: PLC0415 # few members have it
+        from trioetcd.frontend.v2.rows import v2_rows  # noqa: PLC0415 # rarely enabled
 
         return v2_rows(self._v2, cors=self._cors, audit=self._audit)

@@ -1,7 +1,6 @@
-"""A client's connection from its first bytes to its end.
+"""Detects the protocol of a client connection and serves HTTP/1.1 requests.
 
-The first bytes tell the protocol: HTTP/2 starts with `PRI ` and carries gRPC. Anything else is HTTP/1.1, where one
-request after the other goes to its handler.
+A connection that starts with `PRI ` is HTTP/2 and carries gRPC. Anything else is treated as HTTP/1.1.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from trioetcd.node.calls import ANYONE, CallContext
 
 _HTTP2: Final = b"PRI "
 _CLOSE_SECONDS: Final = 1.0
-"""Limit for closing a connection, also when it is cancelled, so that an answer under way still arrives."""
+"""The time allowed for flushing and closing a connection, even after cancellation."""
 
 
 class Session(Protocol):
@@ -27,18 +26,18 @@ class Session(Protocol):
 
     @property
     def is_busy(self) -> bool:
-        """True if a request is under way."""
+        """True if a request is in progress."""
         ...
 
     async def run(self) -> None:
-        """Serve until the client is gone or the session is told to finish; then close the connection.
+        """Serve until the client disconnects or `finish` takes effect, then close the connection.
 
-        Any exception is a defect.
+        Any exception indicates a bug.
         """
         ...
 
     def finish(self) -> None:
-        """End once the requests under way are answered; streams end now."""
+        """Stop streams immediately, and close the connection once pending requests complete."""
         ...
 
 
@@ -57,7 +56,6 @@ class FirstBytes:
 
     @property
     def is_busy(self) -> bool:
-        """True if a request is under way."""
         return self._session is not None and self._session.is_busy
 
     async def run(self) -> None:
@@ -74,18 +72,17 @@ class FirstBytes:
             await self._session.run()
 
     def finish(self) -> None:
-        """End now if the protocol is not known yet, else as its session does."""
         self._looking.cancel()
         if self._session is not None:
             self._session.finish()
 
     async def _speaks_http2(self) -> bool:
-        peek = getattr(self._stream, "peek", None)  # streams without it are those of tests, which speak HTTP/1.1
+        peek = getattr(self._stream, "peek", None)  # only test streams lack `peek`, and they use HTTP/1.1
         return peek is not None and await peek(len(_HTTP2)) == _HTTP2
 
 
 class _WithToken:
-    """The `InlineHandler` of requests whose head has a token."""
+    """Wraps an `InlineHandler` to add the token from the request headers."""
 
     def __init__(self, handler: InlineHandler, metadata: CallContext) -> None:
         self._handler = handler
@@ -101,21 +98,20 @@ class Http1Session:
     """Serves one HTTP/1.1 connection."""
 
     def __init__(self, *, connection: ServerConnection, routes: Table, anonymous: CallContext, reaper: Reaper) -> None:
-        """`anonymous` is the context of a call whose header fields say nothing of it."""
+        """`anonymous` is the call context for requests without metadata headers."""
         self._connection = connection
         self._routes = routes
         self._reaper = reaper
         self._anonymous = anonymous
-        self._is_stream = False  # the present request, or the last one
+        self._is_stream = False  # applies to the current or most recent request
         self._scope: trio.CancelScope | None = None
 
     @property
     def is_busy(self) -> bool:
-        """True if a request is with its handler."""
         return self._connection.phase is Phase.BUSY
 
     def finish(self) -> None:
-        """Serve nothing after the present request; an idle connection and a stream end now."""
+        """Close the connection after the current request, or immediately if it is idle or streaming."""
         self._connection.finish()
         if self._scope is not None and (self._is_stream or not self.is_busy):
             self._scope.cancel()
@@ -150,7 +146,7 @@ class Http1Session:
         return handler.begin(self._connection, request, body, self._anonymous)
 
     def _find_inline_handler(self, request: Request) -> InlineHandler:
-        """The handler of all requests with the same head, which keeps it."""
+        """Find the inline handler and cache it on the shared request object."""
         metadata = inline_metadata(request.headers)
         found = None if metadata is None else self._routes.find_inline_handler(request)
         if found is not None and metadata is not None and metadata is not ANYONE:
@@ -162,4 +158,4 @@ class Http1Session:
         try:
             await self._connection.aclose()
         except trio.BrokenResourceError:
-            return  # it was gone already
+            return  # already disconnected

@@ -1,7 +1,9 @@
-"""HTTP/1.1 on a Trio stream, both sides; the only place that knows h11 or httptools.
+"""An HTTP/1.1 client and server for Trio streams. Only this package imports h11 and httptools.
 
-`ServerConnection` and `ClientConnection` each drive one connection. A server guards its connections by a `Reaper`
-and runs fastest over a `LeanSocketStream` with a reader (`trioetcd.sockets`).
+`ServerConnection` and `ClientConnection` each drive one connection. A `Reaper` enforces server timeouts. The server is
+fastest on a `LeanSocketStream` with an `EpollReader`.
+
+As in h11, the *head* of a message is its request line or status line plus its headers.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Bodies of requests: of a length that the head tells, or in chunks (RFC 9112 section 7.1).
+"""Parses fixed-length and chunked request bodies (RFC 9112 section 7.1).
 
-What is wrong with one is told in the words of Go's net/http.
+Error messages match Go's net/http.
 """
 
 from __future__ import annotations
@@ -11,40 +11,38 @@ from typing import Final, Protocol
 from trioetcd.http11.messages import BadBody, Request
 
 _HEX: Final = re.compile(rb"[0-9a-fA-F]*")
-_LINE_BYTES_MAX: Final = 4096  # of a chunk's head, and of all trailers
+_LINE_BYTES_MAX: Final = 4096  # limits a chunk header, and all trailers combined
 _SIZE_DIGITS_MAX: Final = 16
 
 
 class BodyReader(Protocol):
-    """Moves a body from a buffer to the `parts` of its request, until that is `complete`."""
+    """Moves body data from a buffer to `Request.parts` until the request is complete."""
 
     def read(self, buffer: bytearray) -> None:
-        """Take what is there. Raises BadBody."""
+        """Consume the available body data. Raises BadBody."""
 
 
 class SizedBody:
-    """A body of `size` bytes, which are not all there yet."""
+    """Reads a body with a known Content-Length."""
 
     def __init__(self, request: Request, size: int) -> None:
         self._request = request
         self._left = size
 
     def read(self, buffer: bytearray) -> None:
-        """Take what is there."""
         self._left -= _move(buffer, self._left, self._request)
         self._request.complete = not self._left
 
 
 class ChunkedBody:
-    """A body in chunks, which tell their sizes."""
+    """Reads a body with chunked transfer encoding."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
-        self._left = 0  # of the present chunk
+        self._left = 0  # bytes remaining in the current chunk
         self._in_chunk = False
 
     def read(self, buffer: bytearray) -> None:
-        """Take whole chunks, and what is there of the next. Raises BadBody."""
         while self._read_chunk(buffer) if self._in_chunk else self._read_size(buffer):
             continue
 
@@ -79,7 +77,7 @@ class ChunkedBody:
         return True
 
     def _skip_trailers(self, buffer: bytearray, start: int) -> None:
-        """Step over the lines behind the last chunk, from `start`; nobody reads them."""
+        """Discard the trailers that begin at offset `start`."""
         end = start
         if buffer[start : start + 2] != b"\r\n":
             end = buffer.find(b"\r\n\r\n", start) + 2
@@ -95,7 +93,7 @@ class ChunkedBody:
 
 
 def _move(buffer: bytearray, size_max: int, request: Request) -> int:
-    """Move at most so many bytes to the request; how many there were."""
+    """Move up to `size_max` bytes to the request, and return the number moved."""
     size = min(size_max, len(buffer))
     if size:
         request.parts.append(bytes(buffer[:size]) if size < len(buffer) else bytes(buffer))

@@ -1,4 +1,4 @@
-"""The client's side of one HTTP/1.1 connection, on h11: whole exchanges, and exchanges that stream both ways."""
+"""An HTTP/1.1 client connection built on h11, with support for bidirectional streaming."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from trioetcd.sockets import LeanSocketStream
 
 _HEAD_BYTES_MAX: Final = 65_536
 _RESPONSE_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Default bound of one response body; etcd bounds its responses by 2 GiB."""
+"""The default limit on a response body. etcd's limit is 2 GiB."""
 
 
 class ClientConnection:
-    """One connection to a server, used by one task at a time (a streaming exchange: one sender, one receiver).
+    """A connection for use by one task at a time, or by one sender and one receiver while streaming.
 
-    `host` is the value of the Host header. After an exchange that did not end well (an exception, a cancellation, a
-    response with `Connection: close`) `reusable` is False and the connection can only be closed.
+    `host` is the value of the Host header. After an exception, a cancellation or `Connection: close`, `reusable` is
+    False and the connection must be closed.
 
-    Every method raises `trio.BrokenResourceError` when the network breaks, `ServerGone` when the server closed in the
-    middle, `BadResponse` when it broke the protocol.
+    Methods raise `trio.BrokenResourceError` on network errors, `ServerGone` if the server closes the connection early,
+    and `BadResponse` on protocol violations.
     """
 
     def __init__(self, stream: trio.abc.Stream, *, host: str) -> None:
@@ -44,9 +44,9 @@ class ClientConnection:
 
     @property
     def reusable(self) -> bool:
-        """True if another request may follow on this connection: not when the server closed it meanwhile.
+        """True if the connection can carry another request.
 
-        That is seen of sockets, also below TLS; of another stream only the next exchange tells.
+        This detects a close by the server on plain and TLS sockets, but not on other streams.
         """
         return self._reusable and not _has_input(self._stream)
 
@@ -59,7 +59,7 @@ class ClientConnection:
         *,
         response_bytes_max: int = _RESPONSE_BYTES_MAX,
     ) -> Response:
-        """Send one request and read its whole response. A cancellation leaves the connection not reusable."""
+        """Send a request and read the full response. After a cancellation, the connection cannot be reused."""
         async with self.stream(method, target, headers, body, response_bytes_max=response_bytes_max) as exchange:
             status, response_headers = await exchange.receive_head()
             return Response(status, response_headers, await exchange.receive_body())
@@ -74,10 +74,10 @@ class ClientConnection:
         *,
         response_bytes_max: int = _RESPONSE_BYTES_MAX,
     ) -> AsyncIterator[ClientExchange]:
-        """Send a request whose response is read piece by piece; leaving the block early gives the connection up.
+        """Send a request and stream its response. If the block exits early, the connection cannot be reused.
 
-        With `body=None` the request's body is chunked and open: `exchange.send` and `exchange.end` write it, also
-        while the response streams. `response_bytes_max` bounds a body that is read whole.
+        With `body=None`, write a chunked request body using `exchange.send` and `exchange.end`, even while receiving.
+        `response_bytes_max` limits `exchange.receive_body`.
         """
         assert self._reusable, "this connection cannot carry another request: open a new one"
         self._reusable = False
@@ -89,13 +89,12 @@ class ClientConnection:
             self._reusable = True
 
     async def aclose(self) -> None:
-        """Close the connection."""
         self._reusable = False
         await self._stream.aclose()
 
 
 def _has_input(stream: trio.abc.Stream) -> bool:
-    """True if something waits to be received on a socket: nothing was asked, so it can only be the end."""
+    """Return True if the socket is readable. On an idle connection, this means that the server closed it."""
     while isinstance(stream, trio.SSLStream):
         stream = stream.transport_stream
     sock = stream.socket if isinstance(stream, trio.SocketStream) else stream
@@ -107,7 +106,7 @@ def _has_input(stream: trio.abc.Stream) -> bool:
 
 
 class ClientExchange:
-    """One request and its response, under way. Made by `ClientConnection.stream`."""
+    """A request and response in progress, created by `ClientConnection.stream`."""
 
     def __init__(self, stream: trio.abc.Stream, connection: h11.Connection, *, response_bytes_max: int) -> None:
         self._stream = stream
@@ -115,7 +114,7 @@ class ClientExchange:
         self._bytes_max = response_bytes_max
 
     async def send_head(self, method: str, target: str, headers: list[tuple[bytes, bytes]], body: bytes | None) -> None:
-        """Send the request line, the header fields and, when it is given, the body, all in one piece."""
+        """Send the request line, headers and optional body in one write."""
         framing = (b"Transfer-Encoding", b"chunked") if body is None else (b"Content-Length", b"%d" % len(body))
         if body != b"" or method not in {"GET", "HEAD"}:
             headers.append(framing)
@@ -127,15 +126,15 @@ class ClientExchange:
         await self._stream.send_all(data)
 
     async def send(self, data: bytes) -> None:
-        """Send a piece of the request's body, as one chunk."""
+        """Send one chunk of the request body."""
         await self._stream.send_all(self._h11.send(h11.Data(data=data)) or b"")
 
     async def end(self) -> None:
-        """End the request's body."""
+        """Finish the request body."""
         await self._stream.send_all(self._h11.send(h11.EndOfMessage()) or b"")
 
     async def receive_head(self) -> tuple[int, Headers]:
-        """Wait for status and header fields. A watch's come with its first message only."""
+        """Wait for the status and headers. For a watch, they only arrive with the first message."""
         while True:
             event = await self._next_event()
             if isinstance(event, h11.Response):
@@ -144,10 +143,7 @@ class ClientExchange:
                 raise BadResponse(f"the server sent {type(event).__name__} where the head of a response was expected")
 
     async def receive_some(self) -> bytes:
-        """Wait for what comes next of the response, whatever its chunks; empty at its end.
-
-        A cancellation loses nothing here: the next call goes on where this one was.
-        """
+        """Return more of the response body, or empty bytes at its end. Cancellation loses no data."""
         event = await self._next_data()
         return b"" if event is None else bytes(event.data)
 

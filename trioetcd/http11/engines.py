@@ -1,4 +1,4 @@
-"""The two engines by their names."""
+"""Selects the HTTP parser by name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Engine = Literal["httptools", "h11"]
 
 
 def head_parser(engine: Engine) -> HeadParser:
-    """The parser of an engine, which is imported only when it is used."""
+    """Import the engine and return its parser."""
     if engine == "httptools":
         from trioetcd.http11.httptools_engine import parse_head  # noqa: PLC0415 # the other engine stays unloaded
     else:

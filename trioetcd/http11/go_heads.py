@@ -1,8 +1,8 @@
-"""The fallback parser: parses heads that the engines refuse as Go's net/http does.
+"""A fallback request parser that follows Go's net/http.
 
-It accepts more than they do (unregistered methods, lines that end in a bare LF, HTTP/1.2, a length beside a transfer
-encoding, folded fields), and refuses in Go's words. It is slow, and only runs for the few heads that the engines
-refuse.
+Go is more lenient than httptools and h11. It accepts unregistered methods, bare LF line endings, HTTP/1.2, folded
+headers, and Content-Length combined with Transfer-Encoding. This parser is slow, so it only runs on requests that the
+main parser rejects.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SPACE: Final = b" \t"
 
 
 def parse_go_head(head: bytes) -> Request:
-    """The request of a whole head; raises BadRequest with what Go's server answers."""
+    """Parse a request line and headers. Raises BadRequest with Go's error response."""
     lines = [line.removesuffix(b"\r") for line in head.rstrip(b"\r\n").split(b"\n")]
     method, target, version = _parse_request_line(lines[0])
     fields = _parse_fields(lines[1:])
@@ -54,7 +54,7 @@ def _parse_request_line(line: bytes) -> tuple[bytes, bytes, tuple[int, int]]:
 
 
 def _parse_fields(lines: list[bytes]) -> list[tuple[bytes, bytes]]:
-    """Names in lower case and values; a line that begins with a space goes on with the one before it."""
+    """Return (lowercase name, value) pairs, joining folded lines."""
     joined: list[bytes] = []
     for line in lines:
         if not line.startswith((b" ", b"\t")):

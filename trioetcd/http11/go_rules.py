@@ -1,4 +1,4 @@
-"""The rules of Go's server for requests and header fields, where the engines' rules differ."""
+"""Request validation rules of Go's server that differ from those of httptools and h11."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _VERSION: Final = re.compile(rb"HTTP/\+?([0-9]{1,7})\.\+?([0-9]{1,7})")
 
 
 def make_request(*, method: str, target: bytes, headers: Headers, version: tuple[int, int]) -> Request:
-    """The request of a head that was parsed. Raises BadRequest for what Go's server refuses."""
+    """Build a `Request`. Raises BadRequest if Go's server would reject it."""
     version_1_0 = version < (1, 1)
     if version_1_0:
-        headers.pop(b"transfer-encoding", None)  # HTTP/1.0 knows none
+        headers.pop(b"transfer-encoding", None)  # not defined in HTTP/1.0
     check_head(method=method, target=target, headers=headers, version=version)
     chunked = b"transfer-encoding" in headers
     if chunked:
@@ -39,7 +39,7 @@ def make_request(*, method: str, target: bytes, headers: Headers, version: tuple
 
 
 def check_head(*, method: str, target: bytes, headers: Headers, version: tuple[int, int]) -> None:
-    """Raise BadRequest for what both engines let pass and Go's server does not."""
+    """Raise BadRequest for requests that both parsers accept but Go's server rejects."""
     check_target(method, target)
     if version[0] != 1:
         raise BadRequest(505, "unsupported protocol version")
@@ -61,7 +61,7 @@ def check_head(*, method: str, target: bytes, headers: Headers, version: tuple[i
 
 
 def check_target(method: str, target: bytes) -> None:
-    """Raise BadRequest for a target that Go's url.ParseRequestURI does not take."""
+    """Raise BadRequest if Go's url.ParseRequestURI would reject the target."""
     if _PLAIN_TARGET.fullmatch(target) or target == b"*":
         return
     path = target
@@ -77,18 +77,18 @@ def check_target(method: str, target: bytes) -> None:
 
 
 def parse_version(protocol: bytes) -> tuple[int, int] | None:
-    """Major and minor of `HTTP/1.1`; None when it is no version. Like Go it takes `HTTP/01.1`."""
+    """Return (major, minor), or None if the version is malformed. Leading zeros are allowed, as in Go."""
     found = _VERSION.fullmatch(protocol)
     return None if found is None else (int(found[1]), int(found[2]))
 
 
 def has_token(value: bytes, token: bytes) -> bool:
-    """True if a list apart by commas, as many fields hold, has a token (which is in lower case)."""
+    """Return True if a comma-separated header value contains `token`, which must be lowercase."""
     return value == token or any(option.strip() == token for option in value.lower().split(b","))
 
 
 def keeps_alive(headers: Headers, *, version_1_0: bool) -> bool:
-    """True if the connection stays after the answer, as far as the client says."""
+    """Return True if the client wants the connection kept open after the response."""
     options = headers.get(b"connection")
     if options is None:
         return not version_1_0
@@ -96,7 +96,7 @@ def keeps_alive(headers: Headers, *, version_1_0: bool) -> bool:
 
 
 def asks_for_websocket(method: str, headers: Headers) -> bool:
-    """True if the request is a WebSocket handshake; other upgrades (h2c) are offers that may be passed over."""
+    """Return True for a WebSocket handshake. Other upgrades, such as h2c, may be ignored."""
     return (
         method == "GET"
         and has_token(headers.get(b"upgrade", b""), b"websocket")

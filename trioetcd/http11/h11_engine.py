@@ -1,4 +1,4 @@
-"""Heads parsed by h11: pure Python, everywhere the same, about 50 microseconds a head."""
+"""The portable, pure-Python request parser, based on h11. It is about ten times slower than httptools."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _CONTROLS: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def parse_head(head: bytes) -> Request:
-    """The request of a whole head; raises BadRequest."""
+    """Parse a request line and headers. Raises BadRequest."""
     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=len(head) + 1)
     try:
         connection.receive_data(head)
@@ -24,7 +24,7 @@ def parse_head(head: bytes) -> Request:
     if not isinstance(event, h11.Request):
         raise BadRequest(400)
     headers = join_headers(list(event.headers))
-    if any(_CONTROLS.search(value) for value in headers.values()):  # h11 lets some of them pass
+    if any(_CONTROLS.search(value) for value in headers.values()):  # h11 accepts some control characters
         raise BadRequest(400)
     major, _, minor = event.http_version.partition(b".")
     version = (int(major), int(minor))

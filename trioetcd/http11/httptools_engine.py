@@ -1,4 +1,4 @@
-"""Heads parsed by httptools (llhttp): the usual engine, about 5 microseconds a head."""
+"""The default request parser, based on httptools (llhttp)."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from trioetcd.http11.messages import BadRequest, Headers, Request
 
 
 def parse_head(head: bytes) -> Request:
-    """The request of a whole head; raises BadRequest."""
+    """Parse a request line and headers. Raises BadRequest."""
     found = _Head()
     parser = httptools.HttpRequestParser(found)
     try:
         parser.feed_data(head)
     except httptools.HttpParserUpgrade:
-        pass  # llhttp stops behind a head that offers one, whatever it is
+        pass  # llhttp stops after the headers of any upgrade request
     except httptools.HttpParserError as error:
         raise BadRequest(400) from error
-    if not found.is_complete or head[:1] in b"\r\n":  # llhttp passes over blank lines
+    if not found.is_complete or head[:1] in b"\r\n":  # llhttp skips leading blank lines
         raise BadRequest(400)
     return make_request(
         method=parser.get_method().decode("ascii"),
@@ -31,7 +31,7 @@ def parse_head(head: bytes) -> Request:
 
 
 class _Head:
-    """Collects the callbacks of llhttp."""
+    """Collects the results of llhttp's callbacks."""
 
     __slots__ = ("headers", "is_complete", "target")
 
@@ -52,7 +52,7 @@ class _Head:
         self.is_complete = True
 
 
-@cache  # llhttp takes five of them
+@cache  # bounded: llhttp accepts only five versions
 def _version(text: str) -> tuple[int, int]:
     major, _, minor = text.partition(".")
     return int(major), int(minor)

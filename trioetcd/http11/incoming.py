@@ -1,4 +1,4 @@
-"""The receiving half of a server's connection: requests and their bodies, and whether the client is still there."""
+"""The receiving half of a server connection, which reads requests and detects disconnects."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from trioetcd.sockets import InlineReceiver, InlineStream
 
 
 class Incoming:
-    """Receives for one task at a time. While its handler takes long, a second task may watch for the client's end."""
+    """Receives data for one task at a time. During a slow request, a second task may watch for a disconnect."""
 
     def __init__(self, stream: trio.abc.Stream, *, reader: RequestReader, limits: Limits) -> None:
         self.reader = reader
-        self.has_ended = False  # the client sends no more
+        self.has_ended = False  # EOF was received
         self._stream = stream
         self._limits = limits
         self._is_receiving = False
@@ -23,17 +23,17 @@ class Incoming:
 
     @property
     def would_notice_end(self) -> bool:
-        """True if somebody reads, or there is nothing left to notice."""
+        """True if a task is already reading, or EOF has been received."""
         return self._is_receiving or self._watch is not None or self.has_ended
 
     def watch_end(self, nursery: trio.Nursery, scope: trio.CancelScope) -> None:
-        """Start a task that cancels `scope` when the client closes; it ends when somebody else receives."""
+        """Start a task that cancels `scope` if the client disconnects. It runs until `stop_watch` is called."""
         assert self._watch is None
         self._watch = _DepartureWatch(self, on_departure=scope)
         nursery.start_soon(self._watch.run)
 
     async def stop_watch(self) -> bool:
-        """Take over from the task of `watch_end`; False when there is none. It may have received a request."""
+        """Stop the `watch_end` task, which may have buffered a request. Return False if there was no task."""
         if self._watch is None:
             return False
         await self._watch.stop()
@@ -41,7 +41,7 @@ class Incoming:
         return True
 
     async def wait_end(self) -> None:
-        """Return when the client closes. Requests it sends meanwhile are kept, within bounds, and served later."""
+        """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
         kept = 0
         while kept < RECEIVE_BYTES:
             before = self._received_bytes
@@ -51,10 +51,10 @@ class Incoming:
             except trio.BrokenResourceError:
                 return
             kept += self._received_bytes - before
-        await trio.sleep_forever()  # a client that sends this much while it waits is noticed when it is answered
+        await trio.sleep_forever()  # the buffer is full; sending the response will detect a disconnect
 
     async def receive(self) -> bool:
-        """Receive once; False at the end of what the client sends."""
+        """Read from the stream once. Return False at EOF."""
         self._is_receiving = True
         try:
             data = await self._stream.receive_some(RECEIVE_BYTES)
@@ -68,7 +68,7 @@ class Incoming:
         return True
 
     async def receive_inline(self, stream: InlineStream, receiver: InlineReceiver) -> None:
-        """Pass received data to `receiver`, which updates `reader` and `has_ended` for all that it does not serve."""
+        """Pass incoming data to `receiver`, which must feed unhandled data to `reader` and set `has_ended`."""
         self._is_receiving = True
         try:
             await stream.receive_inline(receiver)
@@ -76,14 +76,14 @@ class Incoming:
             self._is_receiving = False
 
     async def read_chunk(self, request: Request) -> bytes:
-        """The next piece of a body; empty at its end. Raises BadBody, ClientGone."""
+        """Return more of the body, or empty bytes at its end. Raises BadBody or ClientGone."""
         while not request.parts and not request.complete:
             if not await self._receive_body(request):
                 raise ClientGone("the client closed the connection in the middle of a request's body")
         return request.take_parts()
 
     async def read_body(self, request: Request, *, max_bytes: int) -> bytes:
-        """A body that comes in pieces; given up when it comes slower than the limit."""
+        """Read the entire body, enforcing the size limit and the minimum transfer rate."""
         body = bytearray(request.take_parts())
         size = len(body)
         limits = self._limits
@@ -105,7 +105,7 @@ class Incoming:
         return bytes(body)
 
     async def skip_body(self, request: Request) -> bool:
-        """Read what a handler left of a body; False when that is too much, or never came. Raises BadBody."""
+        """Discard the rest of the body. Return False if it is too large or truncated. Raises BadBody."""
         left = self._limits.unread_bytes_max
         while not request.complete:
             request.parts.clear()
@@ -117,7 +117,7 @@ class Incoming:
         return True
 
     async def _receive_body(self, request: Request) -> bool:
-        """Receive more of a body, unless it is known to be broken; False at the end of what the client sends."""
+        """Receive more of the body, raising any pending parse error. Return False at EOF."""
         self._raise_error()
         if not await self._receive_alone():
             return False
@@ -135,7 +135,7 @@ class Incoming:
 
 
 class _DepartureWatch:
-    """One task that reads ahead while a handler takes its time, to see whether the client is still there."""
+    """A task that reads ahead during a slow request to detect a client disconnect."""
 
     def __init__(self, incoming: Incoming, *, on_departure: trio.CancelScope) -> None:
         self._incoming = incoming

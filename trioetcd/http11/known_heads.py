@@ -1,10 +1,7 @@
-"""Heads that were parsed before are not parsed again.
+"""A bounded cache of parsed request lines and headers.
 
-A client sends the same head over and over: method, path, host, the length of a body that seldom changes. The same
-bytes mean the same request, so its head is looked up by them. Measured at 64 connections: 3 microseconds less a request
-with httptools, 50 with h11.
-
-What is remembered is bounded, and plain: a body of known length, on a connection that stays.
+Clients send identical headers repeatedly, so the raw bytes are a good cache key. Only keep-alive requests with a known
+body length are cached.
 """
 
 from __future__ import annotations
@@ -19,25 +16,25 @@ HEAD_END: Final = b"\r\n\r\n"
 
 
 class KnownHeads:
-    """Requests without their bodies, by the bytes of their heads; one for all connections of a listener."""
+    """Maps raw header bytes to parsed requests without bodies. Shared by all connections of a listener."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, Request] = {}
         self.find: Final = self._known.get
-        """The request of a known head, given without the `HEAD_END` behind it. It is shared: use `Request.again`."""
+        """Looks up headers without the final `HEAD_END`. The result is shared; copy it with `Request.again`."""
 
     def get(self, head: bytes) -> Request | None:
-        """A request of its own for a known whole head, without a body yet."""
+        """Return a copy of the cached request, without a body, or None on a cache miss."""
         known = self.find(head.removesuffix(HEAD_END))
         return None if known is None else known.again(None)
 
     def learn(self, head: bytes, request: Request) -> None:
-        """Remember a head, unless it is out of the ordinary."""
+        """Cache the request, unless it needs special handling."""
         if (
             len(head) <= HEAD_BYTES_MAX
             and head.endswith(HEAD_END)
             and request.body_bytes is not None
-            and request.method != "HEAD"  # whose answers have no body
+            and request.method != "HEAD"  # responses to HEAD have no body
             and request.keep_alive
             and not request.version_1_0
             and request.headers.keys().isdisjoint((b"expect", b"upgrade"))

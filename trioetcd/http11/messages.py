@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple
 
 HeaderList = Sequence[tuple[bytes, bytes]]
 Headers = dict[bytes, bytes]
-"""Names in lower case; several fields of one name are joined by `, ` as RFC 9110 section 5.3 allows."""
+"""Headers by lowercase name. Repeated headers are joined with `, ` (RFC 9110 section 5.3)."""
 
 RECEIVE_BYTES: Final = 65_536
-"""Bytes asked of the stream at a time: the most that waits unparsed."""
+"""The maximum size of one read."""
 
 REASONS: Final[dict[int, bytes]] = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
 
@@ -19,21 +19,21 @@ REASONS: Final[dict[int, bytes]] = {status.value: status.phrase.encode("ascii") 
 class Limits(NamedTuple):
     """The limits of one connection. Times are in seconds, sizes in bytes."""
 
-    head_bytes_max: int = 1_052_672  # request line and fields; Go's
-    head_seconds: float = 10.0  # from the first byte (for the first request: from the connection) to a whole head
+    head_bytes_max: int = 1_052_672  # request line and headers; same as Go
+    head_seconds: float = 10.0  # header timeout, from the first byte (or from accept, for the first request)
     idle_seconds: float = 300.0  # between requests
-    body_bytes_per_second_min: int = 1_024  # slower bodies are given up
-    unread_bytes_max: int = 262_144  # of a body its handler did not want: beyond this the connection is closed
+    body_bytes_per_second_min: int = 1_024  # slower uploads are rejected
+    unread_bytes_max: int = 262_144  # a larger unread body closes the connection
 
 
 class HttpError(Exception):
-    """The other side did not keep to HTTP/1.1, or went away in the middle of a message."""
+    """The remote side violated HTTP/1.1 or disconnected in the middle of a message."""
 
 
 class BadRequest(HttpError):
-    """A client broke the protocol: it is answered with `status` and `reason` as text, and the connection is closed.
+    """The client violated the protocol. The server responds with `status` and closes the connection.
 
-    `body` is what the answer holds where that is not the same text.
+    `body` defaults to the status text followed by `reason`.
     """
 
     def __init__(self, status: int, reason: str = "", *, body: str | None = None) -> None:
@@ -46,15 +46,15 @@ class BadRequest(HttpError):
 
 
 class NotHttp(HttpError):
-    """The client does not speak HTTP/1: the connection is closed without an answer."""
+    """The client does not speak HTTP/1. The connection is closed without a response."""
 
 
 class BadBody(HttpError):
-    """The body of a request is broken, or ended too soon; the text says how. Nothing can follow on the connection."""
+    """A request body is malformed or truncated. The connection cannot be reused."""
 
 
 class BodyTooLarge(HttpError):
-    """A body is longer than its reader takes. `size` is what the client announced, or what had arrived."""
+    """A body exceeds the size limit. `size` is the declared length, or the number of bytes received so far."""
 
     def __init__(self, *, size: int, limit: int) -> None:
         self.size = size
@@ -67,18 +67,18 @@ class ClientGone(HttpError):
 
 
 class BadResponse(HttpError):
-    """A server broke the protocol, or its response is larger than was asked for."""
+    """The server violated the protocol, or its response exceeds the size limit."""
 
 
 class ServerGone(HttpError):
-    """A server closed the connection before its response was whole."""
+    """The server closed the connection before completing its response."""
 
 
 class Request:
-    """One request: its head, and its body as far as it has arrived.
+    """A request, with as much of its body as has arrived.
 
-    `body` is the whole body when it came together with the head, which is the usual case and costs no further
-    read; otherwise None, and `ServerConnection.read_body` or `read_chunk` fetch it.
+    `body` is set if the entire body arrived with the headers, as it usually does. Otherwise it is None; use
+    `ServerConnection.read_body` or `read_chunk`.
     """
 
     __slots__ = (
@@ -112,16 +112,16 @@ class Request:
         self.headers = headers
         self.keep_alive = keep_alive
         self.version_1_0 = version_1_0
-        self.upgrade = upgrade  # a GET that asks for the WebSocket protocol; nothing follows it on the connection
-        self.body_bytes = body_bytes  # as the head announced it; None: the body comes in chunks
+        self.upgrade = upgrade  # a WebSocket handshake, which is the connection's last request
+        self.body_bytes = body_bytes  # Content-Length, or None for a chunked body
         self.body: bytes | None = None
-        self.parts: list[bytes] = []  # arrived and not yet read; at most one receive's worth
+        self.parts: list[bytes] = []  # unconsumed body data, from at most one read
         self.complete = False  # the last byte of the body has arrived
         self.started_call: Any = None  # the state of its inline call, when the connection's task has to finish it
-        self.memo: Any = None  # a cache for a value that depends on the head alone
+        self.memo: Any = None  # caches a value derived only from the request line and headers
 
     def again(self, body: bytes | None) -> Request:
-        """The same head with another body, or None yet. Fields, which nobody changes, are shared."""
+        """Return a copy with a different body. The headers are shared and must not be modified."""
         request = Request.__new__(Request)
         request.method = self.method
         request.target = self.target
@@ -138,14 +138,14 @@ class Request:
         return request
 
     def take_parts(self) -> bytes:
-        """The part of the body that has arrived and was not read yet."""
+        """Remove and return the buffered body data."""
         data = b"".join(self.parts)
         self.parts.clear()
         return data
 
     @property
     def path(self) -> str:
-        """The target without its query, still percent-encoded; of an absolute target the part after the host."""
+        """The path component of the target, still percent-encoded."""
         path = self.target.partition("?")[0]
         if path.startswith("/"):
             return path
@@ -154,7 +154,7 @@ class Request:
 
     @property
     def query(self) -> str:
-        """The part of the target after the question mark; empty without one."""
+        """The query string, which may be empty."""
         return self.target.partition("?")[2]
 
     @property
@@ -165,7 +165,7 @@ class Request:
         return b"100-continue" in expected and has_body and not self.version_1_0
 
     def head_bytes(self) -> bytes:
-        """The head as bytes again, for a parser of its own (the WebSocket handshake)."""
+        """Serialize the request line and headers for the WebSocket library, which parses them itself."""
         fields = b"".join(b"%b: %b\r\n" % item for item in self.headers.items())
         return b"%b %b HTTP/1.1\r\n%b\r\n" % (self.method.encode(), self.target.encode("latin-1"), fields)
 
@@ -174,7 +174,7 @@ class Request:
 
 
 class Response(NamedTuple):
-    """A whole response, as a client receives it."""
+    """A complete response received by a client."""
 
     status: int
     headers: Headers
@@ -182,7 +182,7 @@ class Response(NamedTuple):
 
 
 def join_headers(pairs: HeaderList) -> Headers:
-    """Header fields by name, in lower case."""
+    """Index headers by lowercase name, joining repeated values."""
     headers: Headers = {}
     for name, value in pairs:
         name = name.lower()

@@ -1,4 +1,4 @@
-"""Deadlines and departures of many connections, watched by one task instead of a cancel scope a request."""
+"""Enforces timeouts for many connections from one task, avoiding a cancel scope per request."""
 
 from __future__ import annotations
 
@@ -17,23 +17,22 @@ _SWEEP_SECONDS: Final = 0.25
 
 
 class Reaper:
-    """Ends connections whose client is too slow with a head, idle for too long, or gone while its request waits.
+    """Closes connections on a header timeout, an idle timeout, or a client disconnect during a request.
 
-    It looks at connections each `sweep_seconds`, so a limit is kept to within one sweep. A request that is still with
-    its handler at the second look gets a task that notices when the client closes: requests that are answered at once
-    never pay for it. A connection that is idle or waits so is left alone until its time is over or something happens
-    to it, so thousands of them cost nothing.
+    Connections are checked every `sweep_seconds`, which sets the precision of the timeouts. A request that spans two
+    sweeps gets a task that detects disconnects, so fast requests never pay for one. Idle and waiting connections are
+    skipped until they time out or become active again.
     """
 
     def __init__(self, *, sweep_seconds: float = _SWEEP_SECONDS) -> None:
         self._sweep_seconds = sweep_seconds
         self._active: set[_Guard] = set()
-        self._idle: dict[_Guard, float] = {}  # when the time of each is over, the first one first
+        self._idle: dict[_Guard, float] = {}  # deadlines, earliest first
         self._work = trio.Event()
 
     @contextmanager
     def guard(self, connection: ServerConnection) -> Iterator[trio.CancelScope]:
-        """Watch a connection for the length of the block, which is cancelled when the connection must end."""
+        """Monitor a connection, and cancel the `with` block if it must be closed."""
         with trio.CancelScope() as scope:
             guard = _Guard(connection, scope)
             self._look_at(guard)
@@ -44,7 +43,7 @@ class Reaper:
                 self._idle.pop(guard, None)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Sweep while there is something to look at, until cancelled."""
+        """Check connections periodically until canceled."""
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:
@@ -56,7 +55,7 @@ class Reaper:
                     pace(guard.end)  # thousands that were opened together time out together
 
     def _sweep(self, nursery: trio.Nursery, now: float) -> list[_Guard]:
-        """Look at the active connections; return those whose time is over."""
+        """Check the connections and return those that have timed out."""
         overdue = []
         for guard in list(takewhile(lambda guard: self._idle[guard] <= now, self._idle)):
             del self._idle[guard]
@@ -82,7 +81,7 @@ class Reaper:
         guard.connection.on_activity = partial(self._look_at, guard)
 
     def _look_at(self, guard: _Guard) -> None:
-        """Look at a connection in the next sweeps: it is new, or something has happened to it."""
+        """Include a new or newly active connection in future sweeps."""
         guard.connection.on_activity = None
         guard.seen = None
         self._idle.pop(guard, None)
@@ -91,7 +90,7 @@ class Reaper:
 
 
 class _Guard:
-    """A connection's phase and number of requests at the last look, and since when they are the same."""
+    """A connection's phase and request count at the last sweep, and the time they last changed."""
 
     __slots__ = ("connection", "scope", "seen", "since")
 
@@ -102,6 +101,6 @@ class _Guard:
         self.since = trio.current_time()
 
     def end(self) -> None:
-        """End the connection, unless something has happened meanwhile."""
+        """Cancel the connection, unless it has become active again."""
         if self.connection.on_activity is not None:
             self.scope.cancel()

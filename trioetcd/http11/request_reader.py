@@ -1,16 +1,16 @@
-"""Requests from the bytes of one connection, with one buffer.
+"""Parses the bytes of one connection into requests.
 
-A head is found whole, then parsed at once. One of three parsers makes a `Request` of it:
+The request line and headers are buffered until complete, and then tried against the following, in order:
 
-    KnownHeads        the same bytes were parsed before, on any connection: 1 microsecond
+    KnownHeads        a cache shared by all connections
     the engine        httptools or h11
-    parse_go_head     the fallback for heads that the engine refuses: parses as Go's net/http, which etcd uses
+    parse_go_head     a fallback that follows Go's net/http, which etcd uses
 
-So both engines take the same requests, and give the same reasons for what they refuse. The next head is looked at when
-the connection asks for it; until then it waits in the buffer.
+Because of the fallback, both engines accept the same requests and report the same errors. Pipelined requests stay in
+the buffer until `take` is called.
 
-etcd has a multiplexer (cmux) in front of Go's server that reads the first line of a connection; if that is none of
-HTTP/1 the connection is closed without an answer.
+If the first line of a connection is not HTTP/1, the connection is closed without a response, as etcd's connection
+multiplexer (cmux) does.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ from trioetcd.http11.go_heads import parse_go_head
 from trioetcd.http11.known_heads import HEAD_END, KnownHeads
 from trioetcd.http11.messages import BadRequest, HttpError, NotHttp, Request
 
-_HEAD_END: Final = re.compile(rb"\n\r?\n")  # Go takes lines that end in a bare LF
+_HEAD_END: Final = re.compile(rb"\n\r?\n")  # Go accepts bare LF line endings
 _HEAD_END_BYTES_MAX: Final = 3
 _FIRST_LINE: Final = re.compile(rb"[^ \n]* [^ \n]* HTTP/\+?0*1\.\+?[0-9]+\r?\n")
 _FIRST_LINE_BYTES_MAX: Final = 4096
 
 
 HeadParser = Callable[[bytes], Request]
-"""Parses a whole head, its empty line included. Its BadRequest says nothing yet: Go's server may take it."""
+"""Parses a request up to and including the blank line. If it raises BadRequest, the fallback parser is tried."""
 
 
 class RequestReader:
-    """Bytes in, requests out; synchronous, no I/O."""
+    """A sans-I/O request parser."""
 
     def __init__(self, *, parse_head: HeadParser, known_heads: KnownHeads, head_bytes_max: int) -> None:
-        self.error: HttpError | None = None  # of the last head or body; nothing can follow it
+        self.error: HttpError | None = None  # a parse error, which is fatal to the connection
         self._parse_head = parse_head
         self._known_heads = known_heads
         self._find_known = known_heads.find
         self._head_bytes_max = head_bytes_max
         self._buffer = bytearray()
-        self._searched = 0  # so far there is no end of a head in the buffer
-        self._is_first = True  # the first line of the connection was not looked at yet
-        self._body: BodyReader | None = None  # of the last request, which is not complete
-        self._open: Request | None = None  # that request
+        self._searched = 0  # offset at which to resume searching for the blank line
+        self._is_first = True  # the connection's first line has not been checked yet
+        self._body: BodyReader | None = None  # reads the body of `_open`
+        self._open: Request | None = None  # the request whose body is incomplete
 
     @property
     def in_head(self) -> bool:
-        """True if something of a request has arrived whose head was not taken."""
+        """True if the buffer holds the start of an unparsed request."""
         return self._open is None and bool(self._buffer)
 
     @property
@@ -60,10 +60,10 @@ class RequestReader:
         return bytes(self._buffer)
 
     def take_known(self, data: bytes) -> tuple[Request, bytes] | None:
-        """The request that `data` is, if it is whole, its head is known, and nothing else has to come first.
+        """Return (request, body) if `data` is one complete request with cached headers and nothing is pending.
 
-        It is shared by all that have this head, so its body comes beside it: `Request.again` joins them. With None
-        nothing has happened: `feed` the data.
+        The request object is shared; `Request.again` creates a copy with the body. If the result is None, nothing was
+        consumed and the caller must `feed` the data.
         """
         if self._buffer or self._open is not None or self.error is not None:
             return None
@@ -75,15 +75,15 @@ class RequestReader:
         return request, body
 
     def feed(self, data: bytes) -> None:
-        """Take what was received: what belongs to the body of the last request goes to its `parts`."""
+        """Buffer received data, moving body data to the current request's `parts`."""
         self._buffer += data
         if self._open is not None:
             self._read_body(self._open)
 
     def take(self) -> Request | None:
-        """The next request whose head is there; None until more is fed, and while a body is to come.
+        """Return the next request, or None if its headers or the previous body are incomplete.
 
-        Raises BadRequest, NotHttp, and what was wrong with the last body.
+        Raises BadRequest, NotHttp, or a pending error from the previous body.
         """
         if self.error is not None:
             raise self.error
@@ -116,7 +116,7 @@ class RequestReader:
         return request
 
     def _check_first_line(self) -> bool:
-        """True if the first line is there and that of an HTTP/1 request; raises NotHttp when it is another."""
+        """Return True once the first line is complete. Raises NotHttp if it is not an HTTP/1 request line."""
         line = self._buffer[:_FIRST_LINE_BYTES_MAX]
         if b"\n" not in line and len(line) < _FIRST_LINE_BYTES_MAX:
             return False
@@ -132,10 +132,10 @@ class RequestReader:
             return parse_go_head(head)
 
     def _start_body(self, request: Request) -> None:
-        """Give the request what has arrived of its body.
+        """Attach the buffered body data to the request.
 
-        The body of one that expects `100 Continue` is read by its handler also when it is there, as the client is told
-        so even if it did not wait for it (Go's server).
+        With an Expect header, the handler must always read the body explicitly, because Go's server sends `100
+        Continue` even if the client did not wait for it.
         """
         size = request.body_bytes
         if size is not None and len(self._buffer) >= size:

@@ -1,4 +1,4 @@
-"""Responses as bytes. What is the same for every response of a kind is encoded once."""
+"""Serializes responses, encoding their constant parts only once."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trioetcd.http11.messages import REASONS, BadRequest, HeaderList
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 ONE_CHUNK = b"%bDate: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" + LAST_CHUNK
-"""A stream of one chunk: its head, the date, and the chunk with its size."""
+"""Template for a single-chunk response. The arguments are the headers, date, chunk size and chunk."""
 
 _HEADS_MAX: Final = 32
 _DAYS: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -21,15 +21,15 @@ _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep",
 
 
 def prepare_head(status: int, headers: HeaderList) -> bytes:
-    """The constant part of a response: status line and fields, to which Date and the framing are added."""
+    """Encode the status line and constant headers. The Date and framing headers are added later."""
     fields = b"".join(b"%b: %b\r\n" % item for item in headers)
     return b"HTTP/1.1 %d %b\r\n%b" % (status, REASONS.get(status, b"status"), fields)
 
 
 def bad_request(error: BadRequest, *, date: bytes) -> bytes:
-    """The answer to what is not HTTP, in the shape of Go's server: no length, the end of the connection ends it.
+    """Encode the response to a malformed request as Go's server does.
 
-    An answer without a body (417, to an unknown expectation) is an ordinary one there, and has both date and length.
+    Go omits Date and Content-Length, except in responses without a body (417 Expectation Failed).
     """
     line, body = error.text.encode("latin-1", "replace"), error.body.encode("latin-1", "replace")
     if not body:
@@ -38,7 +38,7 @@ def bad_request(error: BadRequest, *, date: bytes) -> bytes:
 
 
 def _written_date(second: int) -> bytes:
-    """A time as RFC 9110 section 5.6.7 writes it, whatever the locale."""
+    """Format an HTTP date (RFC 9110 section 5.6.7), regardless of the locale."""
     date = time.gmtime(second)
     day, month = _DAYS[date.tm_wday], _MONTHS[date.tm_mon - 1]
     clock = f"{date.tm_hour:02}:{date.tm_min:02}:{date.tm_sec:02}"
@@ -46,24 +46,24 @@ def _written_date(second: int) -> bytes:
 
 
 class DateField:
-    """The value of the Date field, formatted once a second. While `run` runs, so are the starts of responses."""
+    """Caches the Date header for one second. While `run` is active, it also caches complete response headers."""
 
     def __init__(self, now: Callable[[], float] = time.time) -> None:
         self._now = now
         self._second = -1
         self._value = b""
-        self._starts: dict[bytes, dict[int, bytes]] = {}  # by head and size of the body; of this second
-        self._is_used: trio.Event | None = None  # while `run` runs
+        self._starts: dict[bytes, dict[int, bytes]] = {}  # keyed by headers and body size
+        self._is_used: trio.Event | None = None  # set while `run` is active
 
     def value(self) -> bytes:
-        """The present time."""
+        """Return the current time as an HTTP date."""
         second = int(self._now())
         if second != self._second:
             self._second, self._value = second, _written_date(second)
         return self._value
 
     def response(self, head: bytes, body: bytes) -> bytes:
-        """A whole response; `head` is made by `prepare_head`. A start that is kept saves 3,000 instructions."""
+        """Encode a complete response. `head` must come from `prepare_head`."""
         try:
             return self._starts[head][len(body)] + body
         except KeyError:
@@ -74,7 +74,7 @@ class DateField:
         return start + body
 
     async def run(self) -> None:
-        """Drop the starts when their second ends, until cancelled."""
+        """Clear the header cache whenever the second changes, until canceled."""
         try:
             while True:
                 self._starts, self._is_used = {}, trio.Event()

@@ -1,12 +1,11 @@
-"""The server's side of one HTTP/1.1 connection: requests in order, each answered whole or as a stream of chunks.
+"""The server side of an HTTP/1.1 connection.
 
-The usual request, of some hundred bytes in one segment, costs one receive, one look at the head and one send; no task
-and no cancel scope. A `Reaper` keeps the deadlines of many connections and notices departed clients.
+Requests are served in order. A typical small request needs one read and one write, and no new task or cancel scope. A
+shared `Reaper` enforces timeouts and detects disconnects.
 
-The fast path does not even wake the connection's task: a plain request is offered inline, in the turn in which it
-arrived, to the `begin` of `next_request`. If that takes it, the task that has the result sends the answer
-(`answer_inline`). Meanwhile the connection is still read, so that a departed client is noticed; further requests wait
-for the answer.
+Simple requests are served inline, without waking the connection's task: they are offered to the `begin` callback of
+`next_request` as soon as they arrive. If the callback accepts one, the task that produces the result calls
+`answer_inline`. Reading continues in the meantime to detect a disconnect, but further requests wait for the response.
 """
 
 from __future__ import annotations
@@ -29,31 +28,31 @@ from trioetcd.http11.responses import CONTINUE, ONE_CHUNK, DateField, bad_reques
 from trioetcd.sockets import InlineStream
 
 _LINGER_SECONDS: Final = 0.5
-"""The time that a client that still sends is given to read its answer before the connection is reset (Go's)."""
+"""How long a client that is still sending has to read its response before the connection is reset (as in Go)."""
 
 _NO_CONTENT: Final = b"HTTP/1.1 204 "
 
 _LAST_ANSWER_SECONDS: Final = 0.25
-"""The time for which an answer under way is awaited once the client has ended its side: it may have left."""
+"""How long to wait for a pending response after EOF, when the client may already be gone."""
 
 
 class PendingResponse(Protocol):
-    """The response to a request that `begin` took. Its owner calls `answer_inline` once, unless it is abandoned."""
+    """The response to a request that `begin` accepted. Its owner calls `answer_inline` once, unless it is abandoned."""
 
     @property
     def is_waiting(self) -> bool:
-        """True if it is still to be answered."""
+        """True until the response has been sent."""
         ...
 
     def abandon(self) -> None:
-        """Drop it: the client is gone, or the connection ends."""
+        """Discard the response because the connection is closing."""
         ...
 
 
 Begin = Callable[[Request, bytes], PendingResponse | None]
-"""Takes a request, or leaves it to the connection's task. It may answer before it returns.
+"""Starts a request inline, or returns None to leave it to the connection's task. It may respond before returning.
 
-The request is shared by all that have its head, so its body is given beside it.
+The request object is cached and shared, so the body is passed separately.
 """
 
 
@@ -64,16 +63,16 @@ def _begin_nothing(_: Request, __: bytes) -> None:
 class Phase(Enum):
     """The state of a connection."""
 
-    IDLE = "idle"  # between requests, nothing has arrived
-    HEAD = "head"  # a head is awaited, or has arrived in part
-    BUSY = "busy"  # a request is with its handler
+    IDLE = "idle"  # between requests
+    HEAD = "head"  # waiting for complete headers
+    BUSY = "busy"  # a handler is running
 
 
 class ServerConnection:
-    """One connection, used by one task; while a response streams, a second task may read the request's body.
+    """A connection used by one task. While a response is streaming, a second task may read the request body.
 
-    All methods raise `trio.BrokenResourceError` when the client is gone. `next_request` and the reads are
-    checkpoints; the responding methods wait only when the network is slower than we are.
+    Methods raise `trio.BrokenResourceError` if the client has disconnected. `next_request` and reads are checkpoints;
+    writes only block when the socket's buffer is full.
     """
 
     def __init__(
@@ -88,7 +87,7 @@ class ServerConnection:
         self.limits = limits or Limits()
         self.requests_served = 0
         self.on_activity: Callable[[], object] | None = None
-        """Called when something comes, and when the connection's task has answered a request."""
+        """Called when data arrives and after the connection's task has handled a request."""
         self._stream = stream
         self._reader = RequestReader(
             parse_head=head_parser(engine),
@@ -98,27 +97,27 @@ class ServerConnection:
         self._incoming = Incoming(stream, reader=self._reader, limits=self.limits)
         self._date = date or DateField()
         self._outgoing = Outgoing(stream, date=self._date)
-        self._request: Request | None = None  # the one that is with its handler
-        self._body = b""  # that of `_request`, which is shared, while it is served inline
-        self._unread: Request | None = None  # answered, but the rest of its body is still to come
+        self._request: Request | None = None  # the request being handled
+        self._body = b""  # the body of an inline request, whose `_request` is shared
+        self._unread: Request | None = None  # a finished request whose body is still arriving
         self._continue_sent = False
-        self._last = False  # no request follows the present one
+        self._last = False  # close after the current request
         self._detached = False
-        # Of requests that are served while this connection's task sleeps:
+        # State of inline requests:
         self._shared_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self._begin: Begin = _begin_nothing
-        self._call: PendingResponse | None = None  # has taken `_request`, and not answered yet
-        self._answered: trio.Event | None = None  # while the task waits for that answer
+        self._call: PendingResponse | None = None  # the pending response to `_request`
+        self._answered: trio.Event | None = None  # set while the task waits for `_call`
         self._error: Exception | None = None
-        self._returned = False  # `_request` was started inline, and the task is to go on with it
+        self._returned = False  # `_request` was started inline, and the task must finish it
 
     # -- requests
 
     async def next_request(self, begin: Begin | None = None) -> Request | None:
-        """Wait for the next request; None when no more come: the client closed, or the connection was told to end.
+        """Return the next request, or None after EOF or `finish`.
 
-        Plain requests are first offered to `begin`, where the stream is read together with others. Raises BadRequest
-        when what arrived is not HTTP: `refuse` it and close.
+        If the stream has a shared reader, simple requests are offered to `begin` first. Raises BadRequest for malformed
+        input; pass the error to `refuse` and close the connection.
         """
         assert self._request is None, "answer a request before asking for the next"
         while not self._last or self._returned:
@@ -138,7 +137,7 @@ class ServerConnection:
                 self.requests_served += 1
                 return request
             if await self._incoming.stop_watch():
-                continue  # the last that it read may have made a request whole
+                continue  # that task's last read may have completed a request
             if begin is not None and self._shared_stream is not None:
                 if not await self._serve_inline(self._shared_stream, begin) and not self._returned:
                     return None
@@ -147,7 +146,7 @@ class ServerConnection:
         return None
 
     async def read_body(self, max_bytes: int) -> bytes:
-        """The whole body of the present request. Raises BodyTooLarge, BadBody, BadRequest."""
+        """Return the entire body of the current request. Raises BodyTooLarge, BadBody or BadRequest."""
         request = self._present()
         if request.body is not None:
             if len(request.body) > max_bytes:
@@ -159,9 +158,10 @@ class ServerConnection:
         return await self._incoming.read_body(request, max_bytes=max_bytes)
 
     async def read_chunk(self) -> bytes:
-        """The next piece of the present request's body, as it arrives; empty at its end.
+        """Return more of the current request's body, or empty bytes at its end.
 
-        Raises BadBody, ClientGone. May go on while a response streams, and must not while another task reads.
+        Raises BadBody or ClientGone. May be called while a response is streaming, but not while another task is
+        reading.
         """
         request = self._present()
         if request.body is not None:
@@ -171,7 +171,7 @@ class ServerConnection:
         return await self._incoming.read_chunk(request)
 
     async def wait_departure(self) -> None:
-        """Return when the client closes. Requests it sends meanwhile are kept, within bounds, and served later."""
+        """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
         await self._incoming.wait_end()
 
     async def _promise(self, request: Request) -> None:
@@ -179,10 +179,10 @@ class ServerConnection:
             self._continue_sent = True
             await self._outgoing.send(CONTINUE)
 
-    # -- requests that are served while this connection's task sleeps
+    # -- inline requests
 
     async def _serve_inline(self, stream: InlineStream, begin: Begin) -> bool:
-        """Receive until something comes that needs this task; False at the end of what the client sends."""
+        """Serve requests inline until one needs this task. Return False at EOF."""
         self._begin = begin
         await self._incoming.receive_inline(stream, self)
         has_ended = self._incoming.has_ended
@@ -192,11 +192,11 @@ class ServerConnection:
                 await self._answered.wait()
             self._answered = None
         if has_ended or self._last:
-            await stream.finish_sending()  # for as long as the client reads; a connection is closed in less
+            await stream.finish_sending()  # flush here, because closing has a short timeout
         return not has_ended
 
     def data_received(self, data: bytes) -> bool:
-        """Start a plain request inline; True when there is none, or the connection's task has to go on with it."""
+        """Try to start a request inline. Return True if the connection's task must take over."""
         stream = self._shared_stream
         assert stream is not None, "only what a reader reads comes here"
         if self.on_activity is not None and data:
@@ -220,7 +220,7 @@ class ServerConnection:
         return True
 
     def answer_inline(self, head: bytes, body: bytes) -> None:
-        """Answer the request that `begin` took. What the socket does not take at once is sent later."""
+        """Respond to the request that `begin` accepted, buffering any data that cannot be sent immediately."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
         stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
@@ -228,16 +228,16 @@ class ServerConnection:
         self._end_inline(stream)
 
     def answer_inline_as_stream(self, head: bytes, data: bytes) -> None:
-        """As `answer_inline`, with a stream of one chunk."""
+        """Like `answer_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
         stream.send_whole(self._encode_stream(head, data))
         self._end_inline(stream)
 
     def return_inline(self, started_call: object) -> None:
-        """Let the connection's task go on with the request that `begin` took: `next_request` returns it.
+        """Hand an inline request back to the connection's task, for a response that takes long to produce.
 
-        Its attribute `started_call` is then the value given here. For an answer that takes more than one turn.
+        `next_request` returns the request with its `started_call` attribute set to the given value.
         """
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader"
@@ -256,7 +256,7 @@ class ServerConnection:
 
     def _end_inline(self, stream: InlineStream) -> None:
         self._body = b""
-        if self._call is not None:  # else `begin` has not returned yet
+        if self._call is not None:  # None if `begin` has not returned yet
             self._call = None
             stream.calls.count -= 1
             if self._answered is not None:
@@ -267,11 +267,11 @@ class ServerConnection:
     # -- responses
 
     async def respond(self, status: int, headers: HeaderList, body: bytes) -> None:
-        """Answer the present request; Date and the framing are added. A HEAD request gets no body."""
+        """Respond to the current request, adding Date and framing headers. The body is omitted for HEAD."""
         await self.respond_prepared(prepare_head(status, headers), body)
 
     async def respond_prepared(self, head: bytes, body: bytes) -> None:
-        """Answer the present request with a head made by `prepare_head`, in one send."""
+        """Like `respond`, but with headers encoded by `prepare_head`."""
         await self._outgoing.send_last(self._encode(head, body))
 
     def _encode(self, head: bytes, body: bytes) -> bytes:
@@ -280,27 +280,27 @@ class ServerConnection:
         if not is_usual:
             head += self._connection_field(request)
         self._request = None
-        if not body and head.startswith(_NO_CONTENT):  # which has no length either (RFC 9110 section 8.6)
+        if not body and head.startswith(_NO_CONTENT):  # no Content-Length (RFC 9110 section 8.6)
             return b"%bDate: %b\r\n\r\n" % (head, self._date.value())
         response = self._date.response(head, body)
         return response.removesuffix(body) if request.method == "HEAD" else response
 
     async def start_stream(self, status: int, headers: HeaderList) -> None:
-        """Start a response of unknown length. Its head leaves together with the first chunk."""
+        """Start a streaming response. The headers are sent with the first chunk."""
         self._start_stream(prepare_head(status, headers))
 
     async def start_stream_prepared(self, head: bytes) -> None:
-        """As `start_stream`, with a head made by `prepare_head`."""
+        """Like `start_stream`, but with headers encoded by `prepare_head`."""
         self._start_stream(head)
 
     async def respond_as_stream(self, head: bytes, data: bytes) -> None:
-        """Answer the present request, which is complete, with a stream of one chunk: in one send."""
+        """Send a single-chunk response in one write. The request must be complete."""
         await self._outgoing.send_last(self._encode_stream(head, data))
 
     def _encode_stream(self, head: bytes, data: bytes) -> bytes:
         request = self._present()
         if request.version_1_0:
-            request.keep_alive = False  # only its end can end the response
+            request.keep_alive = False  # HTTP/1.0 delimits the body by closing the connection
         if not request.keep_alive:
             head += self._connection_field(request)
         self._request = None
@@ -311,21 +311,20 @@ class ServerConnection:
     def _start_stream(self, head: bytes) -> None:
         request = self._present()
         if request.version_1_0:
-            request.keep_alive = False  # only its end can end the response
+            request.keep_alive = False  # HTTP/1.0 delimits the body by closing the connection
         fields = b"" if request.keep_alive else self._connection_field(request)
         self._outgoing.start_stream(head, fields, chunked=not request.version_1_0)
 
     async def send_head(self) -> None:
-        """Send the head of a streamed response at once: its first chunk may be long in coming."""
+        """Send the headers of a streaming response without waiting for the first chunk."""
         await self._outgoing.send_head()
 
     async def send_chunk(self, data: bytes) -> None:
-        """Send `data`, which is not empty, as exactly one chunk and one send."""
+        """Send non-empty `data` as one chunk in one write."""
         assert data, "an empty chunk would end the response: use end_stream"
         await self._outgoing.send_chunk(data)
 
     async def end_stream(self) -> None:
-        """End the streamed response."""
         request = self._present()
         if not (request.keep_alive and request.complete):
             self._connection_field(request)
@@ -334,13 +333,13 @@ class ServerConnection:
         await self._outgoing.end_stream()
 
     async def refuse(self, error: BadRequest) -> None:
-        """Answer what is not HTTP as Go's server does. Nothing can follow on this connection."""
+        """Reject a malformed request as Go's server does. The connection cannot be reused."""
         self._request = None
         self._last = True
         await self._outgoing.send(bad_request(error, date=self._date.value()))
 
     def _connection_field(self, request: Request) -> bytes:
-        """Decide whether the connection survives an answer out of the ordinary, and say so."""
+        """Decide whether to keep the connection open, and return the matching Connection header."""
         if not request.complete:
             self._unread = request
             promised = request.expects_continue and not self._continue_sent
@@ -348,24 +347,24 @@ class ServerConnection:
                 self._last = True
         if not request.keep_alive:
             self._last = True
-        if self._last:  # to HTTP/1.0 it goes without saying, and Go's server does not say it
+        if self._last:  # closing is the default in HTTP/1.0, so Go omits the header
             return b"" if request.version_1_0 else b"Connection: close\r\n"
         return b"Connection: keep-alive\r\n" if request.version_1_0 else b""
 
-    # -- ends
+    # -- closing
 
     @property
     def phase(self) -> Phase:
-        """The state of the connection. A new one counts as awaiting its first head."""
+        """The connection's state. A new connection starts in `Phase.HEAD`."""
         if self._request is not None or self._detached:
             return Phase.BUSY
         return Phase.HEAD if not self.requests_served or self._reader.in_head or self._unread else Phase.IDLE
 
     def watch_departure(self, nursery: trio.Nursery, scope: trio.CancelScope) -> bool:
-        """Let `scope` be cancelled if the client closes while a request is served.
+        """Arrange for `scope` to be canceled if the client disconnects during the current request.
 
-        The task that this may take ends when the connection is read from again. False if this must be called again, as
-        there is more of the request to be read, or it is answered without `next_request` being called.
+        This may start a task, which runs until the next read. Return False if the caller must try again later, because
+        the request is incomplete or is being served inline.
         """
         request = self._request
         is_whole = request is None or request.complete
@@ -374,17 +373,17 @@ class ServerConnection:
         return is_whole and self._call is None
 
     def finish(self) -> None:
-        """Serve no request after the present one. An idle connection is ended by cancelling its task."""
+        """Stop serving after the current request. To close an idle connection, cancel its task."""
         self._last = True
 
     def detach(self) -> trio.abc.Stream:
-        """Give the stream away, as if the present request had not been read: for the WebSocket handshake."""
+        """Release the stream with the current request pushed back onto it, for the WebSocket handshake."""
         head = self._present().head_bytes()
         stream, received = self.hijack()
         return ReplayStream(stream, first=head + received)
 
     def hijack(self) -> tuple[trio.abc.Stream, bytes]:
-        """Give the stream away behind the present request, with what has arrived already of what follows."""
+        """Release the stream, and return it with any data received after the current request."""
         self._present()
         self._request = None
         self._detached = True
@@ -392,7 +391,7 @@ class ServerConnection:
         return self._stream, self._reader.leftover
 
     async def aclose(self) -> None:
-        """Close the connection; a client that still sends is read from for a moment, so that it sees its answer."""
+        """Close the connection. If the client is still sending, linger briefly so that it can read the response."""
         if self._call is not None:
             self._call.abandon()
             self._call = None
@@ -402,7 +401,7 @@ class ServerConnection:
             if self._unread is not None and not self._incoming.has_ended:
                 await self._linger()
         finally:
-            self._begin = _begin_nothing  # its owner knows this connection: leave no cycle to the collector
+            self._begin = _begin_nothing  # break the reference cycle
             try:
                 await self._stream.aclose()
             finally:
@@ -417,7 +416,7 @@ class ServerConnection:
                     while await self._stream.receive_some(RECEIVE_BYTES):
                         continue
                 except trio.BrokenResourceError:
-                    return  # it is gone, so nothing is left to be read
+                    return  # the client has disconnected
 
     def _present(self) -> Request:
         assert self._request is not None, "there is no request that waits for its answer"

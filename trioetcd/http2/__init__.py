@@ -1,7 +1,4 @@
-"""HTTP/2 without input or output: `ServerConnection` and `ClientConnection` turn bytes into events, and back.
-
-They know nothing of what is served over them.
-"""
+"""A sans-I/O HTTP/2 client and server, independent of the application protocol."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Header blocks of responses, encoded once for all connections.
+"""Response header blocks, encoded once and shared by all connections.
 
-Theory of operation. HPACK (RFC 7541) lets a client keep fields in a table, and names them by an index from then on.
-The few blocks that most responses have are marked `repeated`: the first of a connection adds their fields to the table,
-the next are a byte or two. That saves 60 bytes a call, and five strings in Go's client. Nothing else is added, so the
-table of a client is one of a few `Table`s, which all connections share.
+HPACK (RFC 7541) lets a sender add fields to the receiver's dynamic table and then refer to them by index. The few
+blocks that most responses use are marked `repeated`. Their first use on a connection adds them to the table, and later
+uses take one or two bytes. No other fields are added, so a client's table has only a few possible states, each
+represented by a shared `Table`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _FIRST_INDEX: Final = 62
 """The index of the newest field in the table; older ones follow."""
 
 TABLE_BYTES: Final = 4096
-"""The size of the table that every client has, unless it says otherwise."""
+"""The default size of the dynamic table."""
 TABLE_SIZE_0: Final = 0x20
 """The first byte of a block that sets the size of the table to 0."""
 NO_TABLE: Final = bytes((TABLE_SIZE_0,))
@@ -27,7 +27,7 @@ FRESH_TABLE: Final = NO_TABLE + b"\x3f\xe1\x1f"
 
 
 class Block:
-    """An encoded header block, with the heads of its frames but for the stream."""
+    """An encoded header block, with precomputed frame headers that lack only the stream ID."""
 
     __slots__ = ("data", "indexing", "last_start", "start")
 
@@ -39,19 +39,19 @@ class Block:
 
 
 NO_TRAILERS: Final = Block(b"")
-"""Ends a response behind its data."""
+"""Finishes a response without sending trailers."""
 
 
 class Indexing(NamedTuple):
     """A block whose fields the client adds to its table."""
 
     data: bytes
-    status: bytes  # which every client knows
+    status: bytes  # encoded using the static table
     fields: int
 
 
 def encode_block(fields: Sequence[tuple[bytes, bytes]], *, status: int | None = None, repeated: bool = False) -> Block:
-    """Encode fields; with a status it is the head of a response, without one its trailers."""
+    """Encode response headers, or trailers if `status` is None."""
     start = b"" if status is None else _STATUS_200 if status == 200 else b"\x08\x03%d" % status
     strings = [_string(name) + _string(value) for name, value in fields]
     data = start + b"".join(b"\0" + string for string in strings)
@@ -65,9 +65,9 @@ def _string(text: bytes) -> bytes:
 
 
 class Table:
-    """A client's HPACK table, by the blocks whose fields are in it; `short` has what to send for these blocks.
+    """A state of a client's HPACK table. `short` maps each block in the table to its indexed encoding.
 
-    One that is not `kept`, as the client has no room for it, has the blocks that were sent, as they are.
+    If the client's table is too small, `kept` is false and `short` maps each block to itself.
     """
 
     def __init__(self, indexed: tuple[Block, ...] = (), *, kept: bool = True) -> None:
@@ -86,7 +86,7 @@ class Table:
             index += fields
 
     def after(self, block: Block) -> Table:
-        """The table after another block was sent."""
+        """Return the state of the table after sending `block`."""
         table = self._next.get(block)
         if table is None:
             table = self._next[block] = Table((*self._indexed, block), kept=self._kept)

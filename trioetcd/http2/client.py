@@ -1,14 +1,14 @@
-"""The client's side of one HTTP/2 connection (RFC 9113), without input or output.
+"""The client side of an HTTP/2 connection (RFC 9113), without I/O.
 
-Theory of operation. `open` puts a request into the output, `receive` parses what came and returns the streams that have
-news; `take_output` hands over the bytes to be sent. The owner of a stream reads `parts`, `head` and `trailers` from it.
+`open` queues a request, and `take_output` returns the bytes to send. `receive` parses incoming data and returns the
+updated streams, whose owners then read `head`, `parts` and `trailers`.
 
-Windows of ours: the connection's is as large as can be and credited at once, so a stream that nobody reads does not
-hold up the others. A stream's is credited when its data is taken (`take`), so that it holds STREAM_WINDOW bytes at
-most; for a stream that is read whole it is credited as the data comes.
+The connection's receive window has the maximum size and is replenished as data arrives, so an unread stream cannot
+block the others. A stream's window is replenished by `take`, which limits its buffer to `STREAM_WINDOW` bytes. With
+`is_read_whole`, it is replenished as data arrives.
 
-Header blocks of a server repeat. The announced table has size 0, so from a server's first block that says so on, equal
-bytes mean the same, and are decoded once. Most responses are even alike but for their data: `_Form`.
+We advertise an HPACK table size of 0. Once the server has applied it, header blocks are stateless and can be cached.
+Most responses differ only in their data, and `_Form` parses those in one step.
 """
 
 from __future__ import annotations
@@ -26,52 +26,53 @@ from trioetcd.http2.frames import ConnectionFault, ErrorCode, Setting
 from trioetcd.http2.heads import HEADER_LIST_BYTES_MAX
 
 STREAM_WINDOW: Final = 1 << 20
-_CREDIT_BYTES: Final = 1 << 29  # of the connection's window, at once
+_CREDIT_BYTES: Final = 1 << 29  # threshold for a connection-level WINDOW_UPDATE
 _STREAM_CREDIT_BYTES: Final = STREAM_WINDOW // 2
 _FORM: Final = f.END_HEADERS | f.PADDED | f.PRIORITY_FLAG
 _CACHED_BLOCKS_MAX: Final = 1024
 _CACHED_BLOCK_BYTES_MAX: Final = 1024
-_STREAMS_MAX_UNTOLD: Final = 100  # until the server's SETTINGS have come
+_STREAMS_MAX_UNTOLD: Final = 100  # until the server's SETTINGS arrive
 
 _LAST_ID: Final = f.STREAM_MAX
 
 Fields = Mapping[bytes, bytes]
-"""Header fields by their names, in lower case."""
+"""Header fields by lowercase name."""
 
 
 class ClientStream:
-    """One request and its response.
+    """A request and its response.
 
-    `head` are the fields before the response's data, `trailers` those behind it. `owner` is for who reads it.
+    `head` holds the response headers. `owner` is reserved for the application.
     """
 
     head: Fields | None = None
     trailers: Fields | None = None
     owner: Any = None
     is_closed: bool = False
-    """True if nothing more comes."""
+    """True if no more frames will be received."""
     reset_code: int | None = None
-    """The reason for which the server, or the end of the connection, cut it short."""
+    """The error code, if the server reset the stream or the connection was lost."""
     is_untouched: bool = False
-    """True if the server has not looked at the request: it can be repeated elsewhere."""
+    """True if the server did not process the request, so it is safe to retry."""
 
-    # For the connection: the server's window for the stream is its initial one and `credit`; ours lacks `uncredited`.
+    # Flow control: the send window is the initial window plus `credit`. `uncredited` counts received bytes not yet
+    # covered by a WINDOW_UPDATE.
     uncredited: int = 0
     credit: int = 0
     unsent: deque[memoryview] | None = None
     ends_request: bool = False
 
-    def __init__(self, stream_id: int, is_read_whole: bool) -> None:  # noqa: FBT001 # one is made for each call
-        """`is_read_whole`: there is news of it only once the response has ended."""
+    def __init__(self, stream_id: int, is_read_whole: bool) -> None:  # noqa: FBT001 # positional for speed
+        """With `is_read_whole`, the stream is only reported when its response is complete."""
         self.id = stream_id
         self.is_read_whole = is_read_whole
         self.parts: list[bytes] = []
 
 
 class _Form:
-    """The frames of a response with these two header blocks, around one DATA frame.
+    """The frame layout of a response with known headers, one DATA frame and known trailers.
 
-    The next responses that came whole and have the same are read by their form: 1.0 instead of 2.0 us each.
+    Matching a complete response against this layout is twice as fast as parsing each frame.
     """
 
     __slots__ = ("front", "front_bytes", "head", "head_fields", "rear", "rear_bytes", "trailers", "trailers_fields")
@@ -80,21 +81,19 @@ class _Form:
         front, rear = Struct(f">5sL{len(head)}sIBL"), Struct(f">5sL{len(trailers)}s")
         self.head, self.trailers = Block(head), Block(trailers)
         self.head_fields, self.trailers_fields = head_fields, trailers_fields
-        self.front, self.front_bytes = front.unpack_from, front.size  # up to the data
-        self.rear, self.rear_bytes = rear.unpack_from, rear.size  # behind it
+        self.front, self.front_bytes = front.unpack_from, front.size  # before the data
+        self.rear, self.rear_bytes = rear.unpack_from, rear.size  # after the data
 
 
 class ClientConnection:
-    """One connection."""
-
     def __init__(self) -> None:
         self.streams: Final[dict[int, ClientStream]] = {}
         self.is_open = False
-        """True if the server's SETTINGS have come."""
+        """True once the server's SETTINGS have arrived."""
         self.is_going = False
-        """True if the server takes no more requests here."""
+        """True if the connection accepts no new requests."""
         self.goodbye = ""
-        """The reason that the server gave for ending the connection."""
+        """The error text from the server's GOAWAY frame."""
         self.fault: ConnectionFault | None = None
         self._streams_max = _STREAMS_MAX_UNTOLD
         self._next_id = 1
@@ -102,15 +101,15 @@ class ClientConnection:
         self._out: list[bytes] = []
         self._decoder = Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
         self._blocks: dict[bytes, Fields] = {}
-        self._last_head = b""  # a block that is among those
+        self._last_head = b""  # the most recent cached response headers
         self._form: _Form | None = None
         self._is_stateless = False
-        self._block: tuple[int, int, bytes] | None = None  # stream, flags and data of a HEADERS without its end
+        self._block: tuple[int, int, bytes] | None = None  # stream ID, flags and data of an incomplete block
         self._uncredited = 0
         self._window = f.WINDOW_DEFAULT
         self._stream_window = f.WINDOW_DEFAULT
         self._whole_size_max = f.FRAME_BYTES_MAX
-        """The bytes that a new stream may send in one frame."""
+        """The largest payload that a new stream may send in one frame."""
         announced = {
             Setting.HEADER_TABLE_SIZE: 0,
             Setting.ENABLE_PUSH: 0,
@@ -121,26 +120,25 @@ class ClientConnection:
 
     @property
     def can_open(self) -> bool:
-        """True if another request may be begun now."""
+        """True if another stream may be opened now."""
         return not self.is_going and len(self.streams) < self._streams_max
 
     @property
     def room(self) -> int:
-        """Number of requests that may be begun now."""
+        """The number of streams that may be opened now."""
         return 0 if self.is_going else max(0, self._streams_max - len(self.streams))
 
     @property
     def has_output(self) -> bool:
-        """True if there is something to be sent."""
         return bool(self._out)
 
     @property
     def output_pieces(self) -> int:
-        """Number of frames, or requests, that wait to be sent."""
+        """The number of queued frames or complete requests."""
         return len(self._out)
 
     def take_output(self) -> bytes:
-        """Take the bytes to be sent now."""
+        """Remove and return the queued output."""
         out = self._out
         data = out[0] if len(out) == 1 else b"".join(out)
         out.clear()
@@ -149,7 +147,7 @@ class ClientConnection:
     # -- requests
 
     def open(self, block: Block, data: bytes, *, ends: bool, is_read_whole: bool) -> ClientStream:
-        """Begin a request with an encoded header block and its first data; `ends`: that is all. Needs `can_open`."""
+        """Open a stream and send its headers and initial data. `ends` completes the request. Requires `can_open`."""
         stream_id = self._next_id
         self._next_id = stream_id + 2
         if stream_id == _LAST_ID:
@@ -157,7 +155,7 @@ class ClientConnection:
         self.streams[stream_id] = stream = ClientStream(stream_id, is_read_whole)
         size = len(data)
         if size > self._whole_size_max or size > self._window or len(block.data) > f.FRAME_BYTES_MAX or stream_id == 1:
-            # From the first block on, which sets the table's size, equal ones mean the same, also to the server.
+            # The first block sets the table size to 0, which lets the server cache our header blocks.
             self._send_block(stream_id, NO_TABLE + block.data if stream_id == 1 else block.data)
             self.send(stream, data, ends=ends)
             return stream
@@ -170,7 +168,7 @@ class ClientConnection:
         return stream
 
     def send(self, stream: ClientStream, data: bytes, *, ends: bool = False) -> None:
-        """Send more of a request, as far as the windows allow, and the rest when they open."""
+        """Send request data, buffering any that exceeds the flow-control windows."""
         if stream.is_closed:
             return
         if stream.unsent is None:
@@ -180,24 +178,23 @@ class ClientConnection:
         self._flush(stream)
 
     def cancel(self, stream: ClientStream) -> None:
-        """Give a request up: nobody waits for the response any more."""
+        """Reset the stream, unless it is already closed."""
         if not stream.is_closed:
             self._out.append(f.rst_stream(stream.id, ErrorCode.CANCEL))
             self._close(stream)
 
     def take(self, stream: ClientStream) -> list[bytes]:
-        """The data that has come of a response; the server may then send as much again."""
+        """Remove and return the stream's received data, and replenish its window."""
         parts, stream.parts = stream.parts, []
         if stream.uncredited >= _STREAM_CREDIT_BYTES and not stream.is_closed:
             self._credit_stream(stream)
         return parts
 
     def ping(self, payload: bytes) -> None:
-        """Ask whether the server is there: it is to answer."""
         self._out.append(f.ping(payload))
 
     def drop(self) -> list[ClientStream]:
-        """The connection is over; the streams that it cuts short."""
+        """Abort and return all open streams after the connection is lost."""
         cut = list(self.streams.values())
         for stream in cut:
             stream.reset_code = ErrorCode.CONNECT_ERROR
@@ -208,7 +205,7 @@ class ClientConnection:
     # -- responses
 
     def receive(self, data: bytes) -> list[ClientStream]:
-        """Parse what came; the streams that have news. After a fault the connection can only be closed."""
+        """Parse `data` and return the updated streams. If `fault` is set afterward, close the connection."""
         news: list[ClientStream] = []
         if self._partial:
             data = self._partial + data
@@ -222,7 +219,7 @@ class ClientConnection:
         return news
 
     def _read_frames(self, data: bytes, news: list[ClientStream]) -> int:
-        """Read all frames that are whole; the position behind them."""
+        """Parse all complete frames and return the offset after the last one."""
         streams, blocks, read_head, end, position = self.streams, self._blocks, f.read_head, len(data), 0
         while (start := position + 9) <= end:
             size_and_kind, flags, stream_id = read_head(data, position)
@@ -246,11 +243,11 @@ class ClientConnection:
                     self._credit()
                 stream = streams.get(stream_id)
                 if stream is None:
-                    continue  # it was given up here
+                    continue  # we canceled the stream
                 stream.parts.append(
                     f.without_padding(flags & f.PADDED, data[start:stop]) if flags & f.PADDED else data[start:stop]
                 )
-                stream.uncredited += size  # with the padding
+                stream.uncredited += size  # including padding
                 if flags & f.END_STREAM:
                     self._close(stream)
                     news.append(stream)
@@ -264,7 +261,7 @@ class ClientConnection:
                 block = data[start:stop]
                 fields = blocks.get(block) if flags & _FORM == f.END_HEADERS else None
                 stream = streams.get(stream_id)
-                if fields is not None and stream is not None:  # as most
+                if fields is not None and stream is not None:  # the common case
                     if flags & f.END_STREAM:
                         stream.trailers = fields
                         self._close(stream)
@@ -285,7 +282,7 @@ class ClientConnection:
         return position
 
     def _read_alike(self, data: bytes, position: int, news: list[ClientStream]) -> int:
-        """Read the next responses that came whole and have the last one's form; the position behind them, or 0."""
+        """Parse complete responses that match the cached layout. Return the offset after them, or 0 if none match."""
         form = self._form
         if form is None:
             return 0
@@ -300,7 +297,7 @@ class ClientConnection:
                 or block != head.data
                 or data_id != stream_id
                 or flags
-                or size_and_kind & 0xFF  # it is no DATA
+                or size_and_kind & 0xFF  # not a DATA frame
                 or size > f.FRAME_BYTES_MAX
                 or rear_at + form.rear_bytes > end
                 or form.rear(data, rear_at) != (trailers.last_start, stream_id, trailers.data)
@@ -311,7 +308,7 @@ class ClientConnection:
             if self._uncredited >= _CREDIT_BYTES:
                 self._credit()
             stream = streams.pop(stream_id, None)
-            if stream is not None:  # else it was given up here
+            if stream is not None:  # None if we canceled the stream
                 stream.head, stream.trailers = form.head_fields, form.trailers_fields
                 stream.parts.append(data[data_at:rear_at])
                 stream.is_closed, stream.unsent = True, None
@@ -319,11 +316,11 @@ class ClientConnection:
         return behind
 
     def _learn_form(self, head_fields: Fields | None, trailers: bytes, trailers_fields: Fields) -> None:
-        """Remember the form of a response whose blocks are known, unless it is that of the last one."""
+        """Cache the layout of a response, unless it is already cached."""
         form, head = self._form, self._last_head
         if form is not None and form.head_fields is head_fields and form.trailers_fields is trailers_fields:
             return
-        if head_fields is not None and head_fields is self._blocks.get(head):  # else another response began meanwhile
+        if head_fields is not None and head_fields is self._blocks.get(head):  # false if responses were interleaved
             self._form = _Form(head, head_fields, trailers, trailers_fields)
 
     def _continue_block(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
@@ -363,7 +360,7 @@ class ClientConnection:
             self._blocks[block] = fields
         if not self._decoder.header_table_size:
             self._is_stateless = True
-            self._decoder.max_allowed_table_size = 0  # so it stays
+            self._decoder.max_allowed_table_size = 0  # reject later increases
         return fields
 
     def _read_other(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
@@ -404,7 +401,7 @@ class ClientConnection:
             elif key == Setting.MAX_CONCURRENT_STREAMS:
                 self._streams_max = value
 
-    # -- windows
+    # -- flow control
 
     def _open_window(self, stream_id: int, increment: int) -> None:
         if not stream_id:
@@ -420,7 +417,7 @@ class ClientConnection:
             self._flush(stream)
 
     def _flush(self, stream: ClientStream) -> None:
-        """Send what a request has, as far as the windows allow."""
+        """Send as much buffered data as the flow-control windows allow."""
         unsent = stream.unsent
         while unsent:
             piece = unsent[0]
@@ -438,7 +435,7 @@ class ClientConnection:
                 unsent[0] = piece[size:]
 
     def _credit(self) -> None:
-        """Let the server send as much again on the connection."""
+        """Replenish the connection's receive window."""
         self._out.append(f.window_update(0, self._uncredited))
         self._uncredited = 0
 
@@ -446,7 +443,7 @@ class ClientConnection:
         self._out.append(f.window_update(stream.id, stream.uncredited))
         stream.uncredited = 0
 
-    # -- the end of streams
+    # -- closing streams
 
     def _cut(self, stream: ClientStream, code: int, news: list[ClientStream]) -> None:
         stream.reset_code = code

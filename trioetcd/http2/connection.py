@@ -1,14 +1,14 @@
-"""The server's side of one HTTP/2 connection (RFC 9113), without input or output: bytes in, events out, bytes to send.
+"""The server side of an HTTP/2 connection (RFC 9113), without I/O.
 
-Theory of operation. `receive` parses what came and returns events; the methods that answer (`responses.py`), and
-`receive` itself, put frames into the output. Most requests come whole, as HEADERS and one DATA, and are one event.
+`receive` parses incoming data and returns events. It queues outgoing frames, as do the methods in `responses.py`. Most
+requests arrive as one HEADERS and one DATA frame, and produce a single event.
 
-Windows of ours: a request's last piece is credited at once, what comes before it when `take` is called for the stream.
-So a stream that is not served holds up to its window, and all of them together the connection's.
+Flow-control credit for a request's last frame is returned immediately; credit for earlier frames is returned by `take`.
+The stream and connection windows therefore bound the amount of unconsumed data.
 
-Nothing raises for what the client does. `fault` tells that it broke the protocol: the output ends with GOAWAY then, and
-the connection is to be closed behind it. This module limits the size of headers, the number of concurrent streams
-and overhead frames (`floods.py`). The caller must limit unread output and the work left behind by reset streams.
+Protocol violations do not raise. They set `fault` and queue a GOAWAY frame, after which the caller must flush and close
+the connection. This module limits header size, concurrent streams and overhead frames (`floods.py`). The caller must
+limit unread output and the work still running for reset streams.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ STREAM_WINDOW: Final = 256 << 10
 CONNECTION_WINDOW: Final = 1 << 20
 _CREDIT_FROM: Final = CONNECTION_WINDOW // 2
 
-# What each frame is compared with is at hand here.
+# These aliases avoid attribute lookups for each frame.
 _HEAD_BYTES: Final = f.HEAD_BYTES
 _DATA: Final = f.DATA
 _HEADERS: Final = f.HEADERS
@@ -41,21 +41,19 @@ _FINAL_PING: Final = b"goingoff"
 
 
 class ServerConnection(Responses):
-    """The server's side of one connection."""
-
     def __init__(self, *, heads: HeadCache, clock: Callable[[], float], streams_max: int = f.STREAM_MAX) -> None:
-        """`heads` is shared by all connections; `clock` is in seconds."""
+        """`heads` is shared by all connections. `clock` returns seconds."""
         super().__init__()
         self.fault: ConnectionFault | None = None
-        self.is_open = False  # the preface has come
+        self.is_open = False  # the preface has been received
         self._streams_max = streams_max
         self._heads = HeadReader(heads)
         self._floods = FloodGuard(clock)
         self._partial = b""
         self._batch = 0
-        self._received_frames = 0  # of request headers and data
+        self._received_frames = 0  # HEADERS and DATA only
         self._last_id = 0
-        # `held + uncredited` is what the client has used of our window.
+        # The client has used `held + uncredited` bytes of our receive window.
         self._held = 0
         self._uncredited = 0
         announced = {
@@ -67,20 +65,20 @@ class ServerConnection(Responses):
             announced[Setting.MAX_CONCURRENT_STREAMS] = streams_max
         self.output.append(f.settings(announced) + f.window_update(0, CONNECTION_WINDOW - f.WINDOW_DEFAULT))
 
-    # -- the end
+    # -- shutdown
 
     def announce_end(self) -> None:
-        """Tell the client to begin no more requests here. It has heard of it when `PingAnswered` comes."""
+        """Start a graceful shutdown with GOAWAY and PING. `PingAnswered` confirms that the client received them."""
         self.output.append(f.goaway(f.STREAM_MAX, ErrorCode.NO_ERROR) + f.ping(_FINAL_PING))
 
     def refuse_more(self) -> None:
-        """Serve what is there to its end, and nothing else."""
+        """Refuse new streams while letting open streams finish."""
         if self._streams_max:
             self._streams_max = 0
             self.output.append(f.goaway(self._last_id, ErrorCode.NO_ERROR))
 
     def fail(self, code: ErrorCode, reason: str) -> None:
-        """End the connection for what the client did."""
+        """Record a connection error and queue a GOAWAY frame."""
         if self.fault is None:
             self.fault = ConnectionFault(code, reason)
             self.output.append(f.goaway(self._last_id, code, reason))
@@ -102,14 +100,14 @@ class ServerConnection(Responses):
                 stream.uncredited = 0
 
     def _credit(self, size: int) -> None:
-        """Credit the connection's window; a WINDOW_UPDATE leaves once half of it is used."""
+        """Return credit to the connection's window, sending WINDOW_UPDATE once half of the window is used."""
         self._uncredited = uncredited = self._uncredited + size
         if uncredited >= _CREDIT_FROM:
             self.output.append(f.window_update(0, uncredited))
             self._uncredited = 0
 
     def receive(self, data: bytes) -> list[Event]:
-        """Parse what came. Nothing is parsed behind a fault."""
+        """Parse `data` and return the resulting events. Input after a connection error is ignored."""
         events: list[Event] = []
         if self.fault is not None:
             return events
@@ -128,7 +126,7 @@ class ServerConnection(Responses):
         return events
 
     def _read_preface(self, data: bytes) -> int:
-        """The position behind the preface, once the head of the first frame is there too."""
+        """Return the offset after the preface, or 0 until the first frame header has also arrived."""
         size = len(f.PREFACE)
         if not f.PREFACE.startswith(data[:size]):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this is no HTTP/2: its preface is missing")
@@ -140,7 +138,7 @@ class ServerConnection(Responses):
         return size
 
     def _read_frames(self, data: bytes, position: int, events: list[Event]) -> int:
-        """Read all frames that are whole; the position behind them."""
+        """Parse all complete frames and return the offset after the last one."""
         read_head, end = f.read_head, len(data)
         self._batch += 1
         while (start := position + _HEAD_BYTES) <= end:
@@ -219,7 +217,7 @@ class ServerConnection(Responses):
             self._heads.gather(stream_id, flags, block)
 
     def _read_request(self, stream_id: int, block: bytes, flags: int, events: list[Event]) -> None:
-        """Read the head of a request, or trailers."""
+        """Process a complete block of request headers or trailers."""
         if stream_id <= self._last_id or not stream_id & 1:
             self._read_trailers(stream_id, block, flags, events)
             return
@@ -243,7 +241,7 @@ class ServerConnection(Responses):
         events.append(stream)
 
     def _read_trailers(self, stream_id: int, block: bytes, flags: int, events: list[Event]) -> None:
-        """Read HEADERS of a stream that exists: trailers, whose fields are ignored."""
+        """Process trailers on an existing stream. Their fields are ignored."""
         if not stream_id & 1:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a client cannot begin stream {stream_id}")
         self._heads.skip(block)
@@ -251,7 +249,7 @@ class ServerConnection(Responses):
         if stream is None:
             if stream_id not in self._reset_here:
                 raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"HEADERS for stream {stream_id}, which is closed")
-            if not flags & f.END_STREAM:  # wrong whether or not the client knows of the reset
+            if not flags & f.END_STREAM:  # invalid even if the client has not seen our reset
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "trailers that do not end")
         elif stream.ended:
             self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS behind the end"), events)
@@ -341,7 +339,7 @@ class ServerConnection(Responses):
             self._flush(stream, events)
 
     def _read_other(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        """Read frames that are rare, or not allowed."""
+        """Process uncommon or invalid frames."""
         if kind == f.RST_STREAM:
             self._read_reset(stream_id, payload, events)
             return
@@ -383,7 +381,7 @@ class ServerConnection(Responses):
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS of {len(payload)} bytes")
         if flags & f.ACK:
             return
-        self.output.append(f.SETTINGS_ACK)  # before any data that the new window lets go
+        self.output.append(f.SETTINGS_ACK)  # must precede any data that the new window unblocks
         for at in range(0, len(payload), 6):
             self._apply_setting(int.from_bytes(payload[at : at + 2]), int.from_bytes(payload[at + 2 : at + 6]), events)
 
@@ -402,7 +400,7 @@ class ServerConnection(Responses):
     # -- streams
 
     def _fail_stream(self, stream: Stream, fault: StreamFault, events: list[Event] | None) -> None:
-        """End a stream for what the client did; `events` are for who knows of the stream."""
+        """Reset a stream after a protocol violation. `events` is None if the application has not seen the stream."""
         self._forget(stream)
         if events is not None:
             events.append(StreamReset(stream, fault.code))

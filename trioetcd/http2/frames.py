@@ -1,6 +1,6 @@
-"""Frames of HTTP/2 (RFC 9113, section 4): their kinds, flags and errors, and how the short ones are written.
+"""HTTP/2 frame types, flags, error codes and encoders (RFC 9113 section 4).
 
-A frame is: length (3 bytes), type (1), flags (1), stream (4, the highest bit is reserved), payload.
+Frame layout: length (3 bytes), type (1), flags (1), stream ID (4, highest bit reserved), payload.
 """
 
 from __future__ import annotations
@@ -10,11 +10,10 @@ from struct import Struct
 from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""The first bytes of every client."""
 
 HEAD_BYTES: Final = 9
 read_head: Final = Struct(">IBL").unpack_from
-"""The head of a frame: its length (24 bits) with its type (8 bits), flags, stream."""
+"""Unpacks a frame header into (length << 8 | type, flags, stream ID)."""
 
 DATA: Final = 0
 HEADERS: Final = 1
@@ -34,7 +33,7 @@ PADDED: Final = 0x8
 PRIORITY_FLAG: Final = 0x20
 
 FRAME_BYTES_MAX: Final = 16_384
-"""The payload that every endpoint takes, and the largest that is taken and sent here."""
+"""The protocol's default maximum payload size. We neither send nor accept larger frames."""
 
 WINDOW_MAX: Final = (1 << 31) - 1
 STREAM_MAX: Final = (1 << 31) - 1
@@ -42,8 +41,6 @@ WINDOW_DEFAULT: Final = 65_535
 
 
 class Setting(IntEnum):
-    """Parameters of SETTINGS."""
-
     HEADER_TABLE_SIZE = 1
     ENABLE_PUSH = 2
     MAX_CONCURRENT_STREAMS = 3
@@ -53,7 +50,7 @@ class Setting(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """The reason for the end of a stream or a connection."""
+    """Error codes for RST_STREAM and GOAWAY frames."""
 
     NO_ERROR = 0x0
     PROTOCOL_ERROR = 0x1
@@ -72,7 +69,7 @@ class ErrorCode(IntEnum):
 
 
 class ConnectionFault(Exception):
-    """The client broke the protocol, or a limit, in a way that ends the connection."""
+    """A protocol or limit violation that closes the connection."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
@@ -81,7 +78,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """The client broke the protocol in a way that ends one stream."""
+    """A protocol violation that resets one stream."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
@@ -89,12 +86,10 @@ class StreamFault(Exception):
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
-    """A whole frame."""
     return b"%b%c%c%b%b" % (len(payload).to_bytes(3), kind, flags, stream_id.to_bytes(4), payload)
 
 
 def settings(values: dict[Setting, int]) -> bytes:
-    """A SETTINGS frame."""
     return frame(SETTINGS, 0, 0, b"".join(key.to_bytes(2) + value.to_bytes(4) for key, value in values.items()))
 
 
@@ -103,27 +98,26 @@ PING_ACK_HEAD: Final = frame(PING, ACK, 0, bytes(8))[:HEAD_BYTES]
 
 
 def ping(payload: bytes) -> bytes:
-    """A PING of our own, of 8 bytes."""
+    """Encode a PING frame. The payload must be 8 bytes long."""
     return frame(PING, 0, 0, payload)
 
 
 def window_update(stream_id: int, increment: int) -> bytes:
-    """A WINDOW_UPDATE frame; stream 0 is the connection."""
+    """Encode a WINDOW_UPDATE frame. Stream 0 refers to the connection."""
     return frame(WINDOW_UPDATE, 0, stream_id, increment.to_bytes(4))
 
 
 def rst_stream(stream_id: int, code: ErrorCode) -> bytes:
-    """A RST_STREAM frame."""
     return frame(RST_STREAM, 0, stream_id, code.to_bytes(4))
 
 
 def goaway(last_stream_id: int, code: ErrorCode, reason: str = "") -> bytes:
-    """A GOAWAY frame; the reason is for people."""
+    """Encode a GOAWAY frame with `reason` as its debug data."""
     return frame(GOAWAY, 0, 0, last_stream_id.to_bytes(4) + code.to_bytes(4) + reason.encode())
 
 
 def without_padding(flags: int, payload: bytes) -> bytes:
-    """The payload of a DATA or HEADERS frame without padding and the priority that nobody heeds."""
+    """Strip the padding and priority fields from a DATA or HEADERS payload."""
     padding = 0
     start = 0
     if flags & PADDED:

@@ -1,4 +1,4 @@
-"""Header blocks of one connection's requests, from frames to a `RequestHead`."""
+"""Assembles and decodes the request header blocks of one connection."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ _CONTINUATIONS_MAX: Final = 16
 
 
 class WholeBlock(NamedTuple):
-    """A header block that has come whole, with the flags of its HEADERS."""
+    """A complete header block, with the flags of its HEADERS frame."""
 
     data: bytes
     flags: int
 
 
 class HeadReader:
-    """Gathers blocks that come in several frames, and decodes them with the client's HPACK table, if it has one."""
+    """Joins CONTINUATION frames and decodes header blocks, using the client's HPACK table if it has one."""
 
     def __init__(self, heads: HeadCache) -> None:
         """`heads` is shared by all connections."""
         self._heads = heads
-        self._decoder: Decoder | None = None  # until the client has set its table to 0
+        self._decoder: Decoder | None = None  # used until the client sets its table size to 0
         self._is_stateless = False
         self.known: Mapping[bytes, RequestHead] = {}
-        """Heads by their blocks, for as long as a block is all that it takes to tell its head."""
+        """Cached headers by encoded block. Empty while decoding depends on connection state."""
         self.is_gathering = False
-        """True if the rest of a block is to come."""
+        """True while a CONTINUATION frame is expected."""
         self._stream_id = 0
         self._flags = 0
         self._data = b""
         self._frames = 0
 
     def gather(self, stream_id: int, flags: int, data: bytes) -> None:
-        """Begin with the HEADERS of a block that CONTINUATION frames go on with."""
+        """Start a header block that spans several frames."""
         self.is_gathering, self.known = True, {}
         self._stream_id, self._flags, self._data, self._frames = stream_id, flags, data, 0
 
     def go_on(self, kind: int, flags: int, stream_id: int, payload: bytes) -> WholeBlock | None:
-        """Take the next frame; the block once it is whole."""
+        """Add a CONTINUATION frame, and return the block if it is complete."""
         if kind != f.CONTINUATION or stream_id != self._stream_id:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block is interrupted by another frame")
         self._data += payload
@@ -64,14 +64,11 @@ class HeadReader:
         return WholeBlock(data, self._flags)
 
     def read(self, block: bytes) -> tuple[RequestHead, bytes | None]:
-        """The head of a request, and its varying field's encoded value, if that was cut out.
-
-        Raises what `HeadCache.find` raises.
-        """
+        """Decode a block, with the same result and exceptions as `HeadCache.find`."""
         return self._heads.find(block) if self._is_stateless else self._decode(block)
 
     def find(self, block: bytes) -> tuple[RequestHead, bytes | None] | None:
-        """As `read`, for usual blocks; None for one that has to be read."""
+        """Decode a valid, stateless block. Return None if the caller must use `read` instead."""
         if not self._is_stateless or self.is_gathering:
             return None
         try:
@@ -80,7 +77,7 @@ class HeadReader:
             return None
 
     def skip(self, block: bytes) -> None:
-        """Pass over a block whose fields are ignored; the table may need them."""
+        """Discard a block while keeping the HPACK table in sync."""
         if not self._is_stateless:
             try:
                 self._own_decoder().decode(block, raw=True)
@@ -88,9 +85,9 @@ class HeadReader:
                 raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
 
     def _decode(self, block: bytes) -> tuple[RequestHead, bytes | None]:
-        """Decode one of the first blocks, which may need a table.
+        """Decode a block that may refer to the dynamic table.
 
-        A client that goes on with one of up to 4096 bytes, HTTP/2's initial size, is served too.
+        Clients that ignore our setting and keep the default 4096-byte table are also supported.
         """
         if block[:1] == b"\x20" and block[1:2] and block[1] & 0xE0 != TABLE_SIZE_0:
             self._is_stateless = True

@@ -1,13 +1,12 @@
-"""Header blocks of requests, decoded once for all connections.
+"""Decodes request header blocks and caches them across connections.
 
-Theory of operation. HPACK (RFC 7541) gives each connection a table that grows with what was sent, so equal bytes mean
-different things on different connections, and each block has to be decoded: 60 microseconds, six times what the rest of
-a call costs. We announce a table of size 0. From the client's first block that begins with the table size update to 0
-on, a block means the same wherever it comes from, and clients repeat theirs: one bounded cache serves all connections.
+HPACK (RFC 7541) normally keeps a dynamic table per connection, so every block must be decoded, which costs several
+times as much as the rest of a call. We advertise a table size of 0. Once a client has applied it, its blocks are
+stateless. Clients send the same blocks repeatedly, so one bounded cache can serve all connections.
 
-A field that differs in each request (a deadline) is cut out before the look-up and handed over undecoded. Whether the
-cut is a field, and not bytes that look like one inside another's value, is found when the rest is decoded, and
-remembered with it.
+One field that varies per request (the timeout) is removed before the lookup and returned undecoded. Matching bytes
+could also occur inside another field's value, so the field boundary is verified on a cache miss and stored in the
+entry.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from hpack.huffman_table import decode_huffman
 from trioetcd.http2.frames import ConnectionFault, ErrorCode, StreamFault
 
 HEADER_LIST_BYTES_MAX: Final = 65_536
-"""A request's fields, by the measure of RFC 9113, section 6.5.2: a token of 60 kB fits."""
+"""The maximum header list size, as defined in RFC 9113 section 6.5.2. It allows for a 60 kB token."""
 DECODED_BYTES_MAX: Final = 4 * HEADER_LIST_BYTES_MAX
 """Oversized headers are still decoded up to this size, which keeps the HPACK table in sync so that only their stream
 fails. Larger headers close the connection."""
@@ -51,7 +50,7 @@ class RequestHead:
         self.memo: Any = None
 
     def first(self, name: bytes) -> bytes | None:
-        """The value of the first field of that name, which is in lower case."""
+        """Return the first value of the field `name`, which must be lowercase."""
         for field, value in self.fields:
             if field == name:
                 return value
@@ -59,14 +58,14 @@ class RequestHead:
 
 
 class _Cut(NamedTuple):
-    """A head without its varying field, which stood at `at`."""
+    """Headers without the varying field, which was at offset `at`."""
 
     head: RequestHead
     at: int
 
 
 class HeadCache:
-    """Decodes header blocks that no table is needed for. `varying` is the name of the field that is cut out."""
+    """Decodes and caches stateless header blocks. The field named `varying` is excluded from the cache key."""
 
     def __init__(self, *, varying: bytes | None = None) -> None:
         self.known: Final[dict[bytes, RequestHead]] = {}
@@ -77,13 +76,12 @@ class HeadCache:
         self._decoder.max_allowed_table_size = 0
 
     def __len__(self) -> int:
-        """The number of heads that are remembered."""
         return len(self.known) + len(self._cuts)
 
     def find(self, block: bytes) -> tuple[RequestHead, bytes | None]:
-        """The head that a block encodes, and the varying field's encoded value, if that was cut out.
+        """Return the decoded headers, and the encoded value of the varying field if it was extracted.
 
-        Raises ConnectionFault for what is no header block, and StreamFault for a request that is malformed.
+        Raises ConnectionFault for invalid HPACK, and StreamFault for a malformed request.
         """
         head = self.known.get(block)
         if head is not None:
@@ -112,19 +110,19 @@ class HeadCache:
 def _remember(cache: dict[bytes, Any], block: bytes, value: object) -> None:
     if len(block) <= _CACHED_BLOCK_BYTES_MAX:
         if len(cache) >= _CACHED_HEADS_MAX:
-            del cache[next(iter(cache))]  # the oldest: what is in use is soon back
+            del cache[next(iter(cache))]  # evict the oldest entry
         cache[block] = value
 
 
 def _encodings_of_name(name: bytes) -> tuple[bytes, ...]:
-    """Encode the name of a literal field: not indexed, never indexed or to be indexed; packed or plain."""
+    """Return every HPACK encoding of a literal field name: each indexing mode, with and without Huffman coding."""
     packed = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH).encode(name)
     names = (bytes((0x80 | len(packed),)) + packed, bytes((len(name),)) + name)
     return tuple(bytes((kind,)) + encoded for encoded in names for kind in (0x00, 0x40, 0x10))
 
 
 def _is_boundary(block: bytes, position: int) -> bool:
-    """True if a field begins at a position of a block."""
+    """Return True if a field starts at `position`."""
     at = 0
     try:
         while at < position:
@@ -142,7 +140,7 @@ def _is_boundary(block: bytes, position: int) -> bool:
 
 
 def decode_string(encoded: bytes) -> bytes:
-    """The value of a string literal of HPACK whose length takes one byte; what is none stays as it is."""
+    """Decode an HPACK string literal with a one-byte length. Invalid input is returned unchanged."""
     if encoded[0] & 0x80:
         try:
             return bytes(decode_huffman(encoded[1:]))
@@ -152,7 +150,7 @@ def decode_string(encoded: bytes) -> bytes:
 
 
 def decode_head(decoder: Decoder, block: bytes) -> RequestHead:
-    """The head that a block encodes for this decoder."""
+    """Decode and validate a request header block."""
     try:
         fields = tuple((bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True))
     except OversizedHeaderListError as error:
@@ -169,7 +167,7 @@ def decode_head(decoder: Decoder, block: bytes) -> RequestHead:
 
 
 def _check(head: RequestHead) -> None:
-    """RFC 9113, sections 8.2 and 8.3: what makes a request malformed."""
+    """Raise StreamFault if the request is malformed (RFC 9113 sections 8.2 and 8.3)."""
     seen: set[bytes] = set()
     after_pseudo = False
     for name, value in head.fields:

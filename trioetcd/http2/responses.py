@@ -1,13 +1,12 @@
-"""The sending half of a server's connection: responses, as far as the client's windows allow.
+"""The sending half of a server connection, including flow control.
 
-Theory of operation. What answers puts frames into the output, which `take_output` hands over. A response that fits the
-windows is one piece of output. What does not fit waits in its stream until the client opens its windows; a sender of
-much looks at `unsent_bytes`, and is told by `Drained` when it may go on.
+Frames are queued until `take_output` is called. Data that exceeds the client's windows is buffered in its stream.
+Senders of large responses check `unsent_bytes` and wait for the `Drained` event.
 
-PING is answered at the next call of `answer_pings`, or at once while data waits for a window, as clients size theirs by
-the time that takes. Go's client sends a PING and a WINDOW_UPDATE a call, but none while it waits for an answer to one.
-They cost both sides as much as the call itself: with answers at once, 100 Go clients make 6,300 puts a second where
-they make 16,800 with answers four times a second. What tells of a PING for windows alone waits for two seconds.
+PING acknowledgments are delayed until `answer_pings`. grpc-go sends a PING and a WINDOW_UPDATE for every call unless a
+PING is outstanding, and acknowledging immediately would more than halve throughput. Its bandwidth estimation PING is
+delayed by about two seconds. While data is blocked by flow control, PINGs are acknowledged immediately, because clients
+use the round-trip time to size their windows.
 """
 
 from __future__ import annotations
@@ -22,39 +21,39 @@ from trioetcd.http2.streams import Drained, Event, Stream
 
 _RESETS_REMEMBERED_MAX: Final = 256
 _PINGS_HELD_BYTES_MAX: Final = 17
-"""Limit for unsent answers to PINGs: one. A client that sends another PING before it has that answer is misbehaving."""
+"""The size of one PING acknowledgment. At most one is delayed at a time."""
 
 _ANSWER_TO_GO: Final = f.PING_ACK_HEAD + bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""The answer to the PING by which Go's client measures the way; those that ask whether we are there are others."""
+"""The acknowledgment of grpc-go's bandwidth estimation PING. Keepalive PINGs have a different payload."""
 _LOOKS_BEFORE_GO: Final = 7
-"""Calls of `answer_pings` that leave it unanswered: each answer makes the client send the next, in a packet more."""
+"""How many `answer_pings` calls skip a bandwidth estimation PING. Each acknowledgment triggers another PING."""
 
-# What each response needs is at hand here.
+# These aliases avoid attribute lookups for each response.
 _FRAME_BYTES_MAX: Final = f.FRAME_BYTES_MAX
 _DATA_HEAD: Final = bytes((f.DATA, 0))
 
 
 class Responses:
-    """The streams of a connection, and what is sent on them."""
+    """The streams of a connection and their outgoing frames."""
 
     def __init__(self) -> None:
         self.streams: Final[dict[int, Stream]] = {}
-        self.unsent_bytes = 0  # of all streams, which wait for windows
-        self.outgoing_bytes = 0  # of large answers, which `take_output` will hand over
-        self.output: list[bytes | memoryview] = []  # which `take_output` will hand over
-        self._sent_frames = 1  # of headers and data
-        self._pings = b""  # answers to PINGs that are held back
-        self._looks_at_pings = 0  # for which they were
-        self._table = EMPTY_TABLE  # the client's, for blocks of responses
+        self.unsent_bytes = 0  # blocked by flow control, across all streams
+        self.outgoing_bytes = 0  # bytes of large responses in `output`
+        self.output: list[bytes | memoryview] = []
+        self._sent_frames = 1  # HEADERS and DATA only
+        self._pings = b""  # delayed PING acknowledgments
+        self._looks_at_pings = 0  # `answer_pings` calls that have skipped them
+        self._table = EMPTY_TABLE  # the client's HPACK table
         self._client_table_bytes = TABLE_BYTES
-        self._owes_table_size = True  # the next block begins with the size of its table, on which Netty insists
-        self._reset_here: dict[int, None] = {}  # the client may not have known when it sent more
+        self._owes_table_size = True  # the next block must start with a table size update; Netty requires it
+        self._reset_here: dict[int, None] = {}  # streams we reset, which may still have frames in flight
         self._window = f.WINDOW_DEFAULT
         self._stream_window = f.WINDOW_DEFAULT
-        self._starved: dict[Stream, None] = {}  # streams that wait for the connection's window, in turn
+        self._starved: dict[Stream, None] = {}  # FIFO of streams blocked on the connection's window
 
     def take_output(self) -> bytes:
-        """Take the bytes to be sent now."""
+        """Remove and return the queued output."""
         output = self.output
         data = b"".join(output)
         output.clear()
@@ -67,7 +66,7 @@ class Responses:
             stream.ended
             and not stream.is_closed
             and stream.credit >= 0
-            and not stream.held  # else `end` credits the body's first frames, which came at once with its last
+            and not stream.held  # otherwise `end` must return the request's flow-control credit
             and (response := self._encode_whole(stream.id.to_bytes(4), head, data, trailers)) is not None
         ):
             self.output.append(response)
@@ -79,7 +78,10 @@ class Responses:
         self.end(stream, trailers)
 
     def _encode_whole(self, name: bytes, head: Block, data: bytes, trailers: Block) -> bytes | None:
-        """A response in one piece, on the stream with that encoded number; None if it does not fit, or is new."""
+        """Encode a complete response for the encoded stream ID `name`.
+
+        Return None if the data does not fit in one frame or the headers are not in the HPACK table yet.
+        """
         size = len(data)
         if size > self._window or size > self._stream_window or size > _FRAME_BYTES_MAX:
             return None
@@ -90,16 +92,16 @@ class Responses:
             return None
         self._window -= size
         self._sent_frames += 1
-        # Three frames, each of which has the stream behind its first five bytes, which of DATA are the size alone.
+        # In all three frames, the stream ID follows the first five bytes. For DATA, the type and flags are zero.
         return name.join((head.start, head.data + (size << 16).to_bytes(5), data + trailers.last_start, trailers.data))
 
     def start(self, stream: Stream, head: Block) -> None:
-        """Begin a response that `send` and `end` go on with."""
+        """Send the response headers. Continue with `send` and `end`."""
         if not stream.is_closed:
             self._send_block(stream, head, flags=0)
 
     def send(self, stream: Stream, data: bytes) -> None:
-        """Send data, as far as the windows allow, and the rest when they open."""
+        """Send data, buffering any that exceeds the flow-control windows."""
         if stream.is_closed or not data:
             return
         size = len(data)
@@ -123,7 +125,7 @@ class Responses:
             self._flush(stream)
 
     def end(self, stream: Stream, trailers: Block) -> None:
-        """End a response, behind its data."""
+        """Send the trailers after any buffered data."""
         if stream.is_closed:
             return
         stream.trailers = trailers
@@ -131,7 +133,7 @@ class Responses:
             self._close(stream)
 
     def refuse(self, stream: Stream, head: Block) -> None:
-        """Answer with a head alone."""
+        """Send a headers-only response."""
         if not stream.is_closed:
             stream.trailers = head
             self._close(stream)
@@ -143,16 +145,16 @@ class Responses:
             self._forget(stream)
 
     def ping(self, payload: bytes) -> None:
-        """Ask whether the client is there: it is to answer with the same 8 bytes."""
+        """Send a PING with an 8-byte payload."""
         self.output.append(f.ping(payload))
 
     @property
     def has_pings(self) -> bool:
-        """True if PINGs wait for their answer."""
+        """True if a PING acknowledgment is pending."""
         return bool(self._pings)
 
     def answer_pings(self) -> None:
-        """Answer the PINGs that have come, if it is time; to be called a few times a second."""
+        """Send the PING acknowledgments that are due. Call this several times per second."""
         if self._pings == _ANSWER_TO_GO and self._looks_at_pings < _LOOKS_BEFORE_GO:
             self._looks_at_pings += 1
         else:
@@ -164,7 +166,7 @@ class Responses:
             self._pings, self._looks_at_pings = b"", 0
 
     def drop(self) -> None:
-        """The client is gone: free what it would have been sent, which garbage collection may leave for hours."""
+        """Release all buffers after a disconnect, because garbage collection may not run for hours."""
         for stream in list(self.streams.values()):
             self._forget(stream)
         self.output.clear()
@@ -173,13 +175,13 @@ class Responses:
     # -- for the receiving half
 
     def _hold_ping(self, payload: bytes) -> None:
-        """Answer a PING when it is time."""
+        """Queue a PING acknowledgment, delaying it if possible."""
         self._pings += f.PING_ACK_HEAD + payload
         if self.unsent_bytes or len(self._pings) > _PINGS_HELD_BYTES_MAX:
             self._answer_pings()
 
     def _open_window(self, increment: int, events: list[Event]) -> None:
-        """The client takes more on the connection. `events` tell of streams whose data has all left."""
+        """Grow the connection's send window and resume blocked streams, adding `Drained` events."""
         self._window += increment
         while self._starved and self._window > 0:
             waiting = next(iter(self._starved))
@@ -187,7 +189,7 @@ class Responses:
             self._flush(waiting, events)
 
     def _set_stream_window(self, size: int, events: list[Event]) -> None:
-        """The client takes so much on each stream from its beginning."""
+        """Apply the client's SETTINGS_INITIAL_WINDOW_SIZE."""
         grows = size > self._stream_window
         self._stream_window = size
         if grows and self.unsent_bytes:
@@ -195,7 +197,7 @@ class Responses:
                 self._flush(stream, events)
 
     def _set_table_size(self, size: int) -> None:
-        """The client keeps a table of so many bytes for the fields of responses."""
+        """Apply the client's SETTINGS_HEADER_TABLE_SIZE."""
         self._client_table_bytes = size
         self._table = EMPTY_TABLE if size >= TABLE_BYTES else ABSENT_TABLE
         self._owes_table_size = True
@@ -207,7 +209,7 @@ class Responses:
         self._reset_here[stream_id] = None
 
     def _forget(self, stream: Stream) -> None:
-        """Remove a stream, and release what it buffers."""
+        """Remove a stream and release its buffers."""
         stream.is_closed = True
         del self.streams[stream.id]
         if stream.unsent:
@@ -217,7 +219,7 @@ class Responses:
             self._starved.pop(stream, None)
 
     def _flush(self, stream: Stream, events: list[Event] | None = None) -> None:
-        """Send what a stream has, as far as the windows allow."""
+        """Send as much buffered data as the flow-control windows allow."""
         unsent = stream.unsent
         name = stream.id.to_bytes(4)
         while unsent:
@@ -247,7 +249,7 @@ class Responses:
     # -- blocks
 
     def _close(self, stream: Stream) -> None:
-        """Send the last block. A client that has not ended its request is told that nobody wants the rest."""
+        """Send the trailers, and reset the stream if the client is still sending."""
         assert stream.trailers is not None
         if stream.trailers is NO_TRAILERS:
             self.output.append(f.frame(f.DATA, f.END_STREAM, stream.id, b""))
@@ -267,7 +269,7 @@ class Responses:
         self.output.append(f.frame(kind, flags | f.END_HEADERS, stream.id, data))
 
     def _encoded(self, block: Block) -> bytes:
-        """The encoding of a block for this client, by its HPACK table."""
+        """Return the block's encoding for this client, and update the HPACK table state."""
         short = self._table.short.get(block)
         if short is not None:
             return short.data

@@ -1,4 +1,4 @@
-"""One request and its response, and what happens to it."""
+"""Server-side stream state and events."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from trioetcd.http2.heads import RequestHead
 
 
 class Stream:
-    """A request, and the event of its arrival.
+    """The state of a stream. It also serves as the event for a new request.
 
-    `body` is what came together with the head; `ended` says whether that is all. `owner` is for who serves it.
+    `body` holds the data that arrived with the headers. `owner` is reserved for the application.
     """
 
-    # Most requests come whole and are answered whole: what is needed else has its value in the class.
-    ended: bool = False  # nothing more comes from the client
+    # Class-level defaults keep construction cheap, since most requests never change them.
+    ended: bool = False  # the request is complete
     body: bytes = b""
     owner: Any = None
     is_closed: bool = False  # nothing more can be sent
 
-    # Receiving: `held` was not taken yet by who serves the stream; `uncredited` was, but the client was not told.
+    # Receiving: `held` bytes are not yet consumed. `uncredited` bytes are consumed but await a WINDOW_UPDATE.
     held: int = 0
     uncredited: int = 0
-    received: int = 0  # counted where a content-length was announced
+    received: int = 0  # checked against content-length
 
-    # Sending. The client's window for the stream is its initial one and this, which may be negative.
+    # Sending: the stream's window is the initial window plus `credit`, which may be negative.
     credit: int = 0
     unsent: deque[memoryview] | None = None
     unsent_bytes: int = 0
@@ -35,12 +35,12 @@ class Stream:
     def __init__(self, stream_id: int, head: RequestHead, varying: bytes | None, batch: int) -> None:
         self.id = stream_id
         self.head = head
-        self.encoded_varying = varying  # equal bytes are equal values
-        self.batch = batch  # of the `receive` that made it: what comes with that belongs to the event
+        self.encoded_varying = varying  # stateless, so it can be used as a cache key
+        self.batch = batch  # identifies the `receive` call; data from the same call is appended to `body`
 
 
 class DataReceived(NamedTuple):
-    """More of a request's body; `ended` says whether it is the last."""
+    """More request data arrived. `ended` is true if the request is now complete."""
 
     stream: Stream
     data: bytes
@@ -48,26 +48,26 @@ class DataReceived(NamedTuple):
 
 
 class StreamReset(NamedTuple):
-    """The client gave a request up, or broke its rules: nobody waits for the response."""
+    """The client canceled the stream or violated the protocol. No response can be sent."""
 
     stream: Stream
     code: int
 
 
 class Drained(NamedTuple):
-    """All data of a stream has been handed over that had to wait for a window."""
+    """A stream that was blocked by flow control has sent all of its buffered data."""
 
     stream: Stream
 
 
 class Pinged(NamedTuple):
-    """A PING above the number of frames of headers and data that were sent, the `number`th in a row. It is answered."""
+    """The client sent more PINGs than it received HEADERS and DATA frames. `number` counts consecutive extra PINGs."""
 
     number: int
 
 
 class PingAnswered(NamedTuple):
-    """The client has answered a PING."""
+    """The client acknowledged a PING."""
 
     payload: bytes
 

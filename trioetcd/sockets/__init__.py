@@ -1,23 +1,22 @@
-"""Connected sockets, served many at a time; no protocol is known here.
+"""Protocol-independent I/O for many sockets.
 
-    accept, BurstListener   take connections
-    LeanSocketStream        one connection: a Trio stream that costs less than Trio's
-    EpollReader             waits for all of them at once, and serves each in the turn in which its bytes came
-    pace                    spreads the ends of thousands over many turns
+    accept, BurstListener   accept connections
+    LeanSocketStream        a Trio stream with less overhead than `trio.SocketStream`
+    EpollReader             waits on all sockets and dispatches data as soon as it arrives
+    pace                    spreads mass disconnects over several event loop iterations
 
-A connection's protocol (HTTP/1.1, HTTP/2, TLS below either) is served by one task, which mostly sleeps:
+Each connection has one task, which is usually asleep. The reader serves most requests *inline*, by a callback:
 
     async def run(self) -> None:
         while not self.is_over:
             await self._stream.receive_inline(self)   # returns when this task is needed
-            ...                                       # what has to wait for something: large bodies, streams
+            ...                                       # work that may block: large bodies, streams
 
-    def data_received(self, data: bytes) -> bool:     # an `InlineReceiver`; synchronous, called by the reader
-        ...                                           # parse, start calls, answer with `self._stream.send_whole(...)`
-        return False                                  # True: wake the task
+    def data_received(self, data: bytes) -> bool:     # synchronous; called by the reader
+        ...                                           # parse, then respond with `self._stream.send_whole(...)`
+        return False                                  # True wakes the task
 
-`InlineStream` lists what such a connection may ask of its stream. What encrypts implements it too, on top of another
-one: its `data_received` decrypts, and passes on.
+`InlineStream` defines the stream interface. The TLS layer also implements it, by wrapping another `InlineStream`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Accepts connections, and goes on when single ones fail."""
+"""Accepts connections and recovers from transient errors."""
 
 from __future__ import annotations
 
@@ -14,18 +14,17 @@ import trio
 StreamT = TypeVar("StreamT", bound=trio.abc.Stream)
 
 _OF_LISTENER: Final = {errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP}
-"""The errors of `accept` that mean a broken listener.
+"""Errors from `accept` that mean the listener itself is broken.
 
-All others are temporary: a resource is short, the client left already, a firewall refused, or the network failed for
-the new connection (accept(2) lists ENETDOWN, EHOSTUNREACH, ETIMEDOUT, EPERM and more).
+All others are transient, such as resource exhaustion, an early disconnect or a network error (see accept(2)).
 """
 _PAUSE_SECONDS: Final = 0.1
 
 
 async def accept(listener: trio.abc.Listener[StreamT], *, report: Callable[[OSError], object]) -> StreamT:
-    """The next connection. Temporary errors are reported and waited out; an error of the listener itself is raised.
+    """Return the next connection. Transient errors are reported and retried; listener errors are raised.
 
-    `trio.serve_listeners` waits only when resources are short, and raises when a client left before it was accepted.
+    `trio.serve_listeners` only retries on resource exhaustion, and raises if a client disconnects early.
     """
     while True:
         try:
@@ -41,21 +40,20 @@ _BURST: Final = 64
 
 
 class BurstListener(trio.abc.Listener[trio.SocketStream]):
-    """A listener that takes all connections that wait at once, up to 64, and hands them out one by one.
+    """A listener that accepts up to 64 pending connections at a time.
 
-    `trio.SocketListener` runs the scheduler once for each. While a member is busy such a turn takes milliseconds: of
-    256 clients that came at once the last waited for 700 of them.
+    `trio.SocketListener` accepts one per event loop iteration, which delays a burst of new clients on a busy member.
     """
 
     def __init__(self, listener: trio.SocketListener) -> None:
-        """Take over the socket of a listener."""
+        """Take ownership of the listener's socket."""
         self._socket = socket.socket(fileno=os.dup(listener.socket.fileno()))
         listener.socket.close()
         self._socket.setblocking(False)
         self._accepted: deque[socket.socket] = deque()
 
     async def accept(self) -> trio.SocketStream:
-        """The next connection; a checkpoint only when none was accepted yet. Raises `OSError` as `accept(2)` does."""
+        """Return the next connection, or raise `OSError`. This is a checkpoint only if no connection is queued."""
         while not self._accepted:
             await self._wait()
             self._accept_waiting()
@@ -71,13 +69,13 @@ class BurstListener(trio.abc.Listener[trio.SocketStream]):
             while len(self._accepted) < _BURST:
                 self._accepted.append(self._socket.accept()[0])
         except BlockingIOError:
-            return  # that was all
+            return  # the backlog is empty
         except OSError:
-            if not self._accepted:  # else they come first; it will be raised again if it lasts
+            if not self._accepted:  # return those first; a persistent error will recur
                 raise
 
     async def aclose(self) -> None:
-        """Listen no more; what was not handed out is closed."""
+        """Close the listener and all queued connections."""
         trio.lowlevel.notify_closing(self._socket)
         self._socket.close()
         while self._accepted:

@@ -1,16 +1,14 @@
-"""Busy polling: look for input a moment longer before going to sleep, where processor time is to spare.
+"""Polls briefly for input before sleeping, when there is spare CPU capacity.
 
-A member's next input often arrives within 100 microseconds: the next request of a client near by, or another member's
-answer. Sleeping and being woken takes as long again. On a quiet machine a range at one connection takes 70
-microseconds with polling, and 90 without.
+The next request or peer message often arrives within 100 microseconds. Sleeping and waking up takes about as long, so
+polling reduces latency.
 
-Where other processes want the processor, polling hurts: the scheduler gives them milliseconds, and charges us for the
-time spent polling. With a busy neighbour on each processor, ranges at one connection fell to a tenth. So there is none
+Under CPU contention polling is harmful, because the kernel charges us for it and runs other processes for milliseconds
+at a time. Polling is therefore disabled:
 
-- with a quota of processor time, which polling would use up, or a single processor (`is_processor_scarce`);
-- for a second after the processor was yielded and came back late several times within one, as somebody else had work
-  for it; each time that happens again the pause doubles, up to half a minute, until polling went well for a second. Now
-  and then it comes back late on every machine: a pause for each such time cost a third of the ranges at one connection.
+- with a CPU quota or a single CPU (`is_processor_scarce`);
+- for one second after several slow yields within a second. The pause doubles each time, up to 32 seconds, and is reset
+  after a second without contention. Occasional slow yields happen on every machine and are ignored.
 """
 
 from __future__ import annotations
@@ -22,15 +20,15 @@ from typing import Final
 REVIEW_SECONDS: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 32.0
 YIELD_SECONDS_MAX: Final = 0.0002
-"""The longest yield to a client, which has sent its request by then; a neighbour that calculates takes milliseconds."""
+"""Yields longer than this count as slow. A local client needs less time to send its next request."""
 LATE_YIELDS_MAX: Final = 8
-"""Late yields within `REVIEW_SECONDS` that are taken for a neighbour's work."""
+"""The number of slow yields within `REVIEW_SECONDS` that indicates CPU contention."""
 TURNS_MAX: Final = 500
-"""Limit for clocks that stand still meanwhile."""
+"""Bounds the polling loop if the clock does not advance."""
 
 
 class BusyPoll:
-    """Decides whether to poll once more; shared by all pollers of a member."""
+    """Decides whether to keep polling. All pollers of a member share one instance."""
 
     def __init__(
         self,
@@ -39,17 +37,17 @@ class BusyPoll:
         is_enabled: bool = True,
         is_processor_scarce: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`stopwatch` is in seconds; `is_processor_scarce` is asked once a second, while there is something to poll."""
+        """`stopwatch` returns seconds. `is_processor_scarce` is called at most once per second."""
         self._stopwatch = stopwatch
         self.is_enabled: Final = is_enabled
         self._is_processor_scarce = is_processor_scarce
         self._may_poll = False
-        self._pause_seconds = REVIEW_SECONDS  # the next one's
+        self._pause_seconds = REVIEW_SECONDS  # length of the next pause
         self._late_yields = 0  # since the last review
         self._review_at = float("-inf")
 
     def turns(self, seconds_max: float) -> Iterator[None]:
-        """Yield once for each poll that pays, for `seconds_max` at most; never while others want the processor."""
+        """Yield once per poll, for up to `seconds_max`. Stop early under CPU contention."""
         now = self._stopwatch()
         if not self.is_enabled or not self._is_free(now):
             return

@@ -1,20 +1,20 @@
-"""One epoll for many sockets, whose connections are served inline, in the turn in which epoll reports them.
+"""Reads many sockets through one epoll instance and serves their connections inline.
 
-Trio waits for a socket with two `epoll_ctl` calls, one to arm it and one to disarm it. Here each socket is registered
-once, edge-triggered, with an epoll of our own; one task waits in Trio for that epoll itself, which is readable while it
-has news. A request costs no `epoll_ctl`, and a burst of requests one wait. Measured with a trivial handler at 64
-connections: 16.4 instead of 22.3 microseconds of CPU a request, 40,000 instead of 31,000 requests a second.
+Trio makes two `epoll_ctl` calls each time it waits for a socket. Here, each socket is registered once, edge-triggered,
+with a private epoll instance, and a single Trio task waits on that instance. Requests need no `epoll_ctl` calls, and a
+burst of requests needs only one wait.
 
-A connection may leave a function to be called in place of waking its task (`wait`). A request that is answered by it
-costs no step of the scheduler, which is a fifth of what a range costs.
+A connection can pass a callback to `wait`, which runs instead of waking its task and so saves a task switch.
 
-After answering a single request, the reader polls briefly before it sleeps (`BusyPoll`), because a nearby client sends
+After serving a single request, the reader polls briefly before it sleeps (`BusyPoll`), because a nearby client sends
 its next request about 50 microseconds after the response.
 
-An edge tells of a change, not of a state, so four things are remembered for a socket: an edge that came while nobody
-waited; that a read filled its buffer, and more may be there; that an urgent byte came, before which a read stops, so
-that it takes another one to see what follows (the byte itself is passed over, as by Go's server); and that the other
-side ended its stream or the connection broke, after which it is always ready.
+Edge-triggered epoll reports each change only once, so the reader records for each socket:
+
+- an event that arrived while no task was waiting;
+- a read that filled its buffer, since more data may remain;
+- TCP urgent data, which cuts a read short and requires a second read (the urgent byte is ignored, as in Go);
+- EOF or an error, after which the socket is always ready.
 """
 
 from __future__ import annotations
@@ -35,19 +35,19 @@ from trioetcd.sockets.pacing import pace
 
 _EVENTS_MAX: Final = 256
 TURN_SECONDS: Final = 0.001
-"""The time after which every other task has its turn."""
+"""How long the reader may poll and serve before it yields to other tasks."""
 _MOMENT_SECONDS: Final = 0.00006
-"""The time within which a client near by asks again."""
+"""How long to poll for a nearby client's next request."""
 _TRY_EVERY: Final = 64
 _GATHER_FROM: Final = 3
-"""Connections served at once from which it pays to let their answers leave together."""
+"""Responses are batched when at least this many connections are being served."""
 
 _INPUT: Final = select.EPOLLIN if hasattr(select, "epoll") else 0
-"""The events of a socket that has data, and nothing out of the ordinary."""
+"""The event mask of a socket that is readable and has no other condition."""
 
 
 class EpollReader:
-    """Wakes tasks when their sockets can be read, or serves in their place, while `run` is running."""
+    """Wakes tasks, or runs their callbacks, when their sockets become readable. Requires `run` to be running."""
 
     def __init__(
         self,
@@ -58,18 +58,18 @@ class EpollReader:
         self._stopwatch = stopwatch
         self.outbox: Final = Outbox()
         self._busy_poll = busy_poll if busy_poll is not None and busy_poll.is_enabled else None
-        self._poll_pays = False  # a client was there again within a moment, the last time
-        self._pauses = 0  # after an answer to a single client
+        self._poll_pays = False  # whether the last busy poll found a request
+        self._pauses = 0  # number of opportunities to poll
         self._epoll = select.epoll()
         self._watched = 0
         self._waiting: dict[int, trio.lowlevel.Task] = {}
-        self._serving: dict[int, Callable[[], bool]] = {}  # of those that wait
+        self._serving: dict[int, Callable[[], bool]] = {}  # callbacks of waiting tasks
         self._ready: set[int] = set()
         self._urgent: set[int] = set()
         self._ended: set[int] = set()
         self._ends = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
-        self._burst = 0  # sockets that became ready together, while they are served
-        self._has_woken = False  # a task has to run: no time for a busy poll
+        self._burst = 0  # size of the batch being served
+        self._has_woken = False  # a task is runnable, so do not busy-poll
         self.calls: Final = InlineCalls()
 
     @classmethod
@@ -79,21 +79,21 @@ class EpollReader:
         busy_poll: BusyPoll | None = None,
         stopwatch: Callable[[], float] = trio.current_time,
     ) -> EpollReader | None:
-        """A reader where the system has epoll; None elsewhere, where each connection waits by itself.
+        """Return a reader, or None if the platform has no epoll.
 
-        `stopwatch` is in seconds. Without a `busy_poll` the reader sleeps as soon as nothing is there.
+        `stopwatch` returns seconds. Without `busy_poll`, the reader sleeps as soon as it is idle.
         """
         if not hasattr(select, "epoll"):
             return None
         return cls(busy_poll=busy_poll, stopwatch=stopwatch)
 
     def add(self, fd: int) -> None:
-        """Register a socket, until `remove`, which must come before it is closed."""
+        """Register a socket. Call `remove` before closing it."""
         self._epoll.register(fd, select.EPOLLIN | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET)
         self._watched += 1
 
     def remove(self, fd: int) -> None:
-        """Forget a socket; a task that waits for it is woken with ClosedResourceError."""
+        """Unregister a socket. A task waiting on it gets `ClosedResourceError`."""
         self._epoll.unregister(fd)
         self._watched -= 1
         self._ready.discard(fd)
@@ -103,30 +103,30 @@ class EpollReader:
             self.wake(fd, trio.ClosedResourceError("this connection was closed by this program"))
 
     def wake(self, fd: int, error: Exception | None = None) -> None:
-        """Let a wait for the socket return, though nothing came; or let it raise `error`."""
+        """Wake the task waiting on the socket, raising `error` in it if given."""
         self._has_woken = True
         self._serving.pop(fd, None)
         if (task := self._waiting.pop(fd, None)) is not None:
             trio.lowlevel.reschedule(task, outcome.Value(None) if error is None else outcome.Error(error))
 
     def is_gathering(self) -> bool:
-        """True if answers should leave together: several requests are being served."""
+        """Return True if enough requests are in progress to batch their responses."""
         return self._burst >= _GATHER_FROM or self._watched - len(self._waiting) + self.calls.count >= _GATHER_FROM
 
     def more_may_be_there(self, fd: int) -> None:
-        """A read filled its buffer: the next wait must not wait for an edge."""
+        """Mark the socket as still readable after a read that filled its buffer."""
         self._ready.add(fd)
 
     async def wait(self, fd: int, serve: Callable[[], bool] | None = None) -> None:
-        """Wait until a read is worth trying; one task a socket. A checkpoint.
+        """Wait until the socket may be readable. Only one task may wait per socket. This is a checkpoint.
 
-        With `serve`, that is called when something comes, in place of waking the task, until it returns True. Its
-        exceptions are raised here.
+        If `serve` is given, it is called for each event, and the task only wakes when it returns True. Its exceptions
+        are raised here.
         """
         if fd in self._ready or fd in self._ended:
-            await trio.lowlevel.checkpoint_if_cancelled()  # the edge is not forgotten before the read is certain
+            await trio.lowlevel.checkpoint_if_cancelled()  # cancellation must not lose the event
             if fd in self._urgent:
-                self._urgent.discard(fd)  # and it is ready for one more read
+                self._urgent.discard(fd)  # stays ready for one more read
             else:
                 self._ready.discard(fd)
             await trio.lowlevel.cancel_shielded_checkpoint()
@@ -143,7 +143,7 @@ class EpollReader:
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve sockets, and send what is gathered in the outbox, until cancelled."""
+        """Serve sockets and flush the outbox until canceled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.outbox.run)
             nursery.start_soon(self._serve)
@@ -167,9 +167,9 @@ class EpollReader:
                 ready = self._poll_for_client()
 
     def _pass_on_ended(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Pass on the sockets that have ended, and poll for others in their place; return those to be served.
+        """Hand disconnected sockets to their tasks, poll for more events, and return the sockets to serve.
 
-        Thousands may end at once, and epoll reports sockets in their order: a request would wait behind them for turns.
+        epoll reports events in order, so a request could otherwise be queued after thousands of disconnects.
         """
         served: list[tuple[int, int]] = []
         while len(ready) == _EVENTS_MAX:
@@ -184,7 +184,7 @@ class EpollReader:
         return served + ready
 
     def _poll_for_client(self) -> list[tuple[int, int]]:
-        """Busy-poll for the next request; only now and then if nothing came the last time."""
+        """Busy-poll for the next request. After an unsuccessful poll, only retry occasionally."""
         self._pauses += 1
         assert self._busy_poll is not None
         if not self._poll_pays and self._pauses % _TRY_EVERY:
@@ -197,7 +197,7 @@ class EpollReader:
         return []
 
     def _serve_and_expect(self, ready: Sequence[tuple[int, int]]) -> bool:
-        """Serve all sockets; True when that was one, no task was woken, and it pays to poll for the next."""
+        """Serve the sockets. Return True if there was only one and no work is pending, so polling is worthwhile."""
         self._has_woken = False
         self._serve_all(ready)
         return not (self._has_woken or self.calls.count) and len(ready) == 1
@@ -218,26 +218,25 @@ class EpollReader:
                 continue
             try:
                 if serving[fd]():
-                    self.wake(fd)  # unless it was woken meanwhile
-            except Exception as error:  # noqa: BLE001 # it is raised, in the task that waits
+                    self.wake(fd)  # does nothing if the task is already awake
+            except Exception as error:  # noqa: BLE001 # re-raised in the waiting task
                 self.wake(fd, error)
 
     def _pass_on(self, fd: int, events: int) -> None:
-        """Wake the socket's task; keep an edge for it that came meanwhile, as epoll reports it only once."""
+        """Wake the socket's task, or record the event if the task is not waiting."""
         self._has_woken = True
         if events & self._ends:
             self._ended.add(fd)
         if events & select.EPOLLPRI:
             self._ready.add(fd)
-            if fd not in self._waiting:  # else this edge wakes it for the first of two reads
+            if fd not in self._waiting:  # otherwise this event triggers the first of the two reads
                 self._urgent.add(fd)
         if fd not in self._waiting:
             self._ready.add(fd)
         elif fd in self._ended:
-            pace(partial(self.wake, fd))  # its task is about to end, as thousands may be
+            pace(partial(self.wake, fd))  # thousands of clients may disconnect together
         else:
             self.wake(fd)
 
     def close(self) -> None:
-        """Close the epoll."""
         self._epoll.close()

@@ -11,18 +11,18 @@ from trioetcd.sockets.outbox import Gathered
 
 
 class InlineReceiver(Protocol):
-    """A connection that takes its bytes in the turn in which they came, from whichever task read them."""
+    """A connection that receives data by callback, in the task that read the socket."""
 
     def data_received(self, data: bytes) -> bool:
-        """Take what came; empty at the end of what the other side sends. True wakes the connection's own task.
+        """Process `data`, which is empty at EOF. Return True to wake the connection's task.
 
-        An exception is raised in that task.
+        Exceptions are re-raised in that task.
         """
         ...
 
 
 class InlineCalls:
-    """The number of calls that are under way while the tasks of their connections sleep; one for all of a reader."""
+    """Counts the inline calls in progress on all connections of a reader."""
 
     __slots__ = ("count",)
 
@@ -31,14 +31,13 @@ class InlineCalls:
 
 
 class InlineStream(trio.abc.HalfCloseableStream):
-    """A stream whose connection may be read, and answered, without waking its task.
+    """A stream that can be read and written without waking its connection's task.
 
-    Where `is_shared` is false there is nobody else to read it, and only `send_nowait` and `send_soon` of what this
-    class adds may be used.
+    If `is_shared` is false, only `send_nowait`, `send_soon` and the standard stream methods may be used.
     """
 
     unsent: bytes | memoryview
-    """Bytes that were handed over and have not left yet."""
+    """Data that is buffered but not yet written to the socket."""
     calls: InlineCalls
     """A connection counts its inline calls here."""
 
@@ -49,32 +48,32 @@ class InlineStream(trio.abc.HalfCloseableStream):
 
     @abstractmethod
     async def receive_inline(self, receiver: InlineReceiver) -> None:
-        """Give what comes to `receiver`, until it returns True or `stop_receiving` is called."""
+        """Pass incoming data to `receiver` until it returns True or `stop_receiving` is called."""
 
     @abstractmethod
     def stop_receiving(self) -> None:
-        """Let `receive_inline` return."""
+        """Cause `receive_inline` to return."""
 
     @abstractmethod
     def send_nowait(self, data: bytes | memoryview) -> int:
-        """Hand over as many bytes as fit, and return their number."""
+        """Send as much as possible without blocking, and return the number of bytes sent."""
 
     @abstractmethod
     def send_soon(self, data: bytes) -> int:
-        """As `send_nowait`; while many connections are served, their answers leave together, in the next turn."""
+        """Like `send_nowait`, but under load, defer the send so that it is batched with other connections."""
 
     @abstractmethod
     def send_whole(self, data: bytes) -> None:
-        """As `send_soon`; the reader sends later what does not fit now. Start no call while there is `unsent`."""
+        """Like `send_soon`, but buffer any remainder. Do not start another call until `unsent` is empty."""
 
     @abstractmethod
     def flush_soon(self, sender: Gathered) -> None:
-        """Flush `sender`, which has a buffer of its own for this stream, now or in the next turn."""
+        """Flush `sender`, which buffers output for this stream, by the next event loop iteration."""
 
     @abstractmethod
     def gather(self, sender: Gathered) -> None:
-        """Flush `sender` in the next turn: more is coming in this one."""
+        """Flush `sender` in the next event loop iteration, so that more output can accumulate."""
 
     @abstractmethod
     async def finish_sending(self) -> None:
-        """Wait until everything handed over has left."""
+        """Wait until all buffered data has been sent."""

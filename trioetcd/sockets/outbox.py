@@ -1,18 +1,14 @@
-"""Sends the answers of one turn together.
+"""Batches the sends of one event loop iteration.
 
-While many connections are served at once, each send wakes a client that then takes the processor from us, for one
-answer. So answers that are made in the same turn of the scheduler are gathered, and sent one right after the other: by
-the reader once it has served all sockets that were ready, else in the next turn. The clients wake once. Measured with
-ranges at 64 connections on two cores: 33 instead of 38 microseconds of CPU a request, of that 8 instead of 11 in the
-kernel.
+Each send can wake a local client, which then preempts us to handle a single response. To reduce context switches,
+responses are collected and sent back to back, either after the reader has served all ready sockets or in the next
+iteration.
 
-A client over gRPC works on an answer for as long as a member does. If all waited for the last answer of a turn, members
-and clients would take turns. So these answers leave in groups: the first clients go on while the others' answers are
-made. Measured with Go's client on two cores: 25,000 instead of 20,000 puts a second at 1,000 clients, 23,500 instead of
-19,700 ranges at 100. Groups of 8 and 32 are no better.
+A gRPC client spends about as much CPU time on a response as the member does. If all responses waited for the end of the
+iteration, the two would alternate instead of running in parallel, so gRPC output is flushed in smaller groups.
 
-One task sends what is left. Where a socket does not take everything, because its client does not read, another task
-waits with the rest. A send that fails is not reported here: the next read from that connection finds it broken.
+When a socket's buffer is full, a separate task sends the remainder. Send errors are not reported here, because the next
+read on the connection detects them.
 """
 
 from __future__ import annotations
@@ -26,10 +22,10 @@ _GROUP: Final = 16
 
 
 class Gathered(Protocol):
-    """A stream that has something to be sent."""
+    """A stream with buffered output."""
 
     def flush(self) -> bool:
-        """Send what is gathered; False when the socket did not take all."""
+        """Send buffered data without blocking. Return False if some remains."""
         ...
 
     def finish_sending(self) -> Awaitable[None]:
@@ -38,32 +34,32 @@ class Gathered(Protocol):
 
 
 class Outbox:
-    """The streams that have something to be sent; they are flushed by `run`."""
+    """A queue of streams with buffered output, flushed by `run`."""
 
     def __init__(self) -> None:
         self.streams: Final[list[Gathered]] = []
-        """While it is not empty a flush is on its way, and to append to it is as good as `add`."""
+        """If this list is not empty, a flush is already scheduled and appending is equivalent to `add`."""
         self.group: list[Gathered] = []
-        self._sender: trio.lowlevel.Task | None = None  # while it waits
+        self._sender: trio.lowlevel.Task | None = None  # set while the task is waiting
         self.is_held = False
-        """While true, what is added wakes no task. Whoever sets it clears it and calls `flush`, in the same turn."""
+        """Suppresses wakeups. The code that sets it must clear it and call `flush` before yielding."""
 
     def flush(self) -> None:
-        """Flush all streams now; those that do not take everything are left to `run`."""
+        """Flush all streams now, leaving any remainder to `run`."""
         self.streams.extend([stream for stream in self._take() if not stream.flush()])
         if self.streams:
             self._wake()
 
     def add(self, stream: Gathered) -> None:
-        """Flush this stream in the next turn."""
+        """Flush the stream in the next event loop iteration."""
         self.streams.append(stream)
         if not self.is_held:
             self._wake()
 
     def add_to_group(self, stream: Gathered) -> None:
-        """Flush this stream once a group is whole, in the next turn at the latest."""
+        """Flush the stream when its group is full, or in the next event loop iteration at the latest."""
         group = self.group
-        if len(group) == _GROUP:  # the newest may get more before there is another one
+        if len(group) == _GROUP:  # flush first, because the new stream may still get more output
             self.streams.extend([one for one in group if not one.flush()])
             group.clear()
         group.append(stream)
@@ -81,7 +77,7 @@ class Outbox:
             self._sender = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Send until cancelled."""
+        """Flush queued streams until canceled."""
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:

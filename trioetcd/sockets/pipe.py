@@ -1,4 +1,4 @@
-"""A connection within the process: two streams that take no descriptor."""
+"""An in-process connection that uses no file descriptors."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Final
 import trio
 
 _PIECES: Final = 4
-"""Pieces on their way before a sender waits: a whole small response, which its client reads after its request broke."""
+"""Chunks buffered before a sender blocks. A small response must fit even if the client is not reading yet."""
 
 
 def open_pipe() -> tuple[trio.abc.Stream, trio.abc.Stream]:
-    """The two ends."""
+    """Return a pair of connected streams."""
     to_far, from_near = trio.open_memory_channel[bytes](_PIECES)
     to_near, from_far = trio.open_memory_channel[bytes](_PIECES)
     return (
@@ -25,18 +25,16 @@ class _SendHalf(trio.abc.SendStream):
         self._channel = channel
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send a piece; an empty one would be taken for the end."""
+        """Send `data`, unless it is empty and would be mistaken for EOF."""
         if data:
             await self._channel.send(bytes(data))
         else:
             await trio.lowlevel.checkpoint()
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Nothing is known before it is tried."""
         await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
-        """Tell the end."""
         await self._channel.aclose()
 
 
@@ -46,7 +44,6 @@ class _ReceiveHalf(trio.abc.ReceiveStream):
         self._unread = b""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """What has come; empty at the end."""
         if self._unread:
             await trio.lowlevel.checkpoint()
         else:
@@ -59,5 +56,4 @@ class _ReceiveHalf(trio.abc.ReceiveStream):
         return data
 
     async def aclose(self) -> None:
-        """Let the other side's sends fail."""
         await self._channel.aclose()

@@ -1,4 +1,4 @@
-"""A connected socket as a Trio stream that costs less than Trio's."""
+"""A socket stream with less overhead than `trio.SocketStream`."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from trioetcd.sockets.outbox import Gathered
 _RECEIVE_BYTES = 65_536
 _PROBE_SECONDS: Final = 15
 _REST_SECONDS: Final = 1.0
-"""The time for the rest of what is peeked at: without epoll's edges, a socket with something unread stays readable."""
+"""The delay between incomplete peeks without epoll, where unread data keeps the socket readable."""
 _GATHERED_BYTES_MAX: Final = 16 << 10
-"""Larger answers are sent at once: reading them keeps the client awake for long enough."""
+"""Larger responses gain nothing from batching and are sent immediately."""
 
 
 def _nobody_receives(_: bytes) -> bool:
@@ -27,13 +27,13 @@ def _nobody_receives(_: bytes) -> bool:
 
 
 class LeanSocketStream(InlineStream):
-    """A connected socket, read after waiting and written without waiting.
+    """A socket stream that waits before reading and does not yield after writing.
 
-    `trio.SocketStream` first tries to receive, which for a client that waits for its response fails each time, and
-    runs the scheduler once after each send. Without the two a request costs a third less of the loop
-    (measured at 64 connections: 16 instead of 23 microseconds of CPU for one receive and one send).
-    So `send_all` is a checkpoint only when the socket is full; every `receive_some` is one. With a `reader`, which
-    many connections share, a wait costs less still.
+    `trio.SocketStream` tries to read before it waits, which nearly always fails in request/response traffic, and yields
+    after every send. Avoiding both saves about a third of the event loop's cost per request. A shared `reader` reduces
+    the cost further.
+
+    `receive_some` is always a checkpoint. `send_all` is a checkpoint only when the socket's buffer is full.
     """
 
     def __init__(self, sock: socket.socket, *, reader: EpollReader | None = None) -> None:
@@ -43,22 +43,22 @@ class LeanSocketStream(InlineStream):
         self._receive = sock.recv
         self._reader = reader
         self.calls = InlineCalls() if reader is None else reader.calls
-        self._gathered: list[Gathered] = [] if reader is None else reader.outbox.streams  # none once it is closed
+        self._gathered: list[Gathered] = [] if reader is None else reader.outbox.streams  # empty after closing
         self._send = sock.send
-        self.unsent: bytes | memoryview = b""  # handed over by `send_soon`, and not yet to the socket
+        self.unsent: bytes | memoryview = b""  # buffered by `send_soon`
         self._finishing = trio.Lock()
         self._data_received: Callable[[bytes], bool] = _nobody_receives
-        self._is_enough = False  # `receive_inline` is to return
+        self._is_enough = False  # `receive_inline` should return
         self._closed = False
         if reader is not None:
             reader.add(self._fd)
 
     @classmethod
     def take_over(cls, stream: trio.SocketStream, *, reader: EpollReader | None = None) -> LeanSocketStream:
-        """Take the socket of a stream that was just accepted or dialled; the options that Trio set on it stay.
+        """Take ownership of a new stream's socket, keeping the options that Trio set.
 
-        Raises `OSError` for one that broke already; it is closed then. The kernel probes a silent peer every 15
-        seconds, as Go's listener has it do: a watch whose client lost its power would otherwise never end.
+        If the socket is already broken, close it and raise `OSError`. TCP keepalive is set to 15 seconds, as in Go;
+        otherwise a watch would stay open forever after its client lost power.
         """
         sock = take_socket(stream)
         try:
@@ -69,27 +69,25 @@ class LeanSocketStream(InlineStream):
 
     @property
     def is_shared(self) -> bool:
-        """True if a reader waits for it, so that requests may be started and answered without waking its task."""
         return self._reader is not None
 
     def fileno(self) -> int:
-        """The descriptor of the socket; -1 once it is closed."""
+        """Return the file descriptor, or -1 after closing."""
         return self._sock.fileno()
 
     @property
     def peer_name(self) -> str:
-        """The address of the other side, for logs; empty once it is gone."""
+        """The remote address for logging, or an empty string after a disconnect."""
         try:
             name = self._sock.getpeername()
         except OSError:
             return ""
         if not isinstance(name, tuple):
             return str(name)
-        host = name[0].removeprefix("::ffff:")  # IPv4 at a listener for both families
+        host = name[0].removeprefix("::ffff:")  # an IPv4 client of a dual-stack listener
         return f"[{host}]:{name[1]}" if ":" in host else f"{host}:{name[1]}"
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Wait for data; empty when the other side has ended its."""
         while True:
             self._raise_if_closed()
             try:
@@ -99,13 +97,13 @@ class LeanSocketStream(InlineStream):
                     self._reader.more_may_be_there(self._fd)
                 return data
             except BlockingIOError:
-                continue  # woken for nothing, which epoll may do
+                continue  # spurious wakeup
             except OSError as error:
                 self._raise_if_closed()
                 raise trio.BrokenResourceError(f"the connection broke: {error}") from error
 
     async def peek(self, size: int) -> bytes:
-        """Wait for so many bytes, and leave them to be received; fewer when no more come."""
+        """Return the next `size` bytes without consuming them, or fewer if no more arrive."""
         data = b""
         while True:
             self._raise_if_closed()
@@ -125,18 +123,12 @@ class LeanSocketStream(InlineStream):
                 await trio.sleep(_REST_SECONDS)
 
     async def _wait_input(self) -> None:
-        """Wait until a read is worth trying."""
         if self._reader is None:
             await trio.lowlevel.wait_readable(self._sock)
         else:
             await self._reader.wait(self._fd)
 
     async def receive_inline(self, receiver: InlineReceiver) -> None:
-        """Give what comes to `receiver`, in the turn in which it comes, until that returns True.
-
-        `stop_receiving` ends it as well. An empty piece is the end of what the other side sends. Needs a reader.
-        Exceptions of the receiver are raised here.
-        """
         reader = self._reader
         assert reader is not None, "a connection without a reader has only its own task to read it"
         self._raise_if_closed()
@@ -147,7 +139,7 @@ class LeanSocketStream(InlineStream):
                 self._serve()
 
     def _serve(self) -> bool:
-        """Read once; True when the connection's task must go on."""
+        """Read once. Return True to wake the connection's task."""
         try:
             data = self._receive(_RECEIVE_BYTES)
         except BlockingIOError:
@@ -157,24 +149,22 @@ class LeanSocketStream(InlineStream):
             raise trio.BrokenResourceError(f"the connection broke: {error}") from error
         if self._data_received(data):
             self._is_enough = True
-        if len(data) == _RECEIVE_BYTES:  # there will be no other edge for what is left
+        if len(data) == _RECEIVE_BYTES:  # epoll will not report the remaining data again
             assert self._reader is not None
             self._reader.more_may_be_there(self._fd)
             self._is_enough = True
         return self._is_enough
 
     def stop_receiving(self) -> None:
-        """Let `receive_inline` return."""
         self._is_enough = True
         if self._reader is not None:
             self._reader.wake(self._fd)
 
     def send_nowait(self, data: bytes | memoryview) -> int:
-        """Hand over as many bytes as fit, and return their number."""
         if self._closed:
             self._raise_if_closed()
         if self.unsent and (self._finishing.locked() or not self.flush()):
-            return 0  # the task that waits with the rest goes first: a second one must not wait too
+            return 0  # buffered data must be sent first
         try:
             return self._send(data)
         except BlockingIOError:
@@ -183,7 +173,6 @@ class LeanSocketStream(InlineStream):
             raise trio.BrokenResourceError(f"the connection broke: {error}") from error
 
     def send_soon(self, data: bytes) -> int:
-        """As `send_nowait`, but while many answers are made they leave together, in the next turn."""
         reader = self._reader
         if reader is None or not reader.is_gathering() or self.unsent or len(data) > _GATHERED_BYTES_MAX:
             return self.send_nowait(data)
@@ -193,9 +182,9 @@ class LeanSocketStream(InlineStream):
         return len(data)
 
     def send_whole(self, data: bytes) -> None:
-        """As `send_soon`, for callers that cannot wait: the outbox sends what the socket does not take.
+        """Like `send_soon`, but leave any remainder to the outbox. Requires a reader.
 
-        That is one answer at most: no request is started before it is gone. Needs a reader.
+        At most one response is buffered, because the next request does not start until it has been sent.
         """
         if self._gathered and not self.unsent and len(data) <= _GATHERED_BYTES_MAX:
             self.unsent = data
@@ -206,14 +195,14 @@ class LeanSocketStream(InlineStream):
         try:
             sent = self.send_soon(data) if reader.is_gathering() else self.send_nowait(data)
         except trio.BrokenResourceError:
-            return  # the next read says so
+            return  # the next read reports the error
         if sent < len(data):
             rest = memoryview(data)[sent:]
             self.unsent = b"".join((self.unsent, rest)) if self.unsent else rest
             reader.outbox.add(self)
 
     def flush_soon(self, sender: Gathered) -> None:
-        """Let `sender` flush now, or with others while many answers are made. Needs a reader."""
+        """Flush `sender` now, or in a batch when under load. Requires a reader."""
         reader = self._reader
         assert reader is not None, "the outbox is that of the reader"
         if reader.is_gathering():
@@ -222,34 +211,31 @@ class LeanSocketStream(InlineStream):
             reader.outbox.add(sender)
 
     def gather(self, sender: Gathered) -> None:
-        """Let `sender` flush in the next turn. Needs a reader."""
         assert self._reader is not None, "the outbox is that of the reader"
         self._reader.outbox.add(sender)
 
     def flush(self) -> bool:
-        """Send what `send_soon` took; False when the socket did not take all."""
+        """Send buffered data without blocking. Return False if some remains."""
         unsent = self.unsent
         try:
             sent = self._send(unsent) if unsent else 0
         except BlockingIOError:
             return False
         except OSError:
-            sent = len(unsent)  # it broke: the next read says so
+            sent = len(unsent)  # the next read reports the error
         if sent == len(unsent):
             self.unsent = b""
             return True
-        self.unsent = memoryview(unsent)[sent:]  # not copied: of a large answer that is often
+        self.unsent = memoryview(unsent)[sent:]  # avoids copying a large response repeatedly
         return False
 
     async def finish_sending(self) -> None:
-        """Send the rest of what `send_soon` took, waiting while the socket is full."""
-        async with self._finishing:  # a socket has one writer that waits
+        async with self._finishing:  # Trio allows only one waiting writer per socket
             while not self._closed and not self.flush():
                 with suppress(trio.ClosedResourceError):
                     await trio.lowlevel.wait_writable(self._sock)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send everything, waiting while the socket is full."""
         if self.unsent:
             await self.finish_sending()
         view = memoryview(data)
@@ -260,12 +246,11 @@ class LeanSocketStream(InlineStream):
                 await self.wait_send_all_might_not_block()
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Wait until the socket takes more."""
         self._raise_if_closed()
         await trio.lowlevel.wait_writable(self._sock)
 
     async def send_eof(self) -> None:
-        """Tell the other side that nothing more comes, once it was sent what is gathered."""
+        """Flush buffered data, then shut down the sending side."""
         self._raise_if_closed()
         if self.unsent:
             await self.finish_sending()
@@ -287,7 +272,7 @@ class LeanSocketStream(InlineStream):
     def _close(self) -> None:
         if not self._closed:
             self._closed, self._gathered = True, []
-            self._data_received = _nobody_receives  # the receiver knows this stream: leave no cycle to the collector
+            self._data_received = _nobody_receives  # break the reference cycle
             if self._reader is not None:
                 self._reader.remove(self._fd)
             trio.lowlevel.notify_closing(self._sock)
@@ -299,7 +284,7 @@ class LeanSocketStream(InlineStream):
 
 
 def take_socket(stream: trio.SocketStream) -> socket.socket:
-    """The non-blocking socket of a Trio stream, which cannot be used any more. Raises `OSError` for one that broke."""
+    """Detach and return a Trio stream's non-blocking socket. Raises `OSError` if the socket is broken."""
     fd = stream.socket.detach()
     try:
         sock = socket.socket(fileno=fd)

@@ -1,4 +1,4 @@
-"""gRPC, on the same services as the JSON front end: `GrpcServer` makes and serves the sessions of connections."""
+"""The gRPC front end. It uses the same services as the JSON front end."""
 
 from __future__ import annotations
 

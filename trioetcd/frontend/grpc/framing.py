@@ -1,6 +1,6 @@
-"""Messages of gRPC in a stream of bytes: compressed or not (1 byte), length (4 bytes), message.
+"""gRPC message framing: compression flag (1 byte), length (4 bytes), message.
 
-They pay no heed to the frames of HTTP/2.
+Message boundaries are independent of HTTP/2 frame boundaries.
 """
 
 from __future__ import annotations
@@ -17,31 +17,31 @@ _GZIP: Final = 16 + zlib.MAX_WBITS
 
 
 def too_large(size: int, limit: int) -> ApiError:
-    """The refusal of a message above the limit, in the words of etcd's gRPC server."""
+    """Return the error that etcd's gRPC server uses for an oversized message."""
     return ApiError(Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({size} vs. {limit})")
 
 
 def prefix(size: int) -> bytes:
-    """The prefix of an uncompressed message of that size."""
+    """Return the prefix for an uncompressed message of `size` bytes."""
     return b"\0" + size.to_bytes(4)
 
 
 def frame_message(data: bytes) -> bytes:
-    """A message with its prefix."""
+    """Prepend the 5-byte gRPC prefix."""
     return b"\0" + len(data).to_bytes(4) + data
 
 
 class Packed(NamedTuple):
-    """A message as it came: compressed if its flag is 1."""
+    """A message as received. It is compressed if `flag` is 1."""
 
     flag: int
     data: bytes
 
 
 class MessageReader:
-    """Finds the messages of one stream. `encoding` is the request's `grpc-encoding`.
+    """Splits a stream into messages. `encoding` is the request's `grpc-encoding`.
 
-    They stay compressed until they are served: a window full of them may hold a thousand times its size.
+    Messages stay compressed until they are handled, because they can expand a thousandfold.
     """
 
     def __init__(self, *, message_bytes_max: int, encoding: bytes | None) -> None:
@@ -51,11 +51,11 @@ class MessageReader:
 
     @property
     def held_bytes(self) -> int:
-        """The bytes received of a message that is not whole."""
+        """The number of bytes buffered for an incomplete message."""
         return len(self._buffer)
 
     def feed(self, data: bytes) -> list[Packed]:
-        """Take what came; the messages that it completes. Raises ApiError."""
+        """Buffer `data` and return any complete messages. Raises ApiError."""
         buffer = self._buffer
         buffer += data
         messages = []
@@ -71,7 +71,7 @@ class MessageReader:
         return messages
 
     def unpack(self, packed: Packed) -> bytes:
-        """The message. Raises ApiError."""
+        """Return the message, decompressing it if necessary. Raises ApiError."""
         flag, message = packed
         if not flag:
             return message

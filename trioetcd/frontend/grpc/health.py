@@ -1,4 +1,4 @@
-"""`grpc.health.v1.Health`: load balancers and probes ask it whether to send calls here."""
+"""The `grpc.health.v1.Health` service, used by load balancers and probes."""
 
 from __future__ import annotations
 
@@ -23,8 +23,6 @@ _REQUEST_BYTES_MAX: Final = 4096
 
 @enum("grpc.health.v1.HealthCheckResponse.ServingStatus")
 class ServingStatus(IntEnum):
-    """The states of a service."""
-
     UNKNOWN = 0
     SERVING = 1
     NOT_SERVING = 2
@@ -33,15 +31,13 @@ class ServingStatus(IntEnum):
 
 @message("grpc.health.v1.HealthCheckRequest")
 class HealthCheckRequest:
-    """The name of a service; empty for all."""
+    """Selects a service. An empty name refers to the entire server."""
 
     service: str = string(1)
 
 
 @message("grpc.health.v1.HealthCheckResponse")
 class HealthCheckResponse:
-    """The status of a service."""
-
     status: int = enumeration(1, ServingStatus)
 
 
@@ -69,14 +65,13 @@ class HealthListMethod(MessageMethod):
 
 
 class HealthMethod(MessageMethod):
-    """Answers once, or with `watches` keeps the call to tell of a change: there is one, when the member stops."""
+    """Implements Check, or Watch if `watches` is true. The status only changes when the member shuts down."""
 
     def __init__(self, *, watches: bool) -> None:
         super().__init__(_REQUEST_BYTES_MAX)
         self._watches = watches
 
     def serve(self, session: GrpcSession, stream: Stream, _: CallContext, data: bytes) -> None:
-        """Answer with the status."""
         try:
             is_known = not decode(HealthCheckRequest, data).service
         except ProtoError as error:
@@ -102,7 +97,6 @@ class _HealthWatch(StreamOwner):
         self._stream = stream
 
     def stop(self) -> None:
-        """Tell that no more is served."""
         self._session.connection.send(self._stream, _framed(ServingStatus.NOT_SERVING))
         self._session.connection.end(self._stream, OK)
         self._session.flush()

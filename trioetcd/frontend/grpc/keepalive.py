@@ -1,4 +1,4 @@
-"""Keep-alive, both ways: how often a client may ping, and when a silent one is pinged (gRPC's proposal A8)."""
+"""Limits the rate of client pings and pings idle clients (gRPC proposal A8)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 _STRIKES_MAX: Final = 2
 _GO_MIN_SECONDS: Final = 300.0
 _IDLE_SECONDS_MIN: Final = 7200.0
-"""The interval at which a client without a call may ping."""
+"""The minimum ping interval for a client with no active calls."""
 
 
 class Keepalive(NamedTuple):
-    """Times in seconds: see `make`."""
+    """The values of the `--grpc-keepalive-*` flags."""
 
     min_seconds: float = 5.0
     interval_seconds: float = 7200.0
@@ -19,7 +19,7 @@ class Keepalive(NamedTuple):
 
     @classmethod
     def make(cls, *, min_seconds: float, interval_seconds: float, timeout_seconds: float) -> Keepalive:
-        """As etcd's flags have it, for which 0 or less is the default of Go's gRPC server."""
+        """Create settings from flag values. As in etcd, zero or less selects grpc-go's default."""
         keepalive = cls(min_seconds=min_seconds if min_seconds > 0 else _GO_MIN_SECONDS)
         if interval_seconds <= 0 or timeout_seconds <= 0:
             return keepalive
@@ -27,7 +27,7 @@ class Keepalive(NamedTuple):
 
 
 class PingGuard:
-    """Counts a client's pings that came too soon, since it was last sent headers or data."""
+    """Counts the premature pings received since the server last sent headers or data."""
 
     def __init__(self, keepalive: Keepalive) -> None:
         self._min_seconds = keepalive.min_seconds
@@ -35,7 +35,7 @@ class PingGuard:
         self._strikes = 0
 
     def allows(self, now: float, number: int, *, has_calls: bool) -> bool:
-        """True if the client may go on, whose `number`th PING this is since it was last sent anything."""
+        """Record a ping, and return False if there were too many. `number` counts pings since the last response."""
         if number == 1:
             self._strikes = 0
         if now - self._last < (self._min_seconds if has_calls else _IDLE_SECONDS_MIN):
@@ -45,21 +45,21 @@ class PingGuard:
 
 
 class SilenceWatch:
-    """Tells when a client that says nothing is to be pinged, and when it is taken for gone."""
+    """Decides when to ping an idle client and when to consider it disconnected."""
 
     def __init__(self, keepalive: Keepalive, now: float) -> None:
         self._keepalive = keepalive
         self._received = -1
         self._since = now
-        self.is_pinged = False  # and has said nothing since
+        self.is_pinged = False  # reset when data arrives
 
     @property
     def ping_at(self) -> float:
-        """Time at which `should_ping` will be true, if nothing comes."""
+        """The time of the next ping if the client stays idle."""
         return self._since + self._keepalive.interval_seconds
 
     def should_ping(self, now: float, received: int) -> bool:
-        """Look again, at a number that changes whenever something comes."""
+        """Return True if a ping is due. `received` is a counter that changes whenever data arrives."""
         if received != self._received:
             self._received, self._since, self.is_pinged = received, now, False
         if self.is_pinged or now < self.ping_at:
@@ -68,5 +68,5 @@ class SilenceWatch:
         return True
 
     def is_gone(self, now: float) -> bool:
-        """True if it has not answered a ping in time."""
+        """Return True if the ping has timed out."""
         return self.is_pinged and now - self._since >= self._keepalive.timeout_seconds

@@ -1,4 +1,4 @@
-"""Calls with one request message, which is served when it has come whole: mostly in one piece."""
+"""Receives the request of methods that take a single message."""
 
 from __future__ import annotations
 
@@ -22,17 +22,16 @@ streams, so without this limit all requests would be buffered almost entirely be
 
 
 class MessageMethod(ABC):
-    """A `Method` whose `serve` gets the message."""
+    """A `Method` that passes the complete request message to `serve`."""
 
     def __init__(self, message_bytes_max: int) -> None:
         self.message_bytes_max = message_bytes_max
 
     @abstractmethod
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
-        """Answer, or set the stream's owner."""
+        """Send a response, or set `stream.owner` to respond later."""
 
     def begin(self, session: GrpcSession, stream: Stream, context: CallContext) -> None:
-        """Serve a request of which at least the head has come."""
         body = stream.body
         size = len(body) - PREFIX_BYTES
         if stream.ended and int.from_bytes(body[:PREFIX_BYTES]) == size <= self.message_bytes_max:  # not compressed
@@ -43,7 +42,7 @@ class MessageMethod(ABC):
 
 
 class _PartialRequest(StreamOwner):
-    """A request that has not ended."""
+    """Buffers an incomplete request."""
 
     __slots__ = ("_context", "_held_bytes", "_messages", "_method", "_reader", "_session", "_stream")
 
@@ -59,7 +58,6 @@ class _PartialRequest(StreamOwner):
         self._held_bytes = 0
 
     def data_received(self, data: bytes, *, ended: bool) -> None:
-        """Gather the message, and serve it when the request has ended."""
         session, stream, reader = self._session, self._stream, self._reader
         try:
             self._messages += reader.feed(data)
@@ -85,7 +83,7 @@ class _PartialRequest(StreamOwner):
         self._method.serve(session, stream, self._context, message)
 
     def abandon(self) -> None:
-        """Drop what was received."""
+        """Release the buffered data and resume queued uploads."""
         self._stream.owner = None
         self._hold(0)
         uploads = self._session.uploads

@@ -1,4 +1,4 @@
-"""Metadata of a call, from the header fields of its request."""
+"""Extracts gRPC call metadata from request headers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1
 
 
 def context_of(head: RequestHead) -> CallContext:
-    """The token and the requirements of a call; `ANYONE` when the fields have none."""
+    """Return the call's token and leader requirement, or `ANYONE` if it has neither."""
     token = head.first(b"token")
     if token is None:
         token = head.first(b"authorization")
@@ -30,7 +30,7 @@ def context_of(head: RequestHead) -> CallContext:
 
 
 def client_version_of(head: RequestHead) -> str:
-    """The version of etcd's API that the client tells of. Raises ApiError for one that is no text."""
+    """Return the API version that the client reports. Raises ApiError if it is not valid UTF-8."""
     version = head.first(b"client-api-version")
     if version is None:
         return UNKNOWN_VERSION
@@ -41,8 +41,8 @@ def client_version_of(head: RequestHead) -> str:
 
 
 def timeout_seconds(stream: Stream) -> float | None:
-    """The time that a call may take. Raises ApiError."""
-    encoded = stream.encoded_varying  # it is cut out of the fields where that saves decoding them
+    """Return the call's timeout, if any. Raises ApiError."""
+    encoded = stream.encoded_varying  # set if the header cache extracted the timeout
     if encoded is None:
         return parse_timeout(stream.head.first(TIMEOUT))
     return _seconds_of(encoded)
@@ -53,13 +53,13 @@ def is_expired(seconds: float | None) -> bool:
     return seconds is not None and seconds <= _UNIT_SECONDS[b"u"]
 
 
-@lru_cache(maxsize=4096)  # a client that always gives its calls as long sends some hundred values
+@lru_cache(maxsize=4096)  # a client with a fixed timeout sends a few hundred distinct values
 def _seconds_of(encoded: bytes) -> float | None:
     return parse_timeout(decode_string(encoded))
 
 
 def parse_timeout(value: bytes | None) -> float | None:
-    """The seconds that a `grpc-timeout` stands for. Raises ApiError."""
+    """Convert a `grpc-timeout` value to seconds. Raises ApiError."""
     if value is None:
         return None
     found = _TIMEOUT.fullmatch(value)
