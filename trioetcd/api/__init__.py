@@ -1,1 +1,1 @@
-"""The vocabulary of etcd's API: messages, RPCs, errors, codecs. Imports nothing else of this project."""
+"""The messages, RPCs, errors and codecs of etcd's API. This package imports no other part of trioetcd."""

@@ -1,4 +1,4 @@
-"""Functions compiled for each message, from lines of source that are made of its fields."""
+"""Compiles codec functions from source code generated for each message class."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from trioetcd.api.schema import FieldSpec, WireType, fields_of
 
 
 class Compiled(dict[type, Callable[..., Any]]):
-    """One kind of function for each message, compiled when the message is first met.
+    """Maps message classes to generated functions, compiling each on first use.
 
-    The source defines `run`. It may name what is in `names`, what `names_of` gives for the message, the message as
-    `cls`, and the function of a nested message as `run_` and its name.
+    The source must define `run`. Its globals are `names`, the result of `names_of(cls)`, the message class as `cls`,
+    and `run_<Name>` for each nested message class.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Compiled(dict[type, Callable[..., Any]]):
 
 
 def unset(spec: FieldSpec) -> str:
-    """The source of the value that a field has when nothing sets it."""
+    """Return the source code for a field's default value."""
     if spec.repeated:
         return "[]"
     if spec.presence:

@@ -1,4 +1,4 @@
-"""The encodings of the API."""
+"""The wire encodings of API messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,5 @@ from enum import IntEnum
 
 
 class Encoding(IntEnum):
-    """An encoding of messages on a wire."""
-
     PROTOBUF = 0
     JSON = 1

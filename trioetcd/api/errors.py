@@ -1,6 +1,6 @@
-"""The table of etcd's own errors: the gRPC code, and the text that clients match on.
+"""etcd's errors, with their gRPC codes and the exact messages that clients match on.
 
-An error with details in its text is an `ApiError` that is made where it is raised.
+Errors with variable messages are constructed as `ApiError` where they are raised.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ HTTP_STATUS: Final[dict[Code, int]] = {
 
 
 class ErrorKind(Enum):
-    """etcd's own errors (`rpctypes`): code on the wire, message.
+    """etcd's predefined errors (`rpctypes`), as (code, message) pairs.
 
-    Two kinds reach clients of etcd 3.5 as UNKNOWN where their table says otherwise: MEMBER_NOT_ENOUGH_STARTED and
-    REQUEST_TOO_MANY_REQUESTS. This table has the codes that are sent.
+    The codes are those that etcd 3.5 actually sends. It reports MEMBER_NOT_ENOUGH_STARTED and REQUEST_TOO_MANY_REQUESTS
+    as UNKNOWN, although `rpctypes` lists other codes for them.
     """
 
     EMPTY_KEY = (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
@@ -135,13 +135,13 @@ class ErrorKind(Enum):
     CANCELED = (Code.CANCELED, "etcdserver: request canceled")
     DEADLINE_EXCEEDED = (Code.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded")
 
-    # These leave etcd 3.5.1 without a code of their own.
+    # etcd 3.5.1 sends these without a specific code.
     PROPOSAL_DEADLINE = (Code.UNKNOWN, "context deadline exceeded")
     REQUEST_CANCELLED = (Code.UNKNOWN, "etcdserver: request cancelled")
 
     @property
     def message(self) -> str:
-        """The words that the client is told."""
+        """The error message sent to clients."""
         return self.value[1]
 
 
@@ -150,14 +150,17 @@ GRPC_CODES: Final[dict[ErrorKind, Code]] = {
     ErrorKind.NOT_CAPABLE: Code.FAILED_PRECONDITION,
     ErrorKind.CLUSTER_VERSION_UNAVAILABLE: Code.FAILED_PRECONDITION,
 }
-"""Codes that are others since 3.6, whose Go client knows errors by them: it asks the next member where a learner
-refuses. Clients over HTTP/1.1 are told those of 3.5."""
+"""Codes that changed in etcd 3.6.
+
+The Go client relies on them, for example to retry on another member when a learner rejects a call. JSON clients still
+get the 3.5 codes.
+"""
 
 
 class ApiError(Exception):
-    """An error that is sent to the client: raised by services, returned (not raised) as a result of apply.
+    """An error reported to the client. Services raise it, and the state machine returns it as a result.
 
-    `ApiError.of(kind)` is one of etcd's own; `ApiError(code, message)` is for texts that carry details.
+    Use `ApiError.of(kind)` for a predefined error, and `ApiError(code, message)` for a custom message.
     """
 
     def __init__(self, code: Code, message: str) -> None:
@@ -167,13 +170,13 @@ class ApiError(Exception):
 
     @classmethod
     def of(cls, kind: ErrorKind) -> ApiError:
-        """Make one of etcd's own errors."""
+        """Create one of etcd's predefined errors."""
         code, message = kind.value
         return cls(code, message)
 
     @property
     def as_reason(self) -> str:
-        """The words of etcd's RPC library for it, where a message gives it as a reason."""
+        """The error as grpc-go formats it, for use in fields such as `cancel_reason`."""
         return f"rpc error: code = {self.code.name.title().replace('_', '')} desc = {self.message}"
 
     def __eq__(self, other: object) -> bool:

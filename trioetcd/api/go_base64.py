@@ -1,7 +1,6 @@
-"""Standard base64 with the tolerances and the errors of Go's encoding/base64.
+"""A base64 decoder that accepts the same input and reports the same errors as Go's encoding/base64.
 
-Padding is either required or forbidden. CR and LF are skipped anywhere, and unused bits after the last byte are
-ignored.
+Padding is either required or forbidden. CR and LF are skipped anywhere, and unused trailing bits are ignored.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ _KNOWN: Final = bytes(byte for byte in range(256) if not _STRANGER.match(bytes((
 _PIECE_BYTES: Final = 65_536
 _PAD: Final = 0x3D
 _FROM_URLS: Final = bytes.maketrans(b"-_+/", b"+/!!")
-"""From the alphabet of URLs to the standard one, whose own two characters the former has not."""
+"""Translates the URL-safe alphabet to the standard one, mapping `+` and `/` to an invalid character."""
 
 
 class Base64Error(Exception):
-    """Go's CorruptInputError: where the text stops being base64."""
+    """Invalid base64 at `offset`. Equivalent to Go's CorruptInputError."""
 
     def __init__(self, offset: int) -> None:
         super().__init__(f"illegal base64 data at input byte {offset}")
@@ -29,14 +28,14 @@ class Base64Error(Exception):
 
 
 def decode(text: bytes, *, padded: bool = True) -> bytes:
-    """The bytes that `text` encodes. Raises Base64Error with the offset that Go would name."""
+    """Decode `text`. Raises Base64Error with the offset that Go would report."""
     return _decode_padded(text) if padded else _decode_raw(text)
 
 
 def decode_any(text: bytes) -> bytes:
-    """The bytes that `text` encodes for any release of etcd: those since 3.6 take what protojson takes.
+    """Decode any base64 variant that etcd accepts. Raises Base64Error.
 
-    That is either alphabet, and no padding where the length has no need of it. Raises what `decode` raises.
+    Since 3.6, etcd uses protojson, which also allows the URL-safe alphabet and missing padding.
     """
     try:
         return _decode_padded(text)
@@ -45,7 +44,7 @@ def decode_any(text: bytes) -> bytes:
         try:
             return decode(text.translate(_FROM_URLS) if is_for_urls else text, padded=len(text) % 4 == 0)
         except Base64Error:
-            pass  # the first refusal is the one that is told
+            pass  # report the original error
         raise
 
 
@@ -67,10 +66,10 @@ def _decode_padded(text: bytes) -> bytes:
 
 
 def _first_stranger(text: bytes) -> int | None:
-    """Where the first byte stands that is none of base64."""
+    """Return the offset of the first byte outside the base64 alphabet, or None."""
     for start in range(0, len(text), _PIECE_BYTES):
         piece = text[start : start + _PIECE_BYTES]
-        if piece.translate(None, _KNOWN):  # a fifth of the time that the expression takes
+        if piece.translate(None, _KNOWN):  # five times faster than the regular expression
             found = _STRANGER.search(piece)
             assert found is not None, "a stranger is left"
             return start + found.start()
@@ -86,7 +85,7 @@ def _is_plain(text: bytes) -> bool:
 
 
 def _first_error(text: bytes) -> int | None:
-    """Return the offset at which Go's decodeQuantum, which takes four characters at a time, would stop, or None."""
+    """Return the offset at which Go's decodeQuantum would fail, or None."""
     stranger = _first_stranger(text)
     position = len(text) if stranger is None else stranger
     newlines = text.count(b"\r", 0, position) + text.count(b"\n", 0, position)
@@ -99,7 +98,7 @@ def _first_error(text: bytes) -> int | None:
 
 
 def _padding_error(text: bytes, position: int, in_quantum: int) -> int | None:
-    """Check what follows the first pad character, which stands before `position`."""
+    """Validate the text after the first padding character, which is at `position - 1`."""
     if in_quantum == 2:
         position = _skip_newlines(text, position)
         if position == len(text):

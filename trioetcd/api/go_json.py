@@ -1,7 +1,7 @@
-"""Parses checked JSON as Go does: values keep their raw bytes, because Go's rules depend on them.
+"""Parses validated JSON while keeping each value's raw bytes, on which Go's decoding rules depend.
 
-An integer in quotes is re-read without them, an enumeration's name is compared unescaped. Only members that the message
-has are kept; the rest is skipped, so that a hostile body of a million values does not create a million objects.
+For example, a quoted integer is parsed again without its quotes. Unknown fields are skipped, so that a hostile body
+with a million values does not create a million objects.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from trioetcd.api import go_text
 
 
 class Shape(dict[bytes, "Shape | None"]):
-    """The members to keep of an object: name -> shape of the member, or None if only its kind and bytes matter.
+    """Maps the object members to keep to their own shapes, or to None to keep only their raw bytes.
 
     An array has the shape of its elements.
     """
 
 
 class Raw:
-    """A JSON value and its bytes. `kind` is the word that Go's errors use for it.
+    """A JSON value and its raw bytes. `kind` is the type name used in Go's error messages.
 
-    `members` and `elements` hold the parts that the shape names; both are empty if there was no shape.
+    `members` and `elements` hold the children selected by the shape, and are empty without a shape.
     """
 
     __slots__ = ("elements", "kind", "members", "text")
@@ -38,7 +38,7 @@ class Raw:
 _NOTHING: Final[Mapping[bytes, Raw]] = {}
 _KINDS: Final = {b"{": "object", b"[": "array", b'"': "string", b"t": "bool", b"f": "bool", b"n": "null"}
 _TOKEN: Final = re.compile(rb'[ \t\r\n,:]*+("[^"\\]*+(?:\\.[^"\\]*+)*+"|[{}\[\]]|[^ \t\r\n,:{}\[\]"]++)')
-# Inside a container: strings and containers with neither in them, as many as follow each other; or one bracket.
+# _LEAF matches a container without strings or nesting. _BRACKETS matches a run of leaves and strings, or one bracket.
 _LEAF: Final = re.compile(rb'\{[^{}\[\]"]*+\}|\[[^{}\[\]"]*+\]')
 _BRACKETS: Final = re.compile(
     rb'(?:(?:"[^"\\]*+(?:\\.[^"\\]*+)*+"|\{[^{}\[\]"]*+\}|\[[^{}\[\]"]*+\])[^{}\[\]"]*+){1,256}|[{}\[\]]'
@@ -46,12 +46,12 @@ _BRACKETS: Final = re.compile(
 
 
 def kind_of(text: bytes) -> str:
-    """The kind of a checked value."""
+    """Return the JSON type name of a validated value."""
     return _KINDS.get(text[:1], "number")
 
 
 def end_of(text: bytes, start: int) -> int:
-    """The offset behind the container that begins at `start`."""
+    """Return the offset just past the container that begins at `start`."""
     leaf = _LEAF.match(text, start)
     if leaf is not None:
         return leaf.end()
@@ -84,10 +84,9 @@ class _Frame:
 
 
 def parse(text: bytes, shape: Shape | None) -> Raw:
-    """Parse a checked value (returned by `first_value` or `check`) as far as `shape` asks.
+    """Parse the parts of a value selected by `shape`. The text must come from `first_value` or `check`.
 
-    The last of equal keys counts. One pass without recursion, because 10,000 levels are allowed. Skipped values create
-    no objects.
+    The last duplicate key wins. Parsing is iterative, because values may be nested 10,000 levels deep.
     """
     root = Raw(text)
     if shape is None or root.kind not in ("object", "array"):
@@ -110,7 +109,7 @@ def parse(text: bytes, shape: Shape | None) -> Raw:
 
 
 def _read_value(text: bytes, word: bytes, position: int, frames: list[_Frame]) -> int:
-    """Keep the value that begins with `word`, if the shape asks for it; return the position to go on from."""
+    """Store the value that begins with `word` if the shape selects it, and return the next position."""
     frame = frames[-1]
     name, frame.name = frame.name, None
     wanted = frame.members is None or name in frame.shape
@@ -137,7 +136,7 @@ _SHORT: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 
 
 def unquote(text: bytes) -> str:
-    """The text of a checked JSON string; anything in it that is not Unicode becomes U+FFFD, as in Go."""
+    """Decode a validated JSON string. Invalid Unicode becomes U+FFFD, as in Go."""
     inner = go_text.decode_utf8(text[1:-1])
     return _ESCAPE.sub(_unescape, inner) if "\\" in inner else inner
 

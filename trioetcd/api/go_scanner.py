@@ -1,13 +1,13 @@
-"""JSON checked exactly as Go's encoding/json checks it, with its error texts.
+"""Validates JSON with the same rules and error messages as Go's encoding/json.
 
-`Scanner` finds the end of a value in data that may arrive in pieces, or raises the error. `first_value` checks that a
-complete text begins with a value, `check` that it is exactly one.
+`Scanner` incrementally finds the end of a value. `first_value` checks that a text begins with a value, and `check` that
+it contains exactly one. `_TABLE` defines the state machine:
 
-    state               bytes that go on from it                            whose error otherwise
-    value               { [ " - 0 1-9 t f n space                           looking for beginning of value
-    first key           " } space                                           looking for beginning of object key string
-    after member        , } space                                           after object key:value pair
-    ...                 one row each in _TABLE
+    state           accepted bytes               error for any other byte
+    value           { [ " - 0 1-9 t f n space    looking for beginning of value
+    first key       " } space                    looking for beginning of object key string
+    after member    , } space                    after object key:value pair
+    ...
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SPACE: Final = b" \t\r\n"
 
 
 class JsonError(Exception):
-    """The client's data are not valid JSON of the message; the text is etcd 3.5's answer (gRPC code 3)."""
+    """The input is not valid JSON for the message. The text matches etcd 3.5's INVALID_ARGUMENT error."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message)
@@ -38,9 +38,9 @@ class _Row(NamedTuple):
     refusal: str
 
 
-# The next states that are decided by what is open: "/end" ends a scalar, "/close" a container.
+# After "/end" (a scalar) and "/close" (a container), the next state depends on the enclosing container.
 def _row(refusal: str, **groups: str) -> _Row:
-    """A row from `state=bytes` pairs; a state may be spelled `next__container` to open one."""
+    """Build a row from `state=bytes` pairs. A state named `next__container` also opens that container."""
     follow: dict[int, tuple[str, str | None]] = {}
     for target, characters in groups.items():
         state, _, container = target.partition("__")
@@ -76,7 +76,7 @@ _VALUE: Final = {
 
 
 def _word_rows(word: str) -> dict[str, _Row]:
-    """The states inside `true`, `false` and `null`, named by what has been read."""
+    """Return the states for parsing `true`, `false` or `null`, keyed by the prefix read so far."""
     rows = {}
     for length in range(1, len(word)):
         expected = word[length]
@@ -112,9 +112,9 @@ _TABLE: Final[dict[str, _Row]] = {
     **_word_rows("null"),
 }
 _NUMBER_MAY_END: Final = frozenset(("zero", "int", "fraction", "power"))
-# Text, and whole elements or members with their commas, are skipped by regular expressions: a byte at a time costs
-# 0.2 us, so seconds for a hostile body of megabytes. `{0,256}` keeps the backtracking state of `re` small; `(?:...)*+`
-# is not used, because before 3.11.5 it matches wrongly when there is a choice within.
+# Regular expressions skip strings and runs of simple values, because scanning megabytes byte by byte takes seconds.
+# `{0,256}` bounds the backtracking state. `(?:...)*+` is avoided because it mishandles alternation before Python
+# 3.11.5.
 _TEXT: Final = rb'(?>[^"\\\x00-\x1f]*+(?:\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4})[^"\\\x00-\x1f]*+){0,256})'
 PLAIN_TEXT: Final = re.compile(_TEXT)
 _BLANK: Final = rb"[ \t\r\n]*+"
@@ -126,7 +126,7 @@ _NAME: Final = rb'%b"%b"%b:' % (_BLANK, _TEXT, _BLANK)
 
 
 def _with_flat(value: bytes) -> bytes:
-    """A value, or an object or a list of up to 8 of them."""
+    """Return a pattern for `value`, or for an object or array of up to 8 such values."""
     member = _NAME + value
     return rb"(?:%b|%b(?:\{%b(?:,%b){0,7}\}|\[%b(?:,%b){0,7}\])%b)" % (
         *(value, _BLANK, member, member, value, value, _BLANK),
@@ -136,7 +136,7 @@ def _with_flat(value: bytes) -> bytes:
 _SIMPLE: Final = _with_flat(_SCALAR) + b","
 _ELEMENTS: Final = rb"(?:%b){0,256}" % _SIMPLE
 _MEMBERS: Final = rb"(?:%b%b){0,256}" % (_NAME, _SIMPLE)
-_compiled: Final = cache(re.compile)  # when they are first needed: it takes 12 ms
+_compiled: Final = cache(re.compile)  # compiled lazily to reduce startup time
 _LEAPS: Final = {
     ("value", "element"): _ELEMENTS,
     ("first element", "element"): _ELEMENTS,
@@ -151,22 +151,22 @@ def _refused(byte: int, where: str) -> JsonError:
 
 
 class Scanner:
-    """Finds the end of one JSON value in data that may arrive in pieces.
+    """Incrementally finds the end of one JSON value.
 
-    `long_ends` tells where the strings, objects and lists end that are longer than LONG_BYTES, by their beginnings.
+    `long_ends` maps start offsets to end offsets for strings, objects and arrays longer than `LONG_BYTES`.
     """
 
     def __init__(self) -> None:
         self.long_ends: dict[int, int] = {}
-        self._starts: list[int] = []  # of each open container
-        self._quote = 0  # where the last string began that was not skipped
+        self._starts: list[int] = []  # start offsets of the open containers
+        self._quote = 0  # start offset of the current string
         self._state = "value"
-        self._open: list[str] = []  # of each open container what is being read: "key", "member" or "element"
+        self._open: list[str] = []  # "key", "member" or "element" for each open container
 
     def scan(self, data: bytes | bytearray, position: int, end: int | None = None) -> int | None:
-        """Go on at `position`: the offset behind the value, or None when `data` ends before it does, or `end` comes.
+        """Scan from `position` to `end`. Return the offset just past the value, or None if it is incomplete.
 
-        Raises JsonError at the first byte that cannot stand where it does.
+        Raises JsonError at the first invalid byte.
         """
         state = self._state
         end = len(data) if end is None else end
@@ -224,7 +224,7 @@ class Scanner:
         return None
 
     def finish(self) -> bool:
-        """True if the value is whole when nothing follows: true of a number alone."""
+        """Return True if EOF completes the value, which is only the case for a top-level number."""
         return self._state in _NUMBER_MAY_END and not self._open
 
     def _after_value(self) -> str:
@@ -237,13 +237,13 @@ class Scanner:
 
 
 def first_value(data: bytes) -> bytes | None:
-    """The first JSON value of `data` without the space around it; None when there is nothing but space."""
+    """Return the first JSON value without surrounding whitespace, or None if `data` is blank."""
     scanner = Scanner()
     return scanned_value(scanner, data, scanner.scan(data, 0))
 
 
 def scanned_value(scanner: Scanner, data: bytes, end: int | None) -> bytes | None:
-    """The same where a scanner has seen all of `data`, and found this end."""
+    """Like `first_value`, given the result `end` of scanning all of `data`."""
     if end is None:
         if not data.strip(SPACE):
             return None
@@ -254,12 +254,12 @@ def scanned_value(scanner: Scanner, data: bytes, end: int | None) -> bytes | Non
 
 
 def check(data: bytes) -> bytes:
-    """`data` without the space around it, held to be exactly one value."""
+    """Check that `data` is exactly one JSON value, and return it without surrounding whitespace."""
     scanner = Scanner()
     end = scanner.scan(data, 0)
     if end is None:
         if not scanner.finish():
-            scanner.scan(b" ", 0)  # Go tries a space at the end, and names that space where none can stand
+            scanner.scan(b" ", 0)  # Go appends a space at EOF, which can appear in the error
             raise JsonError("unexpected end of JSON input")
         end = len(data)
     rest = data[end:].lstrip(SPACE)

@@ -1,4 +1,4 @@
-"""The heads of responses, encoded once, with the CORS fields that etcd puts on every response."""
+"""Pre-encoded response headers, including the CORS headers that etcd adds to every response."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ GRPC_JSON: Final[HeaderList] = (*JSON, (b"Grpc-Metadata-Content-Type", b"applica
 
 
 class Cors:
-    """Origins whose pages may call: all of them, or those listed (`--cors`)."""
+    """The origins allowed by `--cors`."""
 
     def __init__(self, origins: Collection[str] = ("*",)) -> None:
         self._origins = frozenset(origin.encode() for origin in origins)
         self.allows_all = b"*" in self._origins
 
     def fields(self, request_headers: Headers) -> HeaderList:
-        """The CORS fields of an answer; none for an origin that is not listed."""
+        """Return the CORS headers for a response, or no headers if the origin is not allowed."""
         origin = b"*" if self.allows_all else request_headers.get(b"origin", b"")
         if origin not in self._origins:
             return ()
@@ -32,7 +32,7 @@ class Cors:
 
 
 class Head:
-    """The constant part of one kind of response: for the default of CORS it is the same bytes for every request."""
+    """The status and headers for one kind of response. They are encoded only once if all origins are allowed."""
 
     __slots__ = ("_cors", "_fields", "_for_all", "_status")
 
@@ -43,11 +43,11 @@ class Head:
         self._for_all = prepare_head(status, (*cors.fields({}), *fields)) if cors.allows_all else None
 
     def prepared(self, request_headers: Headers) -> bytes:
-        """The encoded head for `ServerConnection.respond_prepared`."""
+        """Return the encoded status line and headers for `ServerConnection.respond_prepared`."""
         if self._for_all is not None:
             return self._for_all
         return prepare_head(self._status, self.fields(request_headers))
 
     def fields(self, request_headers: Headers) -> HeaderList:
-        """All fields of the response."""
+        """Return the response headers, including those for CORS."""
         return (*self._cors.fields(request_headers), *self._fields)

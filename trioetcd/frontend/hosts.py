@@ -1,7 +1,7 @@
-"""Checks the Host field against `--host-whitelist`.
+"""Checks the Host header against `--host-whitelist`.
 
-This stops DNS rebinding (CVE-2018-5702): a foreign web page that calls the API through a host name which it points at
-this machine. Requests over TLS are not checked.
+This prevents DNS rebinding (CVE-2018-5702), in which a malicious web page calls the API by pointing its own host name
+at this machine. Requests over TLS are not checked.
 """
 
 from __future__ import annotations
@@ -25,47 +25,45 @@ To fix this, choose one of the following options:
 This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-2018-5702).
 
 """
-"""etcd's page: it names the flag, which is ours as well."""
+"""The same error page that etcd sends."""
 
 
 class Table(Protocol):
-    """Finds the handler of a request."""
+    """Routes requests to handlers."""
 
     def find(self, request: Request) -> Handler:
-        """The handler; there always is one. Raises BadRequest for an invalid target."""
+        """Return the request's handler, which may send an error. Raises BadRequest for an invalid target."""
         ...
 
     def find_inline_handler(self, request: Request) -> InlineHandler | None:
-        """The handler that can start the request inline, if there is one."""
+        """Return a handler that can start the request inline, if there is one."""
         ...
 
 
 class HostGuard:
-    """A table that serves requests for one of the `hosts`; others get status 421 (Misdirected Request)."""
+    """Wraps a routing table and rejects unlisted hosts with 421 Misdirected Request."""
 
     def __init__(self, table: Table, *, hosts: Collection[str]) -> None:
         self._table = table
         self._hosts = frozenset(hosts)
 
     def find(self, request: Request) -> Handler:
-        """The table's handler, or the refusal of the host."""
         host = _host_of(request)
         if host in self._hosts:
             return self._table.find(request)
         return Fixed(Cors(()), 421, TEXT, _UNRECOGNIZED.format(host=host).encode())
 
     def find_inline_handler(self, request: Request) -> InlineHandler | None:
-        """The table's inline handler, if the host is allowed."""
         return self._table.find_inline_handler(request) if _host_of(request) in self._hosts else None
 
 
 def guard_hosts(table: Table, hosts: Collection[str]) -> Table:
-    """The table itself when every host is answered."""
+    """Wrap the table in a `HostGuard`, unless all hosts are allowed."""
     return table if "*" in hosts else HostGuard(table, hosts=hosts)
 
 
 def _host_of(request: Request) -> str:
-    """The host of `host:port`, as Go's `net.SplitHostPort` has it; the whole where that would be an error."""
+    """Strip the port from the Host header like Go's `net.SplitHostPort`. If that fails, return the header unchanged."""
     authority = request.headers.get(b"host", b"").decode("latin-1")
     host, colon, _ = authority.rpartition(":")
     if host.startswith("[") and host.endswith("]"):

@@ -1,4 +1,4 @@
-"""Decodes large requests a few at a time: one of two megabytes may be a million objects."""
+"""Limits concurrent decoding of large requests, since 2 MB of input can produce a million objects."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _running: Final[trio.lowlevel.RunVar[trio.Semaphore]] = trio.lowlevel.RunVar("la
 
 
 async def decode_large(steps: Generator[Any, None, T]) -> T:
-    """Take the steps, with turns for others between them; further requests wait for their start."""
+    """Wait for a decoding slot, then run `steps`, yielding to the event loop between them."""
     try:
         running = _running.get()
     except LookupError:
@@ -27,7 +27,7 @@ async def decode_large(steps: Generator[Any, None, T]) -> T:
 
 
 async def decode_soon(steps: Generator[Any, None, T]) -> T:
-    """The same, but the first step is taken at once: most have no other."""
+    """Like `decode_large`, but run the first step immediately. Most requests need only one."""
     try:
         next(steps)
     except StopIteration as end:

@@ -1,8 +1,8 @@
-"""A limit on concurrent calls; further calls wait for their turn.
+"""Handler interfaces, and a limit on concurrent JSON gateway calls.
 
-`--max-concurrent-streams` limits the streams of one HTTP/2 connection, one call each. etcd's JSON gateway reaches its
-server over a single such connection, so in etcd the flag limits all calls of the gateway together. It does the same
-here. Pages beside the API (health, metrics) do not count.
+`--max-concurrent-streams` applies to one HTTP/2 connection. etcd's JSON gateway uses a single such connection, so the
+flag limits all gateway calls combined, and it does the same here. Other endpoints, such as health and metrics, are
+exempt.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from trioetcd.node.calls import CallContext
 
 
 class Handler(Protocol):
-    """Answers requests."""
+    """Handles HTTP requests in the connection's task."""
 
     @property
     def is_stream(self) -> bool:
-        """True if the answer is a stream that lasts until the client ends it."""
+        """True if the response streams until the client closes it."""
         ...
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Send the complete answer."""
+        """Send the complete response."""
         ...
 
 
 class InlineHandler(Protocol):
-    """Starts a request inline, without a task; the service sends the answer when it has the result."""
+    """Starts a request without a task. The service sends the response when the result is ready."""
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext, /
     ) -> PendingResponse | None:
-        """Start a call whose metadata is a token at most. None: nothing was started, use `Handler.handle`.
+        """Start a call that has no metadata other than a token. Return None if `Handler.handle` must be used.
 
-        The request itself has no body, as it is shared.
+        The request object is shared, so the body is passed separately.
         """
         ...
 
@@ -51,7 +51,7 @@ NEVER_INLINE: Final = _NeverInline()
 
 
 class LimitedHandler:
-    """A handler that waits for a free slot. The call's own deadline starts when it has one."""
+    """A handler that waits for a free slot. The call's timeout starts once it has a slot."""
 
     def __init__(self, handler: Handler, *, running: trio.Semaphore) -> None:
         self.is_stream = handler.is_stream
@@ -59,6 +59,6 @@ class LimitedHandler:
         self._running = running
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Answer once there is a free slot; requests get one in the order of their arrival."""
+        """Wait for a slot, in arrival order, then handle the request."""
         async with self._running:
             await self._handler.handle(connection, request, anonymous)

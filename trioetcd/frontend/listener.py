@@ -1,4 +1,4 @@
-"""The client listener: accepts, serves one task a connection, and stops in order."""
+"""Accepts client connections, runs one task for each, and shuts them down gracefully."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class ListenerStatus(NamedTuple):
     """Counts of the listener's connections."""
 
     connections: int
-    busy: int  # connections whose request is with its handler
+    busy: int  # connections with a request in progress
     stopping: bool
 
 
 class ClientListener:
-    """Serves clients on its listeners, at most `connections_max` at a time; more wait, most of them unaccepted."""
+    """Serves up to `connections_max` connections at a time. Further clients wait in the accept queue."""
 
     def __init__(
         self,
@@ -56,11 +56,11 @@ class ClientListener:
         reader: EpollReader | None = None,
         contains_defects: bool = False,
     ) -> None:
-        """`secure_routes` are for connections over TLS; None means the same.
+        """`secure_routes` applies to TLS connections and defaults to `routes`.
 
-        `reader` waits for other connections too, and is run by its owner; without one the listener has its own.
+        If `reader` is given, the caller must run it; otherwise the listener creates its own.
 
-        With `contains_defects` an unexpected exception in serving a connection is logged, and ends that alone.
+        With `contains_defects`, an unexpected exception is logged and closes only the affected connection.
         """
         self._listeners = listeners
         self._routes = routes
@@ -83,7 +83,6 @@ class ClientListener:
         self._grace = trio.CancelScope()
 
     def status(self) -> ListenerStatus:
-        """Counts of connections."""
         return ListenerStatus(
             connections=len(self._sessions),
             busy=sum(session.is_busy for session in self._sessions),
@@ -91,7 +90,7 @@ class ClientListener:
         )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until `stop` is called and the connections have ended; a cancellation ends them at once."""
+        """Serve until `stop` is called and all connections have closed. Cancellation closes them immediately."""
         with closing(self._own_reader) if self._own_reader is not None else nullcontext():
             await self._run(task_status)
 
@@ -113,7 +112,7 @@ class ClientListener:
             background.cancel_scope.cancel()
 
     def stop(self, *, grace_seconds: float) -> None:
-        """Accept no more, end idle connections and streams now, and requests that wait after `grace_seconds`."""
+        """Stop accepting, close idle connections and streams, and cancel other requests after `grace_seconds`."""
         self._accepting.cancel()
         for session in self._sessions:
             pace(partial(self._finish, session))
@@ -126,7 +125,7 @@ class ClientListener:
             pace(connection.cancel)
 
     def _finish(self, session: Session) -> None:
-        if session in self._sessions:  # else it has ended meanwhile
+        if session in self._sessions:  # it may have closed already
             session.finish()
 
     async def _accept(self, listener: trio.abc.Listener[trio.abc.Stream], connections: trio.Nursery) -> None:
@@ -156,7 +155,7 @@ class ClientListener:
 
     async def _serve(self, stream: trio.abc.Stream, tls: TlsListener | None) -> None:
         scope = trio.CancelScope()
-        if self._grace.cancel_called:  # it was taken in the last turn
+        if self._grace.cancel_called:  # accepted just before shutdown
             scope.cancel()
         self._connections.add(scope)
         try:
@@ -186,7 +185,7 @@ class ClientListener:
             await trio.aclose_forcefully(stream)
 
     def _make_session(self, stream: trio.abc.Stream) -> Session:
-        """The session of the protocol agreed on in TLS; without one, the first bytes decide."""
+        """Create a session for the protocol negotiated by ALPN, or detect the protocol from the first bytes."""
         remote = stream.peer_name if isinstance(stream, LeanSocketStream) else ""
         protocol = user = None
         routes = self._routes

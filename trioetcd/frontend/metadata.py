@@ -1,4 +1,4 @@
-"""The call's metadata, from the header fields of a request: token, deadline, and whether it requires a leader."""
+"""Extracts call metadata from HTTP headers: the token, timeout and leader requirement."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ _UNIT_NANOSECONDS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m":
 _INT64_MAX: Final = (1 << 63) - 1
 _UINT64_MAX: Final = (1 << 64) - 1
 _TIMEOUT: Final = re.compile(rb"([+-]?[0-9]+)([HMSmun])")
-_TIMEOUT_BYTES_MAX: Final = 64  # zeros in front are allowed, but Python reads no number of thousands of digits
+_TIMEOUT_BYTES_MAX: Final = 64  # allows leading zeros while staying below Python's integer digit limit
 
 
 def inline_metadata(headers: Headers) -> CallContext | None:
-    """The metadata of a call that may start inline, which is a token at most; None if the fields say more."""
-    if b"-bin" in b" ".join(headers):  # metadata that has to be checked
+    """Return the context for an inline call, or None if the headers contain metadata other than a token."""
+    if b"-bin" in b" ".join(headers):  # binary metadata needs validation
         return None
     try:
         has_deadline = checked_timeout(headers) is not None
@@ -31,7 +31,7 @@ def inline_metadata(headers: Headers) -> CallContext | None:
 
 
 def call_context(headers: Headers, anonymous: CallContext) -> CallContext:
-    """The context of a call; `anonymous`, the connection's own, when the fields add nothing to it."""
+    """Return the call's context, or the connection's `anonymous` context if the headers add nothing."""
     token = headers.get(b"grpc-metadata-token")
     if token is None:
         token = headers.get(b"authorization")
@@ -53,15 +53,18 @@ def with_trace(context: CallContext, traceparent: bytes | None) -> CallContext:
 
 
 def checked_timeout(headers: Headers) -> float | None:
-    """The time a call may take, in seconds. Raises ApiError for invalid fields, as the gateway does before the body."""
+    """Validate the metadata headers and return the timeout in seconds.
+
+    Raises ApiError. Like etcd's gateway, callers check this before reading the body.
+    """
     timeout = _timeout_seconds(headers)
-    if b"-bin" in b" ".join(headers):  # a cheap look: hardly anybody sends such a field
+    if b"-bin" in b" ".join(headers):  # a cheap test for rarely used headers
         _check_binaries(headers)
     return timeout
 
 
 def _check_binaries(headers: Headers) -> None:
-    """Metadata whose name ends in `-Bin` is base64, with padding or without."""
+    """Check that metadata ending in `-Bin` is valid base64, with or without padding."""
     for name, value in headers.items():
         if name.startswith(b"grpc-metadata-") and name.endswith(b"-bin"):
             try:
@@ -72,13 +75,13 @@ def _check_binaries(headers: Headers) -> None:
 
 
 def _timeout_seconds(headers: Headers) -> float | None:
-    """The `Grpc-Timeout` of a call (`5S`, `200m`, `1n`); zero is none."""
+    """Parse `Grpc-Timeout`, such as `5S` or `200m`. Zero means no timeout."""
     field = headers.get(b"grpc-timeout")
     if not field:
         return None
-    field = field.partition(b", ")[0]  # of several the first
+    field = field.partition(b", ")[0]  # the first value wins
     found = _TIMEOUT.fullmatch(field) if len(field) <= _TIMEOUT_BYTES_MAX else None
     if found is None or abs(amount := int(found[1])) > _INT64_MAX:
         raise ApiError(Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {field.decode(errors='surrogateescape')}")
-    nanoseconds = amount * _UNIT_NANOSECONDS[found[2].decode()] & _UINT64_MAX  # a Duration of Go, which may overflow
+    nanoseconds = amount * _UNIT_NANOSECONDS[found[2].decode()] & _UINT64_MAX  # overflows like Go's time.Duration
     return (nanoseconds if nanoseconds <= _INT64_MAX else nanoseconds - _UINT64_MAX - 1) * 1e-9 or None

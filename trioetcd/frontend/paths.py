@@ -1,4 +1,4 @@
-"""Paths as Go's ServeMux sees them: percent-decoded, and sent elsewhere when they are not clean."""
+"""Decodes, normalizes and redirects paths as Go's ServeMux does."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ _ESCAPED_IN_HTML: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;",
 
 
 class BadPathError(ValueError):
-    """A path whose percent-encoding is broken."""
+    """A path has invalid percent-encoding."""
 
 
 def decode_path(path: str) -> str:
-    """The path that is routed: `/v3/kv%2Frange` is `/v3/kv/range`."""
+    """Percent-decode a path for routing, so that `/v3/kv%2Frange` matches `/v3/kv/range`."""
     if "%" not in path:
         return path if path.isascii() else path.encode("latin-1").decode("utf-8", "surrogateescape")
     if _BAD_ESCAPE.search(path):
@@ -26,7 +26,7 @@ def decode_path(path: str) -> str:
 
 
 def clean_path(path: str) -> str:
-    """The path without `//`, `.` and `..`; one that differs from it is answered with a redirect."""
+    """Resolve `//`, `.` and `..` in a path. The router redirects requests to the result if it differs."""
     if not path:
         return "/"
     cleaned = posixpath.normpath("/" + path.lstrip("/"))
@@ -34,11 +34,11 @@ def clean_path(path: str) -> str:
 
 
 def location(path: str, query: str) -> str:
-    """A Location field's value."""
+    """Build the value of a Location header."""
     encoded = quote(path.encode("utf-8", "surrogateescape"), safe=_UNESCAPED_IN_PATH)
     return f"{encoded}?{query}" if query else encoded
 
 
 def redirect_body(target: str) -> bytes:
-    """The HTML body that Go sends with a redirect."""
+    """Return the HTML body that Go sends with a redirect."""
     return f'<a href="{target.translate(_ESCAPED_IN_HTML)}">Moved Permanently</a>.\n\n'.encode()

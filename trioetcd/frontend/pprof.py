@@ -1,6 +1,6 @@
-"""`/debug/pprof/`, as `--enable-pprof` serves it in etcd: a CPU profile for `go tool pprof`.
+"""Serves CPU profiles for `go tool pprof` at `/debug/pprof/` (`--enable-pprof`).
 
-The format is profile.proto of pprof, gzipped. Strings, functions and locations are tables that samples point into.
+The format is pprof's gzipped profile.proto. Samples refer to strings, functions and locations by table index.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _PERIOD_NANOSECONDS: Final = int(PERIOD_SECONDS * 1e9)
 
 
 def pprof_rows(*, sample: SampleStacks, command_line: Iterable[str], cors: Cors) -> Mapping[str, Route]:
-    """The rows of the table of routes."""
+    """Return the routes under `/debug/pprof/`."""
     words = "\0".join(command_line).encode("utf-8", "surrogateescape")
     get = frozenset({"GET"})
     return {
@@ -47,7 +47,7 @@ def pprof_rows(*, sample: SampleStacks, command_line: Iterable[str], cors: Cors)
 
 
 class ProfilePage:
-    """Samples for as long as the request says, and answers with the profile."""
+    """Samples stacks for the requested duration and responds with the profile."""
 
     is_stream = False
 
@@ -58,7 +58,6 @@ class ProfilePage:
         self._busy = Head(cors, 500, TEXT)
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Sample and answer."""
         text = parse_qs(request.query).get("seconds", [str(SECONDS_DEFAULT)])[0]
         seconds = int(text) if text.isascii() and text.isdigit() and len(text) < len(str(SECONDS_MAX)) + 1 else 0
         if not 0 < seconds <= SECONDS_MAX:
@@ -76,7 +75,7 @@ class ProfilePage:
 
 @message("perftools.profiles.ValueType")
 class ValueType:
-    """The meaning of a value and its unit."""
+    """The type and unit of a sample value, as string table indexes."""
 
     type: int = int64(1)
     unit: int = int64(2)
@@ -84,7 +83,7 @@ class ValueType:
 
 @message("perftools.profiles.Sample")
 class Sample:
-    """A stack, the innermost place first, with its number of samples and their time."""
+    """A stack trace, innermost frame first, with its sample count and CPU time."""
 
     location_id: list[int] = int64(1, repeated=True)
     value: list[int] = int64(2, repeated=True)
@@ -92,24 +91,18 @@ class Sample:
 
 @message("perftools.profiles.Line")
 class Line:
-    """A line of a function."""
-
     function_id: int = int64(1)
     line: int = int64(2)
 
 
 @message("perftools.profiles.Location")
 class Location:
-    """A place in the code."""
-
     id: int = int64(1)
     line: list[Line] = nested(4, lambda: Line, repeated=True)
 
 
 @message("perftools.profiles.Function")
 class Function:
-    """A function and where it begins."""
-
     id: int = int64(1)
     name: int = int64(2)
     system_name: int = int64(3)
@@ -119,8 +112,6 @@ class Function:
 
 @message("perftools.profiles.Profile")
 class Profile:
-    """All of it."""
-
     sample_type: list[ValueType] = nested(1, lambda: ValueType, repeated=True)
     sample: list[Sample] = nested(2, lambda: Sample, repeated=True)
     location: list[Location] = nested(4, lambda: Location, repeated=True)
@@ -132,7 +123,7 @@ class Profile:
 
 
 def encode_profile(stacks: Mapping[tuple[CodeLocation, ...], int], *, seconds: int) -> bytes:
-    """The profile of these samples."""
+    """Encode stack sample counts as a gzipped pprof profile."""
     strings, functions, locations = _Table(""), _Table[tuple[str, str, int]](), _Table[CodeLocation]()
     samples = ValueType(strings.index("samples"), strings.index("count"))
     time = ValueType(strings.index("cpu"), strings.index("nanoseconds"))
@@ -156,7 +147,7 @@ def encode_profile(stacks: Mapping[tuple[CodeLocation, ...], int], *, seconds: i
 
 
 class _Table(Generic[Row]):
-    """Rows by the order in which they were first asked for."""
+    """Assigns indexes to distinct values in order of first use."""
 
     def __init__(self, *rows: Row) -> None:
         self._indexes = {row: index for index, row in enumerate(rows)}

@@ -1,4 +1,4 @@
-"""The table of every path that is served, and etcd's answers for all other paths."""
+"""The HTTP routing table, with etcd's responses for unknown paths."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ _HTML: Final[HeaderList] = ((b"Content-Type", b"text/html; charset=utf-8"),)
 
 
 class Route(NamedTuple):
-    """One row. Empty `methods` allow any method; `allow` is the Allow field in the refusal of other methods."""
+    """A routing table entry. Empty `methods` allows any method. `allow` is the Allow header of a 405 response."""
 
     handler: Handler
     methods: frozenset[str]
     allow: bytes = b""
-    websocket: Handler | None = None  # of a GET that asks for that protocol
-    waiting: Handler | None = None  # of a GET that waits for a change (`?wait=true`)
+    websocket: Handler | None = None  # handles WebSocket handshakes
+    waiting: Handler | None = None  # handles long polls (`?wait=true`)
 
 
 _POST: Final = frozenset({"POST"})
@@ -40,7 +40,7 @@ _ANY: Final[frozenset[str]] = frozenset()
 
 
 class Fixed:
-    """A handler that always answers the same."""
+    """A handler that always sends the same response."""
 
     is_stream = False
 
@@ -49,15 +49,14 @@ class Fixed:
         self._body = body
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Answer."""
         await connection.respond_prepared(self._head.prepared(request.headers), self._body)
 
 
 class Routes:
-    """The table, and the rules for what is not in it. Without the gateway there are pages alone, and no CORS.
+    """Routes requests by path. Without the gateway, CORS preflight requests are not handled.
 
-    A path that ends with a slash serves all that is below it, as in Go's ServeMux: the longest one that fits counts,
-    and a request without the slash is sent there.
+    As in Go's ServeMux, a path with a trailing slash matches its entire subtree. The longest match wins, and a request
+    that omits the slash is redirected.
     """
 
     def __init__(self, rows: Mapping[str, Route], *, cors: Cors, has_gateway: bool = True) -> None:
@@ -83,7 +82,7 @@ class Routes:
         return tuple(self._rows)
 
     def find(self, request: Request) -> Handler:
-        """The handler of a request; there always is one. Raises BadRequest for an invalid target."""
+        """Return the request's handler, which may send an error. Raises BadRequest for an invalid target."""
         if request.method == "POST":
             handler = self._posts.get(request.target)
             if handler is not None:
@@ -101,7 +100,7 @@ class Routes:
         return self._find_decoded(request, path)
 
     def find_inline_handler(self, request: Request) -> InlineHandler | None:
-        """The inline handler of a request: there is one for the most called RPCs, under their usual paths."""
+        """Return the inline handler, if any. Only common RPCs on their canonical paths have one."""
         return self._inline_handlers.get(request.target) if request.method == "POST" else None
 
     def _find_decoded(self, request: Request, path: str) -> Handler:
@@ -111,7 +110,7 @@ class Routes:
         if cleaned != path:
             return self._redirect(request, cleaned)
         in_gateway = path.startswith("/v3/")
-        row = self._rows.get(path.removesuffix(":") if in_gateway else path)  # the gateway drops a verb that is empty
+        row = self._rows.get(path.removesuffix(":") if in_gateway else path)  # grpc-gateway ignores an empty verb
         if request.upgrade and in_gateway:
             return self._no_websocket if row is None or row.websocket is None else row.websocket
         if row is None and self._subtrees:
@@ -142,9 +141,9 @@ def build_routes(
     has_gateway: bool = True,
     more: Mapping[str, Route] | None = None,
 ) -> Routes:
-    """The table of one member: its RPCs, of which at most `concurrent_streams` run at once, its pages, and `more`.
+    """Build a member's routing table from its RPCs, its status endpoints and `more`.
 
-    Without the gateway there are the pages alone.
+    At most `concurrent_streams` RPCs run at a time. RPCs are omitted if `has_gateway` is false.
     """
     cors = cors or Cors()
     rows = {path: Route(page, _GET, b"GET") for path, page in get_pages(member, cors).items()}
@@ -163,7 +162,7 @@ def build_routes(
 
 
 def build_metrics_routes(*, member: FrontendMember) -> Routes:
-    """The table for `--listen-metrics-urls`: metrics and health."""
+    """Build the routing table for `--listen-metrics-urls`, which serves only metrics and health."""
     cors = Cors(())
     pages = get_pages(member, cors).items()
     rows = {

@@ -1,10 +1,10 @@
-"""The calls behind streaming RPCs, independent of the wire format: requests in, answers out.
+"""Adapts streaming service methods to one transport-independent interface.
 
-There are three shapes of RPC:
+There are three kinds of streaming RPC:
 
-Watch              `watch.open(context)` gives a session; requests go to it, answers are its `WatchMessage`s
-LeaseKeepAlive     every request has one answer; the end of the requests ends the stream
-Snapshot, Observe  one request; an async iterator of answers
+    Watch              a session that accepts requests and produces `WatchMessage`s
+    LeaseKeepAlive     one response per request, until the client stops sending
+    Snapshot, Observe  one request and an async iterator of responses
 """
 
 from __future__ import annotations
@@ -22,28 +22,26 @@ from trioetcd.node.calls import CallContext
 from trioetcd.node.service.watch import WatchMessage, WatchSession
 
 _REQUESTS_AHEAD_MAX: Final = 16
-"""Requests of a keep-alive stream that may wait for their answers; at this number, reading pauses."""
+"""Reading pauses when a keep-alive stream has this many pending requests."""
 
 
 class StreamingCall(Protocol):
-    """One stream, from its opening to its end."""
+    """The service side of an open stream."""
 
     def allow_inline(self, send_nowait: Callable[[Any], bool]) -> None:
-        """Answers may be given to `send_nowait` while a task waits in `next_answer`, which saves waking it.
+        """Allow the call to send responses directly instead of waking the task blocked in `next_answer`.
 
-        It returns False for what it cannot send now: `next_answer` returns that.
+        If `send_nowait` returns False, the response must be delivered through `next_answer`.
         """
 
-    async def handle(self, request: Any) -> None:
-        """Take a request."""
-        ...
+    async def handle(self, request: Any) -> None: ...
 
     def finish_requests(self) -> None:
-        """No more requests come."""
+        """Signal that the client has finished sending."""
         ...
 
     async def next_answer(self) -> object | None:
-        """Wait for the next answer, which the wire encodes; None at the end. Raises ApiError."""
+        """Wait for the next response, or return None after the last. Raises ApiError."""
         ...
 
 
@@ -61,7 +59,7 @@ _ManyAnswersMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
 def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
-    """Find the function that opens calls of a streaming RPC; None when no service serves it."""
+    """Return the function that opens calls to a streaming RPC, or None if the RPC is not implemented."""
     method: Any = services.method(rpc)
     if method is None:
         return None
@@ -74,9 +72,9 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
 
 
 def _following_opener(open_call: OpenCall, following: _Following) -> OpenCall:
-    """Open calls that end when they require a leader and there has been none for too long (etcd's stream interceptor).
+    """Wrap `open_call` so that require-leader calls fail after a prolonged leader loss, as in etcd.
 
-    A watch does that itself, because it first delivers the events that it already has.
+    Watches handle this themselves, because they first deliver their buffered events.
     """
 
     @asynccontextmanager
@@ -102,7 +100,7 @@ class _FollowingCall:
         self._is_leaderless = False
 
     def end_leaderless(self) -> None:
-        """End the call: it requires a leader, and there is none."""
+        """Fail the call with a "no leader" error."""
         self._is_leaderless = True
         self._waiting.cancel()
 
@@ -114,7 +112,7 @@ class _FollowingCall:
 
 
 def is_answered_singly(rpc: Rpc) -> bool:
-    """True if each request of a streaming RPC has one answer, so that `UnaryRpc` can serve a stream of one request."""
+    """Return True if the RPC sends one response per request, so `UnaryRpc` can serve a single-request stream."""
     return rpc.name == "LeaseKeepAlive"
 
 
@@ -140,14 +138,14 @@ class _WatchCall:
         self._session.send_nowait = send
 
     async def handle(self, request: Any) -> None:
-        # The queue of answers has no bound of its own: reading stops for a client that sends and does not read.
+        # The response queue is unbounded, so stop reading from a client that does not consume its responses.
         while not self._session.takes_more:
             self._received = trio.Event()
             await self._received.wait()
         self._session.handle(request)
 
     def finish_requests(self) -> None:
-        """The end of the requests does not end a watch."""
+        """Do nothing, because a watch continues after the client stops sending."""
 
     async def next_answer(self) -> object | None:
         message = await self._session.receive()
@@ -164,7 +162,7 @@ def _answer_opener(method: AnswerMethod) -> OpenCall:
 
 
 class _TaskCall:
-    """A call whose answers are made by the task that waits for them."""
+    """A call whose responses are produced in `next_answer` and never sent inline."""
 
     def allow_inline(self, _: Callable[[Any], bool]) -> None:
         return
@@ -210,12 +208,12 @@ class _ManyAnswersCall(_TaskCall):
         self._answers: AsyncGenerator[object, None] | None = None
 
     async def handle(self, request: Any) -> None:
-        if self._answers is None:  # whatever follows the one request is ignored, as by the gateway
+        if self._answers is None:  # extra requests are ignored, as in etcd's gateway
             self._answers = self._method(request, self._context)
             self._asked.set()
 
     def finish_requests(self) -> None:
-        """The request has come before its end."""
+        """Do nothing, because the only request has already been handled."""
 
     async def next_answer(self) -> object | None:
         await self._asked.wait()

@@ -1,4 +1,4 @@
-"""Unary RPCs over HTTP/JSON, as etcd's gateway answers them: decode, call one service method, encode."""
+"""Unary RPCs over HTTP/JSON, compatible with etcd's gateway."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ UNFIT_BODY_BYTES_MAX: Final = 32 << 20
 
 
 class ErrorHeads:
-    """The heads of error responses, one a status."""
+    """Pre-encoded error response headers, by HTTP status."""
 
     def __init__(self, cors: Cors) -> None:
         self.heads = {status: Head(cors, status, JSON) for status in set(HTTP_STATUS.values())}
 
     @property
     def ok(self) -> Head:
-        """The head of an answer that no service made: a stream that ended before its first line."""
+        """The headers for a stream that finished without sending a message."""
         return self.heads[HTTPStatus.OK.value]
 
     def of(self, error: ApiError) -> Head:
-        """The head of the response that tells an error."""
+        """Return the response headers for `error`."""
         return self.heads[HTTP_STATUS[error.code]]
 
 
@@ -68,12 +68,12 @@ class UnaryHandler:
         self._inline_class = _ObservedInlineCall if self.rpc.is_observed else _HttpInlineCall
         self._max_request_bytes = max_request_bytes
         self._message_bytes_max = message_bytes_max(max_request_bytes)
-        # JSON holds bytes as base64, a third longer. A body that is too large is still read up to this limit, so that
-        # the refusal names the size of the message, as etcd's does, and the connection can stay open.
+        # Base64 makes JSON a third larger than protobuf. Oversized bodies are still read up to this limit, so that the
+        # error reports the message size, as etcd's does, and the connection can stay open.
         self._body_bytes_max = max(4 * self._message_bytes_max, UNFIT_BODY_BYTES_MAX)
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Answer one request. Raises what `ServerConnection` raises when the client is gone."""
+        """Serve one request. Disconnect errors from `ServerConnection` propagate."""
         headers = request.headers
         if request.started_call is not None:
             await self._go_on(connection, request)
@@ -99,7 +99,7 @@ class UnaryHandler:
             await self._answer(connection, request, response)
 
     async def _go_on(self, connection: ServerConnection, request: Request) -> None:
-        """Answer a call that started inline and takes more than one turn of the event loop."""
+        """Finish a long-running call that started inline."""
         try:
             response = await self.rpc.go_on(request.started_call)
         except ApiError as error:
@@ -117,7 +117,7 @@ class UnaryHandler:
         await connection.respond_prepared(head, data)
 
     async def _answer_in_slices(self, connection: ServerConnection, head: bytes, response: object) -> None:
-        """Send a large response while it is encoded: only one slice is in memory at a time."""
+        """Stream a large response while encoding it, keeping only one chunk in memory."""
         await connection.start_stream_prepared(head)
         pieces = json_slices(response)
         try:
@@ -130,17 +130,17 @@ class UnaryHandler:
 
     @property
     def is_inline(self) -> bool:
-        """True if `begin` may answer."""
+        """True if the RPC can be served by `begin`."""
         return self.rpc.steps is not None
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
     ) -> InlineCall | None:
-        """Start a call inline. None: nothing was started, use `handle`."""
+        """Start a call inline. Return None if `handle` must be used instead."""
         if len(body) > self._message_bytes_max:
             return None
         try:
-            decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # most are short, and spared a call
+            decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # saves a call for short bodies
             message: object = decode_soon(self.request_class, body)
         except JsonError:
             return None
@@ -153,7 +153,7 @@ class UnaryHandler:
         return call
 
     async def call_and_discard(self, body: bytes, context: CallContext) -> None:
-        """Make a call whose client is gone, and drop the result."""
+        """Run a call for a client that has disconnected, and discard the result."""
         try:
             message = await self._decode(body)
             self._calls.received_bytes += len(body)
@@ -162,7 +162,7 @@ class UnaryHandler:
             return
 
     async def _decode(self, body: bytes) -> object:
-        """The message, in steps if it takes long. Raises JsonError, and ApiError for one that is too large."""
+        """Decode the request, incrementally if it is large. Raises JsonError, or ApiError if it exceeds the limit."""
         size_max = self._message_bytes_max
         message: object = decode_at_once(self.request_class, body)
         if message is None:
@@ -179,7 +179,7 @@ class UnaryHandler:
 
 
 class _HttpInlineCall(InlineCall):
-    """An inline call over HTTP/1.1; the connection's task takes part only if it needs more than one turn."""
+    """An inline call over HTTP/1.1. The connection's task only takes over for long-running calls."""
 
     __slots__ = ("_connection", "_handler", "_headers")
 
@@ -191,13 +191,12 @@ class _HttpInlineCall(InlineCall):
         message: object,
         context: CallContext,
     ) -> None:
-        InlineCall.__init__(self, handler.rpc, message, context)  # `super` costs more
+        InlineCall.__init__(self, handler.rpc, message, context)  # faster than `super()`
         self._handler = handler
         self._connection = connection
         self._headers = headers
 
     def answer(self, response: object) -> None:
-        """Send the response."""
         handler = self._handler
         data = encode(response)
         handler.rpc.calls.sent_bytes += len(data)
@@ -211,7 +210,6 @@ class _HttpInlineCall(InlineCall):
         self._connection.abort_inline(error)
 
     def refuse(self, error: ApiError) -> None:
-        """Send the error."""
         head = self._handler.errors.of(error).prepared(self._headers)
         self._connection.answer_inline(head, encode_unary_error(error))
 
@@ -220,5 +218,4 @@ class _ObservedInlineCall(ObservedCall, _HttpInlineCall):
     """An inline call that a monitor observes."""
 
     def find_traceparent(self) -> bytes | None:
-        """The header field."""
         return self._headers.get(TRACEPARENT)

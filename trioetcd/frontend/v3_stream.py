@@ -1,11 +1,11 @@
-"""Streaming RPCs in JSON: each answer is one line in one message, over HTTP/1.1 and over WebSocket.
+"""Streaming RPCs as newline-delimited JSON, over HTTP/1.1 and WebSocket.
 
-etcd's gateway (grpc-gateway 1.16) sends status and header fields together with the first line. So an error before the
-first line has an HTTP status of its own, and a later error is the last line. An invalid first request is answered like
-a unary error; an invalid later one only ends the requests.
+etcd's gateway (grpc-gateway 1.16) sends the status and headers with the first line. An error before that line sets the
+HTTP status; a later error is sent as the last line. An invalid first request gets a unary error response, whereas an
+invalid later request only terminates the request stream.
 
-The gateway's clients keep a lease alive with a stream of one request, which arrives complete. That needs no second task
-and no channel, so it is served like a unary call, mostly inline, and answered as a stream.
+Gateway clients renew a lease with a stream that contains a single request. That needs no extra task or channel, so it
+runs like a unary call, usually inline, and only the response is formatted as a stream.
 """
 
 from __future__ import annotations
@@ -41,35 +41,35 @@ from trioetcd.node.calls import CallContext
 
 
 class LineWire(Protocol):
-    """Sends lines of JSON to a client. All methods raise HttpError or BrokenResourceError when it is gone."""
+    """A transport for JSON lines. Methods raise HttpError or BrokenResourceError after a disconnect."""
 
     async def read(self) -> bytes:
-        """The next bytes of the requests; empty at their end."""
+        """Return more request data, or empty bytes at EOF."""
         ...
 
     async def wait_departure(self) -> None:
-        """Return when the client is gone."""
+        """Wait for the client to disconnect."""
         ...
 
     async def send_line(self, line: bytes) -> None:
-        """Send one answer as one message."""
+        """Send one response as a single chunk or frame."""
         ...
 
     async def refuse(self, error: ApiError) -> None:
-        """End the stream before its first answer: its first request is invalid, or its deadline has passed."""
+        """Fail the stream before its first response, because of an invalid request or an expired deadline."""
         ...
 
     async def fail(self, error: ApiError) -> None:
-        """End the stream with an error."""
+        """Close the stream with an error."""
         ...
 
     async def finish(self) -> None:
-        """End the stream in order."""
+        """Close the stream successfully."""
         ...
 
 
 class HttpLines:
-    """The chunks of one HTTP response."""
+    """A `LineWire` over a chunked HTTP response."""
 
     def __init__(self, connection: ServerConnection, request: Request, *, head: Head, errors: ErrorHeads) -> None:
         self._connection = connection
@@ -81,18 +81,18 @@ class HttpLines:
         self.wait_departure = connection.wait_departure
 
     async def send_line(self, line: bytes) -> None:
-        """Send a line as one chunk; the first takes the head along."""
+        """Send a line as one chunk, preceded by the headers if it is the first."""
         if not self._started:
             await self._start(self._head)
         await self._connection.send_chunk(line)
 
     async def refuse(self, error: ApiError) -> None:
-        """Answer as if the call were unary."""
+        """Send the error in the unary format."""
         head = self._errors.of(error).prepared(self._headers)
         await self._connection.respond_prepared(head, encode_unary_error(error))
 
     async def fail(self, error: ApiError) -> None:
-        """Send the error, with its status when nothing was sent before."""
+        """Send the error as the last line. It also sets the HTTP status if nothing has been sent yet."""
         if not self._started:
             await self._start(self._errors.of(error))
         await self._connection.send_chunk(encode_stream_error(error))
@@ -110,28 +110,28 @@ class HttpLines:
 
 
 class JsonWire:
-    """A `Wire` of JSON over lines."""
+    """A `Wire` that exchanges JSON messages over a `LineWire`."""
 
     def __init__(self, lines: LineWire, *, rpc: Rpc, calls: RpcCalls, value_bytes_max: int) -> None:
         self._lines = lines
         self._rpc = rpc
         self._calls = calls
         self._decoder: StreamDecoder[Any] = StreamDecoder(rpc.request, value_size_max=value_bytes_max)
-        self._requests: deque[Any] = deque()  # decoded, not handed out
+        self._requests: deque[Any] = deque()  # decoded but not yet consumed
         self._has_request = False  # at least one was decoded
         self._requests_ended = False
         self._is_sending = False
         self.wait_departure = lines.wait_departure
 
     async def next_request(self) -> Any | None:
-        """The next request. Raises ApiError if the first is invalid; an invalid later one ends the requests."""
+        """Return the next request. An invalid first request raises ApiError; a later one is treated as EOF."""
         while not self._requests and not self._requests_ended:
             try:
                 await self._read()
             except JsonError as error:
                 self._requests_ended = True
                 if not self._has_request:
-                    # The gateway gives its decoder's code only where there is one request (its generated handlers).
+                    # grpc-gateway reports INVALID_ARGUMENT only for RPCs that take a single request.
                     code = Code.UNKNOWN if self._rpc.client_streaming else Code.INVALID_ARGUMENT
                     raise ApiError(code, str(error)) from error
         if not self._requests:
@@ -146,21 +146,20 @@ class JsonWire:
             raise JsonError(str(error)) from error
         self._calls.received_bytes += len(data)
         requests = await decode_soon(self._decoder.feed_in_steps(data)) if data else self._decoder.finish()
-        if self._decoder.error is not None:  # in the same piece, after what is handed out
+        if self._decoder.error is not None:  # invalid data followed these requests
             self._requests_ended = True
         if not data:
             self._requests_ended = True
             if not requests and not self._has_request and not self._rpc.client_streaming:
-                requests = [self._rpc.request()]  # no body is an empty message
+                requests = [self._rpc.request()]  # an empty body means an empty message
         self._has_request = self._has_request or bool(requests)
         self._requests += requests
 
     def send_nowait(self, _: object) -> bool:
-        """Leave it to the task that waits for answers."""
+        """Return False, because JSON responses are always sent by the writer task."""
         return False
 
     async def send(self, answer: object) -> None:
-        """Send an answer as one line."""
         if is_large(answer):
             await prepare_json_line(answer)
         line = json_line(answer)
@@ -171,17 +170,14 @@ class JsonWire:
         self._is_sending = False
 
     async def refuse(self, error: ApiError) -> None:
-        """End the stream as the gateway ends it before its first line."""
         self._check_whole()
         await self._lines.refuse(error)
 
     async def fail(self, error: ApiError) -> None:
-        """End the stream with an error."""
         self._check_whole()
         await self._lines.fail(error)
 
     async def finish(self) -> None:
-        """End the stream in order."""
         self._check_whole()
         await self._lines.finish()
 
@@ -214,7 +210,7 @@ class StreamHandler:
         self._value_bytes_max = 2 * message_bytes_max(max_request_bytes)
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Serve the stream to its end. Raises ClientGone if the client disconnects."""
+        """Serve the stream to completion. Raises ClientGone if the client disconnects."""
         context = with_trace(call_context(request.headers, anonymous), request.headers.get(TRACEPARENT))
         lines = HttpLines(connection, request, head=self._head, errors=self._errors)
         try:
@@ -230,14 +226,14 @@ class StreamHandler:
 
     @property
     def is_inline(self) -> bool:
-        """True if `begin` may answer."""
+        """True if the RPC can be served by `begin`."""
         rpc = self._unary_rpc
         return rpc is not None and rpc.steps is not None and not rpc.is_observed
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
     ) -> InlineCall | None:
-        """Start a call inline. None: nothing was started, use `handle`."""
+        """Start a call inline. Return None if `handle` must be used instead."""
         assert self._unary_rpc is not None, "only an inline handler is asked"
         message = self._decode_only(body)
         if message is None:
@@ -253,14 +249,14 @@ class StreamHandler:
         self._calls.stream_messages_received += 1
 
     def _only_request(self, request: Request) -> object | None:
-        """The one request of a stream; None when there may be more, or when it asks for a deadline or a leader."""
+        """Return the stream's only request, or None if more may follow or a timeout or leader is required."""
         headers = request.headers
         if request.body is None or b"grpc-timeout" in headers or b"grpc-metadata-hasleader" in headers:
             return None
         return self._decode_only(request.body)
 
     def _decode_only(self, body: bytes) -> object | None:
-        """The message that is all of `body`; a long one is left to the stream, which decodes it in steps."""
+        """Decode `body` if it is exactly one short message, and return None otherwise."""
         return decode_single(self._rpc.request, body) if len(body) <= LONG_BYTES else None
 
     async def _answer_only(
@@ -280,24 +276,24 @@ class StreamHandler:
         await connection.respond_as_stream(head.prepared(request.headers), line)
 
     def encode_answer(self, response: object) -> tuple[Head, bytes]:
-        """Head and line of the only answer of a stream."""
+        """Return the headers and body of a stream with a single response."""
         line = encode_stream_result(encode(response))
         self._calls.sent_bytes += len(line)
         self._calls.stream_messages_sent += 1
         return self._head, line
 
     def encode_error(self, error: ApiError) -> tuple[Head, bytes]:
-        """The same of an error in its place."""
+        """Return the headers and body of a stream that contains only an error."""
         return self._errors.of(error), encode_stream_error(error)
 
     async def serve(self, lines: LineWire, context: CallContext, timeout: float | None = None) -> bool:
-        """Run one call over lines of JSON; False when the client is gone."""
+        """Run one call to completion. Return False if the client disconnected."""
         wire = JsonWire(lines, rpc=self._rpc, calls=self._calls, value_bytes_max=self._value_bytes_max)
         return await self._stream_rpc.serve(wire, context, timeout)
 
 
 class _OnlyAnswer(InlineCall):
-    """An inline call whose answer is a stream of one line."""
+    """An inline call whose response is a single-line stream."""
 
     __slots__ = ("_connection", "_handler", "_headers")
 
@@ -316,7 +312,6 @@ class _OnlyAnswer(InlineCall):
         self._headers = headers
 
     def answer(self, response: object) -> None:
-        """Send the answer."""
         head, line = self._handler.encode_answer(response)
         self._connection.answer_inline_as_stream(head.prepared(self._headers), line)
 
@@ -324,6 +319,5 @@ class _OnlyAnswer(InlineCall):
         self._connection.abort_inline(error)
 
     def refuse(self, error: ApiError) -> None:
-        """Send the error."""
         head, line = self._handler.encode_error(error)
         self._connection.answer_inline_as_stream(head.prepared(self._headers), line)

@@ -1,11 +1,11 @@
-"""RPCs over WebSocket: each frame one request, each answer one text frame without its newline.
+"""RPCs over WebSocket, with one JSON request or response per message.
 
-This is how browsers watch: `GET` with an upgrade on any path of the API. The token comes as the second subprotocol
-(`Sec-WebSocket-Protocol: Bearer, TOKEN`) or as the cookie `token`; other header fields are ignored. The behaviour is
-that of the proxy in front of etcd's gateway (grpc-websocket-proxy):
+Browsers use this for watches, by upgrading a GET request on any API path. The token is passed as the second subprotocol
+(`Sec-WebSocket-Protocol: Bearer, TOKEN`) or in the `token` cookie; other metadata headers are ignored. The behavior
+matches grpc-websocket-proxy, which etcd uses:
 
-- When a stream ends, the connection is closed without a close frame.
-- A unary RPC is called when the client closes, so its answer is never sent.
+- When a stream finishes, the connection is closed without a close frame.
+- A unary RPC runs when the client closes the WebSocket, so its response is never sent.
 - For an unknown path, the error is sent in a frame.
 """
 
@@ -31,7 +31,7 @@ _RECEIVE_BYTES: Final = 16_384
 
 
 class WebSocketLines:
-    """The frames of one WebSocket. One task reads, another may send meanwhile."""
+    """A `LineWire` over a WebSocket. One task may read while another sends."""
 
     def __init__(self, stream: trio.abc.Stream, *, message_bytes_max: int) -> None:
         self._stream = stream
@@ -66,7 +66,7 @@ class WebSocketLines:
         await self._send(CloseConnection(event.code) if self.closed_cleanly else event)
 
     async def wait_departure(self) -> None:
-        """Read until the client closes; what it sends after a bad request is ignored."""
+        """Discard input until the client disconnects."""
         while True:
             try:
                 await self.read()
@@ -78,11 +78,11 @@ class WebSocketLines:
         await self._send(TextMessage(line.rstrip(b"\n").decode()))
 
     async def refuse(self, error: ApiError) -> None:
-        """Send the error as the gateway words it for unary calls."""
+        """Send the error in the unary format."""
         await self.send_line(encode_unary_error(error))
 
     async def fail(self, error: ApiError) -> None:
-        """Send the error as a last frame."""
+        """Send the error as the final frame."""
         await self.send_line(encode_stream_error(error))
 
     async def finish(self) -> None:
@@ -104,7 +104,7 @@ Serve = Callable[[WebSocketLines, CallContext], Awaitable[object]]
 
 
 class WebSocketHandler:
-    """The handler of WebSocket handshakes on one path; `serve` then speaks over the wire."""
+    """Performs the WebSocket handshake for one path, then passes the connection to `serve`."""
 
     is_stream = True
 
@@ -114,12 +114,11 @@ class WebSocketHandler:
         self._message_bytes_max = message_bytes_max
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
-        """Answer a handshake with a WebSocket that lives until it is closed."""
         if not _is_handshake(request.headers):
             await connection.respond_prepared(self._bad_handshake.prepared(request.headers), b"Bad Request\n")
             return
         stream, early = connection.hijack()
-        if early:  # a client that does not wait for the handshake's answer is no client of the protocol
+        if early:  # the protocol requires clients to wait for the handshake response
             return
         await stream.send_all(_accept(request.headers))
         wire = WebSocketLines(stream, message_bytes_max=self._message_bytes_max)
@@ -129,7 +128,7 @@ class WebSocketHandler:
 
 
 def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_max: int) -> Serve:
-    """A unary RPC: its request is whatever was sent when the client closes."""
+    """Adapt a unary RPC. Its request consists of all data received before the client's close frame."""
 
     async def serve(wire: WebSocketLines, context: CallContext) -> None:
         body = bytearray()
@@ -144,7 +143,6 @@ def serve_unary(call: Callable[[bytes, CallContext], Awaitable[None]], *, bytes_
 
 
 async def serve_not_found(wire: WebSocketLines, _: CallContext) -> None:
-    """Send the error of an unknown path."""
     await wire.send_line(b"Not Found\n")
 
 
@@ -154,7 +152,7 @@ def _is_handshake(headers: Headers) -> bool:
 
 
 def _accept(headers: Headers) -> bytes:
-    """The answer to a handshake."""
+    """Return the 101 response to a handshake."""
     protocol = b""
     if headers.get(b"sec-websocket-protocol", b"").startswith(b"Bearer"):
         protocol = b"Sec-WebSocket-Protocol: Bearer\r\n"
@@ -165,11 +163,11 @@ def _accept(headers: Headers) -> bytes:
 
 
 def _token(headers: Headers) -> str | None:
-    """The token of the handshake; it is empty, and so invalid, when there are subprotocols without one."""
+    """Return the handshake's token. Subprotocols without a token produce an empty, and thus invalid, token."""
     token = None
     if protocols := headers.get(b"sec-websocket-protocol"):
         token = protocols.partition(b"Bearer,")[2].strip(b" ").decode("latin-1")
-    for pair in headers.get(b"cookie", b"").decode("latin-1").split(";"):  # whatever the other cookies hold
+    for pair in headers.get(b"cookie", b"").decode("latin-1").split(";"):  # tolerates malformed cookies
         name, separator, value = pair.strip(" \t").partition("=")
         if separator and name == "token":
             return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' else value

@@ -1,4 +1,4 @@
-"""Every path that is served over gRPC, and what is said to other requests, in the words of Go's server."""
+"""The gRPC routing table. Errors for unknown methods match grpc-go's."""
 
 from __future__ import annotations
 
@@ -22,18 +22,17 @@ from trioetcd.node.calls import CallContext
 
 _CONTENT_TYPE: Final = b"application/grpc"
 _VERSIONS_MAX: Final = 8
-"""Versions of clients whose methods are kept at hand."""
+"""The number of client versions for which method objects are cached."""
 
 
 class Refusal:
-    """Answers every request with the same error."""
+    """Rejects every request with the same error."""
 
     def __init__(self, error: ApiError, *, http_status: int = 200) -> None:
         self._error = error
         self._http_status = http_status
 
     def begin(self, session: GrpcSession, stream: Stream, _: CallContext) -> None:
-        """Answer."""
         session.refuse(stream, self._error, self._http_status)
 
 
@@ -43,14 +42,14 @@ def _is_grpc(content_type: bytes) -> bool:
 
 
 class Methods:
-    """The table: what makes the method of each path for a version of clients, whose calls are counted apart."""
+    """Maps each path to a method factory. Methods are created per client version, which is a metrics label."""
 
     def __init__(self, rows: Mapping[str, Callable[[str], Method]]) -> None:
         self._rows = {path.encode(): lru_cache(_VERSIONS_MAX)(make) for path, make in rows.items()}
         self._services = {path.rpartition("/")[0].removeprefix("/") for path in rows}
 
     def find(self, head: RequestHead) -> Route:
-        """Find the method for requests with these fields."""
+        """Return the route for requests with these headers."""
         if not _is_grpc(head.first(b"content-type") or b""):
             return Route(PlainRequests())
         if head.method != b"POST":
@@ -80,7 +79,6 @@ class Methods:
 
 
 def build_methods(*, member: FrontendMember, max_request_bytes: int) -> Methods:
-    """The table of one member."""
 
     def make(rpc: Rpc, client_version: str) -> Method:
         kind = StreamMethod if rpc.client_streaming or rpc.server_streaming else UnaryMethod

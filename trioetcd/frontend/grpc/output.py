@@ -1,7 +1,7 @@
-"""Output of a connection, sent in one piece a turn.
+"""Writes a connection's output, using one write per event loop iteration.
 
-A socket that is read inline is written by whoever has an answer; while many answers are made they leave in the next
-turn, together with those of other connections. Other streams have a task that writes.
+An inline socket is written directly by the code that produces a response, or through the outbox when under load. Other
+streams need a writer task.
 """
 
 from __future__ import annotations
@@ -19,52 +19,50 @@ _GONE: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class Output(Protocol):
-    """Sends what the connection's `take_output` gives. That a client is gone is noticed by the side that reads."""
+    """Sends the data returned by the connection's `take_output`. Disconnects are detected by the reader."""
 
-    is_blocked: bool  # the client does not read as fast as it is sent to
+    is_blocked: bool  # the client is not reading fast enough
 
     def flush_soon(self) -> None:
-        """Send what there is, now or in the next turn."""
+        """Send pending output now or in the next event loop iteration."""
         ...
 
     def flush_next_turn(self) -> None:
-        """Send what there will be by the next turn."""
+        """Send pending output in the next event loop iteration, so that more can accumulate."""
         ...
 
     async def wait_sent(self) -> None:
-        """Wait until nothing is left, or the client is gone."""
+        """Wait until all output is sent or the client disconnects."""
         ...
 
     async def run(self) -> None:
-        """Send for as long as this runs, where that takes a task."""
+        """Run the writer task, if this implementation needs one."""
         ...
 
 
 class InlineOutput:
-    """Writes without a task of its own; once the socket is full, the outbox's task goes on."""
+    """Writes without a dedicated task. The outbox takes over when the socket's buffer is full."""
 
     def __init__(self, connection: ServerConnection, stream: InlineStream) -> None:
         self._connection = connection
         self._stream = stream
         self._rest: bytes | memoryview = b""
         self._is_requested = False
-        self._sent: trio.Event | None = None  # while somebody waits
+        self._sent: trio.Event | None = None  # present while a task is waiting
         self.is_blocked = False
 
     def flush_soon(self) -> None:
-        """Send what there is, now or in the next turn."""
         if not self._is_requested:
             self._is_requested = True
             self._stream.flush_soon(self)
 
     def flush_next_turn(self) -> None:
-        """Send what there will be by the next turn."""
         if not self._is_requested:
             self._is_requested = True
             self._stream.gather(self)
 
     def flush(self) -> bool:
-        """Send what there is; False when the socket did not take all."""
+        """Send pending output without blocking. Return False if some remains."""
         data = self._rest or self._connection.take_output()
         budget = _FLUSH_BYTES_MAX
         while data:
@@ -96,43 +94,39 @@ class InlineOutput:
                 continue
 
     async def wait_sent(self) -> None:
-        """Wait until nothing is left, or the client is gone."""
         while self._is_requested:
             if self._sent is None:
                 self._sent = trio.Event()
             await self._sent.wait()
 
     async def run(self) -> None:
-        """Do nothing: the code that has an answer sends it."""
+        """Do nothing, because inline output needs no task."""
 
 
 class TaskOutput:
-    """Writes to any stream, by a task."""
+    """Writes to any Trio stream from a dedicated task."""
 
     def __init__(self, connection: ServerConnection, stream: trio.abc.Stream) -> None:
         self._connection = connection
         self._stream = stream
         self._wanted = Signal()
-        self._sent: trio.Event | None = None  # while somebody waits
+        self._sent: trio.Event | None = None  # present while a task is waiting
         self.is_blocked = False
 
     def flush_soon(self) -> None:
-        """Wake the task."""
         self._wanted.set()
 
     def flush_next_turn(self) -> None:
-        """Wake the task, which runs in the next turn."""
         self._wanted.set()
 
     async def wait_sent(self) -> None:
-        """Wait until nothing is left, or the client is gone."""
         while self.is_blocked or self._connection.output:
             if self._sent is None:
                 self._sent = trio.Event()
             await self._sent.wait()
 
     async def run(self) -> None:
-        """Send until cancelled."""
+        """Send output until canceled."""
         while True:
             await self._wanted.wait()
             while data := self._connection.take_output():
@@ -149,7 +143,7 @@ class TaskOutput:
 
 
 def make_output(connection: ServerConnection, stream: trio.abc.Stream) -> Output:
-    """The way to write that a stream allows."""
+    """Return the most efficient `Output` that the stream supports."""
     if isinstance(stream, InlineStream) and stream.is_shared:
         return InlineOutput(connection, stream)
     return TaskOutput(connection, stream)

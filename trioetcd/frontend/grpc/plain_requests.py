@@ -29,7 +29,7 @@ _NOT_PASSED_ON: Final = frozenset({b"host", b"te", b"content-length", b"expect"}
 
 
 class PlainRequests:
-    """The method that serves all of these requests."""
+    """The `Method` for all non-gRPC requests."""
 
     def begin(self, session: GrpcSession, stream: Stream, _: CallContext) -> None:
         """Start a task that serves the request."""
@@ -57,7 +57,7 @@ def _host_of(head: RequestHead) -> bytes:
 
 
 class _PlainCall(StreamOwner):
-    """One request and its response."""
+    """Forwards one request to an HTTP/1.1 session and relays the response."""
 
     def __init__(self, session: GrpcSession, stream: Stream, make_http1: MakeSession) -> None:
         self._session = session
@@ -65,32 +65,27 @@ class _PlainCall(StreamOwner):
         self._make_http1 = make_http1
         self._http1: Session | None = None
         self._scope = trio.CancelScope()
-        self._pieces = [stream.body] if stream.body else []  # of the request's body
+        self._pieces = [stream.body] if stream.body else []  # buffered request body
         self._has_ended = stream.ended
         self._received = Signal()
         self._drained = Signal()
 
     def data_received(self, data: bytes, *, ended: bool) -> None:
-        """Keep a piece of the body."""
         self._pieces.append(data)
         self._has_ended = ended
         self._received.set()
 
     def drained(self) -> None:
-        """Let the next piece of the response go."""
         self._drained.set()
 
     def abandon(self) -> None:
-        """Cancel the request."""
         self._scope.cancel()
 
     def stop(self) -> None:
-        """End a stream."""
         if self._http1 is not None:
             self._http1.finish()
 
     async def run(self) -> None:
-        """Serve the request to its end."""
         with self._scope:
             near, far = open_pipe()
             async with near, trio.open_nursery() as nursery:
@@ -115,13 +110,13 @@ class _PlainCall(StreamOwner):
                 nursery.start_soon(self._send_body, exchange)
             try:
                 await self._answer(exchange)
-            except (HttpError, trio.BrokenResourceError):  # a stream that the member ended, or a broken request
+            except (HttpError, trio.BrokenResourceError):  # an interrupted stream or a malformed request
                 self._session.connection.reset(self._stream, ErrorCode.INTERNAL_ERROR)
                 self._session.flush()
             nursery.cancel_scope.cancel()
 
     async def _send_body(self, exchange: ClientExchange) -> None:
-        with suppress(trio.BrokenResourceError):  # it was answered before its end
+        with suppress(trio.BrokenResourceError):  # the handler responded without reading the entire body
             while True:
                 pieces, self._pieces, has_ended = self._pieces, [], self._has_ended
                 if data := b"".join(pieces):

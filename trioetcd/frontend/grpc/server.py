@@ -1,4 +1,4 @@
-"""The gRPC server of a listener: one object for all of its connections."""
+"""State and timers shared by all gRPC connections of a listener."""
 
 from __future__ import annotations
 
@@ -16,17 +16,16 @@ from trioetcd.node.calls import CallContext
 
 _TICK_SECONDS: Final = 0.25
 _TICKS_A_TURN: Final = 100
-"""Connections checked in one turn: 0.1 ms, so that thousands of them do not hold up a request."""
+"""Connections checked per event loop iteration (about 0.1 ms of work)."""
 ALL_UNREAD_BYTES_MAX: Final = 1 << 30
-"""Limit for what all clients together have not read. It is checked with the deadlines: answers until then come on
-top."""
+"""The limit on unread output across all clients. It is checked once per tick, so it can be exceeded briefly."""
 
 
 class GrpcServer:
-    """Makes the sessions of connections, and checks their deadlines in one task for all."""
+    """Creates a session for each connection, and runs their timers from a single task."""
 
     def __init__(self, *, methods: Methods, keepalive: Keepalive | None = None, streams_max: int | None = None) -> None:
-        """`streams_max` is for each connection; None is any number."""
+        """`streams_max` limits concurrent streams per connection. None means no limit."""
         self._methods = methods
         self._keepalive = keepalive or Keepalive()
         self._streams_max = STREAM_MAX if streams_max is None else min(streams_max, STREAM_MAX)
@@ -34,9 +33,9 @@ class GrpcServer:
         self._sessions = Sessions()
 
     def make_session(self, stream: trio.abc.Stream, caller: CallContext, make_http1: MakeSession) -> GrpcSession:
-        """The session of a new connection, of which `caller` says what is known before any call.
+        """Create the session for a new connection.
 
-        `make_http1` makes a session for a stream that carries one request other than gRPC's.
+        `caller` holds the connection's address and TLS identity. `make_http1` creates sessions for non-gRPC requests.
         """
         return GrpcSession(
             stream=stream,
@@ -50,14 +49,14 @@ class GrpcServer:
         )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Check the deadlines of all connections until cancelled."""
+        """Check the timers of all connections until canceled."""
         task_status.started()
         sessions = self._sessions
         while True:
             await trio.sleep(_TICK_SECONDS)
             sessions.is_memory_short = sum(one.unread_bytes for one in sessions.busy) > ALL_UNREAD_BYTES_MAX
             for number, session in enumerate(sessions.due(trio.current_time()), start=1):
-                if session in sessions:  # else it has ended meanwhile
+                if session in sessions:  # it may have closed during a checkpoint
                     session.tick(trio.current_time())
                 if not number % _TICKS_A_TURN:
                     await trio.lowlevel.checkpoint()

@@ -1,12 +1,12 @@
-"""One client's HTTP/2 connection, from the preface to its end.
+"""Serves one client's HTTP/2 connection.
 
-Theory of operation. What comes is parsed in the turn in which it came, and each request goes to the method that its
-path names. A call that can be answered inline has no task: whoever has its result answers. Others run in the
-connection's nursery. The connection is read all the time, so a reset or a departure is seen at once; only while the
-client does not read what it is sent, nothing more is read from it.
+Input is parsed as soon as it arrives, and each request is dispatched by path. Inline calls have no task: the code that
+produces the result sends the response. Other calls run in the connection's nursery. The connection is read
+continuously, so resets and disconnects are detected immediately. Reading pauses while the client is not reading our
+output, or while too many canceled calls are still running.
 
-An end in order: the client is told to begin no more calls here (GOAWAY), and once it has heard of it, or a while after,
-what it has begun is served to its end.
+A graceful shutdown starts with GOAWAY. Once the client acknowledges it, or after a timeout, new calls are refused and
+pending calls run to completion.
 """
 
 from __future__ import annotations
@@ -45,23 +45,25 @@ from trioetcd.sockets import InlineCalls, InlineStream, pace, wait_paced
 
 _RECEIVE_BYTES: Final = 65_536
 _PREFACE_SECONDS: Final = 120.0
-"""The time that a client has for its first bytes (gRPC's)."""
+"""The timeout for receiving the connection preface, as in grpc-go."""
 _CLOSE_SECONDS: Final = 1.0
-"""Limit for closing a connection, also when it is cancelled, so that an answer under way still arrives."""
+"""The time allowed for flushing and closing a connection, even after cancellation."""
 _END_HEARD_SECONDS: Final = 1.0
-"""The time that a client has to acknowledge the end of the connection. Calls that it begins later are refused, which it
-may repeat elsewhere. A stop takes as long, and longer with thousands of such clients: 6 s with 10,000 watches."""
+"""How long a client has to acknowledge GOAWAY. Later calls are refused and can be retried on another member.
+
+Unresponsive clients delay shutdown by at least this long.
+"""
 _PING: Final = b"are you?"
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""Limit for what waits for a client's windows. Above it its next requests and large answers wait until it has read
-some."""
+"""The per-connection limit on output blocked by flow control. Above it, new requests and large responses wait."""
 _POSTPONED_BYTES_MAX: Final = 64 << 20
-"""Limit for requests that wait like that; further ones are refused."""
+"""The limit on memory used by postponed requests. Further requests are rejected."""
 _POSTPONED_BYTES: Final = 1_000
 """The approximate memory use of a postponed request, excluding its body."""
 _OUTGOING_BYTES_MAX: Final = 1 << 20
-"""With so much on its way to the socket the connection's next requests wait until it has left, and others have their
-turn: 500 ranges of 900 kB that came at once held up everybody for two seconds."""
+"""New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
+connections.
+"""
 _CANCELED_TASKS_MAX: Final = 256
 """Reading pauses while a connection has this many more tasks than open streams. This bounds the work that a client can
 leave behind by resetting streams, without limiting how often it cancels calls."""
@@ -90,7 +92,7 @@ class StreamOwner:
         """Cancel the call because the client reset the stream or disconnected."""
 
     def stop(self) -> None:
-        """End a long-lived call because the member is stopping."""
+        """Finish a long-lived call because the member is shutting down."""
 
 
 class Sessions:
@@ -110,7 +112,7 @@ class Sessions:
 
 
 class _Postponed(StreamOwner):
-    """A request that waits until the client has read more of its answers, or they have left."""
+    """A request that waits until the connection's output has drained."""
 
     __slots__ = ("_bytes", "_session", "_stream")
 
@@ -124,18 +126,17 @@ class _Postponed(StreamOwner):
         self._session.postponed_bytes += size - self._bytes
         self._bytes = size
 
-    def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # the stream knows its end
-        """Keep it."""
+    def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # `Stream.ended` records it
         self._stream.body += data
         self._hold(self._bytes + len(data))
 
     def abandon(self) -> None:
-        """Drop the body; the rest goes when its turn comes."""
+        """Release the body. The entry stays queued until `begin` discards it."""
         self._stream.body = b""
         self._hold(_POSTPONED_BYTES)
 
     def begin(self) -> None:
-        """Serve the request, unless it was given up meanwhile."""
+        """Serve the request, unless it has been canceled."""
         self._hold(0)
         if not self._stream.is_closed:
             self._stream.owner = None
@@ -146,12 +147,12 @@ class Method(Protocol):
     """Serves the requests of one path."""
 
     def begin(self, session: GrpcSession, stream: Stream, context: CallContext) -> None:
-        """Answer, or set the stream's owner."""
+        """Send a response, or set `stream.owner` to respond later."""
         ...
 
 
 class Route:
-    """The method and the context for a request's fields; remembered with them."""
+    """The method and call context for a set of request headers, cached with those headers."""
 
     __slots__ = ("context", "method")
 
@@ -161,7 +162,7 @@ class Route:
 
 
 class GrpcSession:
-    """Serves one connection."""
+    """Serves one HTTP/2 connection."""
 
     def __init__(
         self,
@@ -175,9 +176,9 @@ class GrpcSession:
         sessions: Sessions,
         make_http1: MakeSession,
     ) -> None:
-        """While it runs it is among the `sessions`, whose owner calls `tick`."""
+        """While running, the session registers itself in `sessions`, whose owner calls `tick`."""
         self.connection = ServerConnection(heads=heads, clock=trio.current_time, streams_max=streams_max)
-        self.partial_bytes = 0  # of requests that have not ended
+        self.partial_bytes = 0  # buffered for incomplete requests
         self.uploads: dict[Stream, None] = {}  # incomplete requests that need flow-control credit, oldest first
         self.postponed_bytes = 0
         self.make_http1 = make_http1
@@ -187,35 +188,35 @@ class GrpcSession:
         self._find_route = find_route
         self._caller = caller
         self._sessions = sessions
-        self._is_watched = False  # it is among the busy ones
-        self.unsent_bytes = 0  # of large answers, which are made and were not handed to the connection
+        self._is_watched = False  # registered in `Sessions.busy`
+        self.unsent_bytes = 0  # large responses that are encoded but not yet queued on the connection
         self._output = make_output(self.connection, stream)
         self._pings = PingGuard(keepalive)
         self._silence = SilenceWatch(keepalive, trio.current_time())
         self._opened = trio.current_time()
         self._postponed: deque[Callable[[], None]] = deque()
-        self._is_catching_up = False  # a task serves the postponed
-        self._room: trio.Event | None = None  # while a large answer waits
-        self._received = 0  # times that something came
+        self._is_catching_up = False  # a task is serving postponed requests
+        self._room: trio.Event | None = None  # present while a large response is waiting
+        self._received = 0  # number of reads
         self._has_eof = False
-        self._is_serving = False  # what is answered meanwhile leaves together
+        self._is_serving = False  # defers flushing so that responses are batched
         self._receiving = trio.CancelScope()
         self._calls: trio.Nursery | None = None
         self._tasks = 0  # running, or scheduled to start
         self._task_ended: trio.Event | None = None  # present while reading is paused
         self._error: Exception | None = None
-        self._ends_at: float | None = None  # when the client must have heard of the end
-        self._is_last = False  # no more calls are taken
+        self._ends_at: float | None = None  # deadline for acknowledging GOAWAY
+        self._is_last = False  # new calls are refused
         self._is_over = False  # no more tasks are started
 
     @property
     def is_busy(self) -> bool:
-        """True if calls are under way."""
+        """True if any calls are in progress."""
         return bool(self.connection.streams)
 
     @property
     def is_idle(self) -> bool:
-        """True if nothing is due soon: no preface, no deadline of a call, no answer to a PING, no end."""
+        """True if the session needs no ticks before its next keepalive ping."""
         connection = self.connection
         return (
             connection.is_open
@@ -231,19 +232,19 @@ class GrpcSession:
 
     @property
     def unread_bytes(self) -> int:
-        """The size of the answers that wait for the client to read."""
+        """The size of the responses waiting for the client to read them."""
         return self.connection.unsent_bytes + self.unsent_bytes
 
     @property
     def _has_room(self) -> bool:
-        """True if more may be answered before the client has read some."""
+        """True if the output limits allow another response."""
         if self.connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
             return False
         unread = self.unread_bytes
         return not unread or (unread <= UNREAD_BYTES_MAX and not self._sessions.is_memory_short)
 
     async def run(self) -> None:
-        """Serve until the client is gone, breaks the protocol, or an end in order is complete; close it then."""
+        """Serve until a disconnect, a protocol error or a graceful shutdown, then close the connection."""
         self.note_busy()
         try:
             async with trio.open_nursery() as self._calls:
@@ -273,10 +274,10 @@ class GrpcSession:
             self._output.flush_soon()
             await self._output.wait_sent()
         if has_calls:
-            await wait_paced()  # there may be thousands, which end few at a time
+            await wait_paced()  # the calls are canceled a few at a time
 
     def finish(self) -> None:
-        """Begin the end in order."""
+        """Start a graceful shutdown."""
         if self._ends_at is None:
             self._ends_at = trio.current_time() + _END_HEARD_SECONDS
             self.note_busy()
@@ -287,7 +288,7 @@ class GrpcSession:
             self.flush()
 
     def close(self) -> None:
-        """End the connection now, behind what is to be sent."""
+        """Stop reading, and close the connection after flushing its output."""
         self._receiving.cancel()
 
     def abort(self, error: Exception) -> None:
@@ -296,17 +297,17 @@ class GrpcSession:
         self.close()
 
     def tick(self, now: float) -> None:
-        """Check deadlines, and ping a client that is silent; called a few times a second."""
+        """Check deadlines and send keepalive pings. Called several times per second."""
         self.connection.answer_pings()
         self._tell_room()
         if self._postponed:
             self._serve_postponed_soon()
         if self._silence.should_ping(now, self._received):
             self.connection.ping(_PING)
-            self.note_busy()  # the answer is due soon
+            self.note_busy()  # keep ticking to enforce the ping timeout
         has_begun = self.connection.is_open or now - self._opened < _PREFACE_SECONDS
         if self._silence.is_gone(now) or not has_begun:
-            pace(self.close)  # thousands that were opened together are silent together
+            pace(self.close)  # thousands of connections may time out together
         if self._ends_at is not None and now >= self._ends_at:
             self._refuse_more()
         for stream in list(self.connection.streams.values()):
@@ -320,16 +321,16 @@ class GrpcSession:
             self._sessions.idle[self] = self._silence.ping_at
 
     def note_busy(self) -> None:
-        """Call `tick` from now on: something is due soon, or waits for the client to read."""
+        """Request regular `tick` calls until the session is idle again."""
         if not self._is_watched:
             self._is_watched = True
             self._sessions.busy.add(self)
             self._sessions.idle.pop(self, None)
 
-    # -- for methods
+    # -- used by methods
 
     def start_task(self, function: Callable[[], Awaitable[None]], *, paced: bool = False) -> None:
-        """Start a task that is canceled when the connection closes. Only a few `paced` tasks start per turn."""
+        """Start a task that is canceled when the connection closes. `paced` tasks are started a few at a time."""
         self._tasks += 1
         if paced:
             pace(partial(self._spawn, function))
@@ -353,7 +354,7 @@ class GrpcSession:
         return self._tasks - len(self.connection.streams) > _CANCELED_TASKS_MAX
 
     def flush(self) -> None:
-        """Schedule the pending output. Everything that the open streams produce in this turn shares one write."""
+        """Schedule a flush. All output produced in this event loop iteration shares one write."""
         if self._is_serving:
             return
         if self.connection.streams:
@@ -365,28 +366,28 @@ class GrpcSession:
 
     @property
     def is_blocked(self) -> bool:
-        """True if the client does not read as fast as it is sent to."""
+        """True if the client is not reading fast enough."""
         return self._output.is_blocked
 
     async def wait_sent(self) -> None:
-        """Wait while the client does not read what it is sent."""
+        """Wait until the output is no longer blocked."""
         if self._output.is_blocked:
             await self._output.wait_sent()
 
     @cached_property
     def large_answers(self) -> trio.Lock:
-        """Held while a large answer is made: many at once would be beyond what may wait for the client."""
+        """Held while encoding a large response, so that concurrent responses cannot exceed the output limit."""
         return trio.Lock()
 
     async def wait_room(self) -> None:
-        """Wait until the client has read enough for another large answer; for who holds `large_answers`."""
+        """Wait until the output limits allow another large response. The caller must hold `large_answers`."""
         while not self._has_room:
             self._room = trio.Event()
             await self._room.wait()
         await self.wait_sent()
 
     def postpones(self, serve: Callable[[], None]) -> bool:
-        """Call `serve` later if large answers are on their way, which may be many: others have their turn first."""
+        """If too much output is queued, schedule `serve` for later and return True."""
         if self.connection.outgoing_bytes <= _OUTGOING_BYTES_MAX:
             return False
         self._postponed.append(serve)
@@ -394,11 +395,11 @@ class GrpcSession:
         return True
 
     def refuse(self, stream: Stream, error: ApiError, http_status: int = 200) -> None:
-        """Answer a call with an error alone."""
+        """Reject a call with a trailers-only response."""
         self.connection.refuse(stream, trailers_only(error, http_status))
         self.flush()
 
-    # -- below
+    # -- input
 
     async def _receive(self) -> None:
         while not self._has_eof and self.connection.fault is None:
@@ -415,7 +416,7 @@ class GrpcSession:
                 await self._task_ended.wait()
 
     def data_received(self, data: bytes) -> bool:
-        """Serve what came; empty at the end. True when that is enough for now."""
+        """Process `data`, which is empty at EOF. Return True to pause reading."""
         if not data:
             self._has_eof = True
             return True
@@ -457,7 +458,7 @@ class GrpcSession:
             self.start_task(self._serve_postponed)
 
     async def _serve_postponed(self) -> None:
-        """Serve what was postponed, a few requests a turn, until the client has to read more first."""
+        """Serve postponed requests in batches until the output limits are reached."""
         await self._output.wait_sent()
         while self._postponed and self._has_room:
             self._is_serving = True
@@ -475,7 +476,7 @@ class GrpcSession:
             self._room = None
 
     def begin(self, stream: Stream) -> None:
-        """Give a request to its method."""
+        """Dispatch a request to its method."""
         route = stream.head.memo
         if route is None:
             route = stream.head.memo = self._find_route(stream.head)
@@ -505,7 +506,7 @@ class GrpcSession:
             self._refuse_more()
 
     def _refuse_more(self) -> None:
-        """Refuse further requests: the client was told that the connection ends."""
+        """Refuse new requests if a graceful shutdown is in progress."""
         if self._ends_at is not None and not self._is_last:
             self._is_last = True
             self.connection.refuse_more()
@@ -519,7 +520,7 @@ class GrpcSession:
         try:
             await self._stream.aclose()
         except trio.BrokenResourceError:
-            return  # it was gone already
+            return  # already disconnected
 
 
 def _abandon(stream: Stream) -> None:

@@ -1,4 +1,4 @@
-"""The outcome of a call in gRPC: `grpc-status` and `grpc-message`, behind the answers or in their place."""
+"""Encodes the `grpc-status` and `grpc-message` trailers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.http2 import Block, encode_block
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 _MESSAGE_CHARS_MAX: Final = 4000
-"""The longest error text that is sent: clients take header lists of 8 KiB at least."""
+"""Error messages are truncated to this length, because clients may limit headers to 8 KiB."""
 
 HEAD: Final = encode_block([_CONTENT_TYPE], status=200, repeated=True)
 _CODES: Final = {ApiError.of(kind): code for kind, code in GRPC_CODES.items()}
@@ -21,12 +21,12 @@ OK: Final = encode_block([(b"grpc-status", b"0"), (b"grpc-message", b"")], repea
 
 
 def trailers(error: ApiError) -> Block:
-    """The trailers of a call that failed after its first answer."""
+    """Return the trailers for a call that failed after sending its headers."""
     return _encode((), _code(error), error.message)
 
 
 def trailers_only(error: ApiError, http_status: int = 200) -> Block:
-    """The whole response to a call that failed before its first answer."""
+    """Return the complete response for a call that failed before sending its headers."""
     return _encode((_CONTENT_TYPE,), _code(error), error.message, http_status)
 
 
@@ -34,12 +34,12 @@ def _code(error: ApiError) -> int:
     return _CODES.get(error, error.code)
 
 
-@lru_cache(maxsize=256)  # not by the error, whose traceback holds all of its call
+@lru_cache(maxsize=256)  # not keyed by the exception, whose traceback would keep the call alive
 def _encode(fields: tuple[tuple[bytes, bytes], ...], code: int, message: str, http_status: int | None = None) -> Block:
     told = quote(message[:_MESSAGE_CHARS_MAX], safe=_UNESCAPED).encode()
     return encode_block([*fields, (b"grpc-status", b"%d" % code), (b"grpc-message", told)], status=http_status)
 
 
 def internal(text: str) -> ApiError:
-    """The request breaks the rules of gRPC."""
+    """Return the error for a request that violates the gRPC protocol."""
     return ApiError(Code.INTERNAL, text)

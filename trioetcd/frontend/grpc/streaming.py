@@ -1,4 +1,4 @@
-"""Streaming calls over gRPC: a wire for the calls that `stream_calls` knows."""
+"""The gRPC transport for the streaming calls in `stream_calls`."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ _KEPT_BYTES_MAX: Final = 1 << 20
 
 
 class AnswerEncoder:
-    """Encodes answers as gRPC's messages. The one that many watchers are sent in a row is encoded once."""
+    """Encodes gRPC messages, reusing the last encoding when consecutive watchers get the same response."""
 
     def __init__(self) -> None:
         self._last: WatchMessage | None = None
         self._encoded = b""
 
     def encode(self, answer: object) -> bytes:
-        """One answer, with its prefix."""
+        """Encode a response, including its gRPC prefix."""
         if not isinstance(answer, WatchMessage) or not answer.delivery.events:
             return frame_message(protobuf(answer))
         last = self._last
@@ -90,10 +90,10 @@ class StreamMethod:
 
 
 class GrpcWire(StreamOwner):
-    """One stream of an HTTP/2 connection, as a `Wire`.
+    """A `Wire` over one HTTP/2 stream.
 
-    The client may send as much as its window, and that opens when requests are taken; an answer waits until the one
-    before it has left. So a client that does not read, or that asks without reading, is held at what its windows hold.
+    Flow-control credit is returned only as requests are consumed, and each response waits until the previous one is
+    sent. The windows therefore bound the memory used by a client that does not read.
     """
 
     def __init__(
@@ -115,17 +115,16 @@ class GrpcWire(StreamOwner):
         self._encode = encode
         self._reader = MessageReader(message_bytes_max=message_bytes_max, encoding=stream.head.first(b"grpc-encoding"))
         self._messages: deque[Packed] = deque()
-        self._error: ApiError | None = None  # of the requests
+        self._error: ApiError | None = None  # a request framing error
         self._has_ended = False
         self._needs_request = not rpc.client_streaming
         self._is_started = False
         self._received = Signal()
         self._drained = Signal()
 
-    # -- as the owner of the stream
+    # -- StreamOwner interface
 
     def data_received(self, data: bytes, *, ended: bool) -> None:
-        """Keep the messages that have come."""
         try:
             self._messages += self._reader.feed(data)
         except ApiError as error:
@@ -136,22 +135,19 @@ class GrpcWire(StreamOwner):
         self._received.set()
 
     def drained(self) -> None:
-        """Let the next answer go."""
         self._drained.set()
 
     def abandon(self) -> None:
-        """End the call."""
         pace(self.scope.cancel)
 
     def stop(self) -> None:
-        """End the call, and tell why."""
+        """Cancel the call and report to the client that the server stopped."""
         self.is_stopped = True
         pace(self.scope.cancel)
 
-    # -- as a wire
+    # -- Wire interface
 
     async def next_request(self) -> Any | None:
-        """The next request."""
         while not self._messages:
             if self._error is not None:
                 raise self._error
@@ -176,11 +172,11 @@ class GrpcWire(StreamOwner):
             raise internal(f"grpc: failed to unmarshal the received message: {error.told}") from error
 
     async def wait_departure(self) -> None:
-        """Wait for ever: a call whose client is gone is cancelled."""
+        """Wait forever. A disconnect cancels the call."""
         await trio.sleep_forever()
 
     async def send(self, answer: object) -> None:
-        """Send one answer, and wait until it has left."""
+        """Send a response and wait until it has been written."""
         if is_large(answer):
             await prepare_protobuf(answer)
             await run_in_turn(partial(self._send, answer))
@@ -191,7 +187,7 @@ class GrpcWire(StreamOwner):
         await self._session.wait_sent()
 
     def send_nowait(self, answer: object) -> bool:
-        """Send one answer if the client reads, and it is not large."""
+        """Send a response unless it is large or the output is blocked. Return True if it was sent."""
         if self._stream.unsent_bytes or self._session.is_blocked or is_large(answer):
             return False
         self._send(answer)
@@ -212,11 +208,10 @@ class GrpcWire(StreamOwner):
         self._session.flush()
 
     async def refuse(self, error: ApiError) -> None:
-        """As `fail`."""
         await self.fail(error)
 
     async def fail(self, error: ApiError) -> None:
-        """End the stream with an error, which is the whole response when nothing was sent before."""
+        """Close the stream with an error, as a trailers-only response if nothing has been sent yet."""
         connection = self._session.connection
         if self._is_started:
             connection.end(self._stream, trailers(error))
@@ -225,7 +220,6 @@ class GrpcWire(StreamOwner):
         self._session.flush()
 
     async def finish(self) -> None:
-        """End the stream in order."""
         connection = self._session.connection
         if not self._is_started:
             connection.start(self._stream, HEAD)

@@ -1,7 +1,7 @@
-"""Unary calls over gRPC: decode, call one service method, encode.
+"""Unary gRPC calls: decode the request, call one service method, and encode the response.
 
-The usual call comes whole, in one piece, and its method has two steps (`node/calls.py`): it is begun in the turn in
-which it came, and answered by whoever has its result.
+Most methods have a two-step form (`node/calls.py`). Such calls start as soon as the request arrives, and the code that
+produces the result sends the response.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from trioetcd.node.turns import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
-"""The largest message that is sent: the limit of etcd's server."""
+"""The maximum response size, as in etcd."""
 
 
 class UnaryMethod(MessageMethod):
@@ -48,13 +48,12 @@ class UnaryMethod(MessageMethod):
         self._inline_class = _ObservedInlineCall if self.rpc.is_observed else _InlineCall
 
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
-        """Serve a message."""
         try:
             if len(data) <= AT_ONCE_BYTES_MAX:
                 message: Any = decode(self._request_class, data)
             else:
                 steps: Generator[None, None, Any] = decode_in_steps(self._request_class, data)
-                next(steps)  # one of few and long values has no second step
+                next(steps)  # a message with only a few large values finishes in one step
                 stream.owner = _TaskCall()
                 session.start_task(partial(self._call_large, session, stream, steps, len(data), context))
                 return
@@ -68,14 +67,14 @@ class UnaryMethod(MessageMethod):
         if not call.begin():
             stream.owner = _TaskCall()
             session.start_task(partial(self._call, session, stream, message, context))
-        elif call.is_waiting:  # else there was a result at once
+        elif call.is_waiting:  # false if the result was available immediately
             stream.owner = call
             session.inline_calls.count += 1
 
     async def _call_large(
         self, session: GrpcSession, stream: Stream, steps: Generator[None, None, Any], size: int, context: CallContext
     ) -> None:
-        """Decode the rest of a message, and serve it."""
+        """Finish decoding a large request, then serve it."""
         owner = stream.owner
         if owner is None:
             return
@@ -92,7 +91,7 @@ class UnaryMethod(MessageMethod):
 
     async def _call(self, session: GrpcSession, stream: Stream, message: object, context: CallContext) -> None:
         owner = stream.owner
-        if owner is None:  # it was given up before this task ran
+        if owner is None:  # canceled before this task started
             return
         with owner.scope:
             try:
@@ -160,31 +159,29 @@ class _InlineCall(InlineCall, StreamOwner):
     def __init__(
         self, rpc: UnaryRpc, message: object, context: CallContext, session: GrpcSession, stream: Stream
     ) -> None:
-        InlineCall.__init__(self, rpc, message, context)  # `super` costs more
+        InlineCall.__init__(self, rpc, message, context)  # faster than `super()`
         self._session = session
         self._stream = stream
         self._expires: float | None = None
 
     def wake(self, value: object) -> None:
-        """Run the second step; later, if many calls have their results in one turn, and large answers."""
+        """Run the second step, postponing it if too much output is already queued."""
         session = self._session
         if not session.connection.outgoing_bytes or not session.postpones(partial(self.wake, value)):
             InlineCall.wake(self, value)
 
     def answer(self, response: object) -> None:
-        """Send the response."""
         self._release()
         _answer(self._rpc, self._session, self._stream, encode(response))
 
     def answer_later(self, later: Later) -> None:
-        """Start a task that answers."""
         self._release()
         self._stream.owner = _TaskCall()
         self._session.start_task(partial(self._go_on, later))
 
     async def _go_on(self, later: Later) -> None:
         owner = self._stream.owner
-        if owner is None:  # it was given up before this task ran
+        if owner is None:  # canceled before this task started
             self._rpc.calls.handled(Code.CANCELED)
             return
         with owner.scope:
@@ -199,12 +196,11 @@ class _InlineCall(InlineCall, StreamOwner):
         self._session.abort(error)
 
     def refuse(self, error: ApiError) -> None:
-        """Send the error."""
         self._release()
         self._session.refuse(self._stream, error)
 
     def tick(self, now: float) -> None:
-        """Refuse the call once its deadline has passed, counted from the first tick: few calls last that long."""
+        """Fail the call if its deadline has passed. Timing starts at the first tick, which few calls reach."""
         try:
             if self._expires is None:
                 timeout = timeout_seconds(self._stream)
@@ -215,13 +211,13 @@ class _InlineCall(InlineCall, StreamOwner):
             self.fail(error)
 
     def abandon(self) -> None:
-        """Give it up; a write may still be applied."""
+        """Cancel the call. A write may still be applied."""
         if self.is_waiting:
             self._session.inline_calls.count -= 1
         super().abandon()
 
     def _release(self) -> None:
-        if self._stream.owner is self:  # else the result came before the first step had returned
+        if self._stream.owner is self:  # false if the result arrived during the first step
             self._stream.owner = None
             self._session.inline_calls.count -= 1
 
@@ -230,12 +226,11 @@ class _ObservedInlineCall(ObservedCall, _InlineCall):
     """An inline call that a monitor observes."""
 
     def find_traceparent(self) -> bytes | None:
-        """The call's metadata."""
         return self._stream.head.first(TRACEPARENT)
 
 
 class _TaskCall(StreamOwner):
-    """A call that has a task."""
+    """A call that runs in its own task."""
 
     __slots__ = ("_drained", "scope")
 
@@ -244,16 +239,14 @@ class _TaskCall(StreamOwner):
         self._drained = Signal()
 
     async def wait_sent(self, session: GrpcSession, stream: Stream) -> None:
-        """Wait until what was sent has left; a checkpoint in any case, as there may be much more."""
+        """Wait until the stream's data is sent. This is always a checkpoint, so long responses yield regularly."""
         while stream.unsent_bytes:
             await self._drained.wait()
         await session.wait_sent()
         await trio.lowlevel.checkpoint()
 
     def drained(self) -> None:
-        """Let `wait_sent` look again."""
         self._drained.set()
 
     def abandon(self) -> None:
-        """Cancel it."""
         self.scope.cancel()

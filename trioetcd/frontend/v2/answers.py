@@ -1,4 +1,4 @@
-"""Answers of the v2 API: heads with the cluster's ID, and errors that are not about keys."""
+"""Helpers for sending v2 API responses and errors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ BODY_BYTES_MAX = 10 << 20
 
 
 class Answerer:
-    """Sends whole answers. `cluster` is the field that most of them have.
+    """Sends complete responses. `cluster` is the X-Etcd-Cluster-Id header, which most of them include.
 
     `statuses` and `users` hold the status and verified user of each audited request until it has been recorded.
     """
@@ -38,40 +38,39 @@ class Answerer:
         return Caller(request.headers.get(b"authorization", b""), context.http_certificate_user, on_verified)
 
     def head(self, request: Request, status: int, fields: HeaderList) -> bytes:
-        """An encoded head."""
+        """Encode the status line and headers, adding those for CORS."""
         return prepare_head(status, (*self._cors.fields(request.headers), *fields))
 
     async def send(
         self, connection: ServerConnection, request: Request, status: int, fields: HeaderList, body: bytes
     ) -> None:
-        """Answer."""
         if self._is_audited and request.method not in READ_METHODS:
             self.statuses[request] = status
         await connection.respond_prepared(self.head(request, status, fields), body)
 
     async def send_json(self, connection: ServerConnection, request: Request, body: str, *, status: int = 200) -> None:
-        """Answer with one line of JSON."""
+        """Respond with one line of JSON."""
         await self.send(connection, request, status, (*JSON, *self.cluster), f"{body}\n".encode())
 
     async def refuse(
         self, connection: ServerConnection, request: Request, status: int, text: str, *, fields: HeaderList = ()
     ) -> None:
-        """Answer with an error that is not about keys."""
+        """Respond with a generic error message."""
         await self.send(connection, request, status, (*JSON, *fields), f'{{"message":{quote(text)}}}'.encode())
 
     async def refuse_change(self, connection: ServerConnection, request: Request, error: V2Error) -> None:
-        """Answer with an error of the store."""
+        """Respond with an error from the v2 store."""
         fields = (*JSON, *self.cluster, (b"X-Etcd-Index", b"%d" % error.index))
         await self.send(connection, request, error.kind.value[2], fields, encode_error(error))
 
     async def refuse_method(self, connection: ServerConnection, request: Request, allow: str = "") -> None:
-        """Answer 405; `allow` names the methods that there are."""
+        """Respond with 405. `allow` lists the supported methods."""
         fields = ((b"Allow", allow.encode()), *TEXT) if allow else TEXT
         await self.send(connection, request, 405, fields, b"Method Not Allowed\n")
 
 
 async def read_body(connection: ServerConnection) -> bytes:
-    """The whole body. Raises `ValueError` if it is larger than what is taken."""
+    """Return the request body. Raises `ValueError` if it is too large."""
     try:
         return await connection.read_body(BODY_BYTES_MAX)
     except BodyTooLarge as error:
@@ -79,5 +78,5 @@ async def read_body(connection: ServerConnection) -> bytes:
 
 
 def dumps(value: object) -> str:
-    """JSON without spaces, of what needs no escapes of Go's."""
+    """Return compact JSON. The value must not need Go-specific escaping."""
     return json.dumps(value, separators=(",", ":"))

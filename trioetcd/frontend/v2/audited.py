@@ -1,4 +1,4 @@
-"""Records the requests of the v2 API that change something in the audit log."""
+"""Records v2 write requests in the audit log."""
 
 from __future__ import annotations
 

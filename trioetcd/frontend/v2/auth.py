@@ -1,4 +1,4 @@
-"""`/v2/auth`: users, roles, and whether permissions are checked."""
+"""The `/v2/auth` endpoints, which manage users and roles and enable authentication."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 PREFIX: Final = "/v2/auth"
 
 Answer = tuple[int, str]
-"""HTTP status, and a body without its newline; an empty one is sent as such."""
+"""An HTTP status and body. A newline is appended to non-empty bodies."""
 
 
 class AuthHandler:
-    """Serves `/v2/auth/enable`, `/v2/auth/users` and `/v2/auth/roles`, and what is below the latter two."""
+    """Serves `/v2/auth/enable` and the `/v2/auth/users` and `/v2/auth/roles` subtrees."""
 
     is_stream = False
 
@@ -31,7 +31,6 @@ class AuthHandler:
         self._answerer = answerer
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        """Answer one request."""
         answerer = self._answerer
         kind, *names = decode_path(request.path).removeprefix(PREFIX).strip("/").split("/")
         if len(names) > 1:
@@ -50,7 +49,7 @@ class AuthHandler:
             status, text = await self._answer(request.method, kind, names, body)
         except V2AuthError as error:
             await answerer.refuse(connection, request, error.status, error.text, fields=answerer.cluster)
-        except ValueError:  # BadShape too
+        except ValueError:  # includes BadShape
             text = "Invalid JSON in request body."
             await answerer.refuse(connection, request, 400, text, fields=answerer.cluster)
         except V2Error as error:
@@ -100,7 +99,7 @@ class AuthHandler:
                 raise V2AuthError(400, "User JSON contains both roles and grant/revoke")
             user = await auth.update_user(given)
         elif given.roles:
-            user = await auth.create_user(given)  # which etcd answers with 200
+            user = await auth.create_user(given)  # etcd responds with 200 here, not 201
         else:
             user, is_created = await auth.put_user(given)
         return 201 if is_created else 200, user.json()
@@ -129,6 +128,6 @@ class AuthHandler:
 
 
 def _with_roles(user: User, roles: Iterable[Role]) -> str:
-    """A user with its roles as they are, not as names."""
+    """Encode a user with full role objects instead of role names."""
     told = ",".join(role.json() for role in roles)
     return f'{{"user":{quote(user.name)}' + (f',"roles":[{told}]}}' if told else "}")

@@ -1,4 +1,4 @@
-"""Answers about keys as JSON, byte for byte as etcd writes them. A large directory is encoded in slices."""
+"""Encodes v2 key responses as JSON identical to etcd's. Large directories are encoded incrementally."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def encode_error(error: V2Error) -> bytes:
-    """The body of a refusal. Paths are told without the directory that all keys are in."""
+    """Encode an error body, removing the internal key prefix from paths."""
     number, message, _ = error.kind.value
     cause = error.cause.removeprefix(KEYS_PATH)
     told = f',"cause":{_text(cause)}' if cause else ""
@@ -32,13 +32,13 @@ def encode_error(error: V2Error) -> bytes:
 
 
 def encode_event(event: Event) -> bytes:
-    """One line of JSON."""
+    """Encode an event as one line of JSON."""
     before = "" if event.previous is None else f',"prevNode":{_info(event.previous)}'
     return f'{{"action":"{event.action}","node":{_info(event.node)}{before}}}\n'.encode()
 
 
 def encode_action(event: Event) -> bytes:
-    """Encode a change as `noValueOnSuccess` asks for it."""
+    """Encode only the event's action, for `noValueOnSuccess`."""
     return f'{{"action":"{event.action}"}}\n'.encode()
 
 
@@ -56,7 +56,7 @@ def _info(node: NodeInfo) -> str:
 
 
 def _joined(parts: Iterable[str]) -> str:
-    """Members of an object; each part that is there begins with a comma."""
+    """Join members into a JSON object. Each non-empty part must start with a comma."""
     return f"{{{''.join(parts)[1:]}}}"
 
 
@@ -66,7 +66,7 @@ def _key(path: bytes) -> str:
 
 
 def _text(value: bytes) -> str:
-    """A text as Go writes it, which names each byte that is not UTF-8 by an escape."""
+    """Quote a JSON string as Go does, replacing each invalid UTF-8 byte with an escaped U+FFFD."""
     if value.isascii():
         return quote(value.decode())
     return _NO_UTF8.sub(r"\\ufffd", quote(value.decode("utf-8", "surrogateescape")))
@@ -86,7 +86,7 @@ def _expiry(expires: int, left: int) -> str:
 
 
 class _Level:
-    """A directory that is being written: its path, the names still to come, and the text that ends it."""
+    """A directory being encoded, with its remaining child names and closing text."""
 
     __slots__ = ("directory", "end", "names", "path", "separator")
 
@@ -99,7 +99,7 @@ class _Level:
 
 
 class NodeEncoder:
-    """Writes the answer to a GET, without recursion: a directory may be deep."""
+    """Encodes a GET response. It avoids recursion because directories can be deeply nested."""
 
     def __init__(self, view: TreeView, *, now: int, recursive: bool, in_order: bool) -> None:
         self._view = view
@@ -110,7 +110,7 @@ class NodeEncoder:
         self._parts: list[str] = []
 
     def encode(self, node: Node, path: bytes) -> Iterator[bytes]:
-        """The JSON in slices. A slice may be empty."""
+        """Yield the JSON in chunks, which may be empty."""
         self._parts.append('{"action":"get","node":')
         if isinstance(node, Directory):
             yield from self._open(node, path)
@@ -148,7 +148,7 @@ class NodeEncoder:
         return text.encode()
 
     def _open(self, directory: Directory, path: bytes) -> Iterator[bytes]:
-        """Write what comes before the children."""
+        """Collect a directory's visible children and write its opening JSON."""
         names: list[bytes] = []
         everything = self._view.names(directory)
         for start in range(0, len(everything), _LOOKED_AT_A_SLICE):

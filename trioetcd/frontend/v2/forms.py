@@ -1,4 +1,4 @@
-"""The parameters of a request for keys: from the query, and before those from a form in the body, as Go reads both."""
+"""Parses v2 request parameters. As in Go, form values take precedence over the query string."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ FORM_TYPE: Final = b"application/x-www-form-urlencoded"
 
 _HEXADECIMAL: Final = frozenset(b"0123456789abcdefABCDEF")
 _UINT64_MAX: Final = 2**64 - 1
-_DIGITS_MAX: Final = 1_000  # zeros in front are allowed; Python refuses to read numbers of thousands of digits
+_DIGITS_MAX: Final = 1_000  # allows leading zeros while staying below Python's integer digit limit
 
 
 def has_form(request: Request) -> bool:
-    """True if the body holds parameters. Any other body is not looked at."""
+    """Return True if the body is a form. Other bodies are ignored."""
     kind = request.headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
     return request.method in {"PUT", "POST"} and kind == FORM_TYPE
 
 
 class Parameters:
-    """Parameters by name; of several with one name the first counts. Reads raise `V2Error`."""
+    """Request parameters by name. The first of any duplicates wins, and invalid values raise `V2Error`."""
 
     def __init__(self, query: str, body: bytes) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -38,11 +38,11 @@ class Parameters:
         return name in self._values
 
     def text(self, name: bytes) -> bytes:
-        """The value; empty if there is none."""
+        """Return a parameter's value, which defaults to empty."""
         return self._values.get(name, b"")
 
     def boolean(self, name: bytes, *, is_quoted: bool = True) -> bool:
-        """False if it is not there."""
+        """Return a boolean parameter, which defaults to False."""
         truth = TRUTHS.get(self._values.get(name, b"0").decode("latin-1"))
         if truth is None:
             cause = b'invalid value for "%b"' if is_quoted else b"invalid value for %b"
@@ -50,7 +50,7 @@ class Parameters:
         return truth
 
     def number(self, name: bytes, kind: V2ErrorKind = V2ErrorKind.INDEX_NOT_A_NUMBER) -> int:
-        """An unsigned number; 0 if it is not there."""
+        """Return an unsigned integer parameter, which defaults to 0."""
         value = self._values.get(name, b"0")
         if not value.isdigit() or len(value) > _DIGITS_MAX or int(value) > _UINT64_MAX:
             raise V2Error(kind, b'invalid value for "%b"' % name)

@@ -1,4 +1,4 @@
-"""`/v2/keys`: a request to the service, and the answer as etcd's headers and JSON."""
+"""The `/v2/keys` endpoint."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ from trioetcd.storage.v2.tree import Directory
 PREFIX: Final = "/v2/keys"
 
 KEY_PARTS_MAX: Final = 1_000
-"""The depth above which a key is refused: each part is a directory, and its path stands in every answer about what is
-in it."""
+"""The maximum key depth. Each component is a directory whose full path appears in recursive responses."""
 
 _SECOND: Final = 1_000_000_000
 _INT64_MAX: Final = 2**63 - 1
 
 
 class KeysRequest(NamedTuple):
-    """A parsed request: the change if it is one, and the parameters that are not the log's."""
+    """A parsed request: the operation, plus the options that are not replicated through Raft."""
 
     change: V2Request
     wait: bool
@@ -42,7 +41,7 @@ class KeysRequest(NamedTuple):
 
 
 def parse(request: Request, body: bytes, *, now: int) -> KeysRequest:
-    """Read path and parameters. Raises `V2Error`, in etcd's order of checks."""
+    """Parse the path and parameters, validating them in the same order as etcd. Raises `V2Error`."""
     given = Parameters(request.query, body)
     path = decode_path(request.path).removeprefix(PREFIX).encode("utf-8", "surrogateescape")
     prev_index, wait_index = given.number(b"prevIndex"), given.number(b"waitIndex")
@@ -80,15 +79,15 @@ def parse(request: Request, body: bytes, *, now: int) -> KeysRequest:
 
 
 def _int64(number: int) -> int:
-    """A number as Go has it, which may overflow."""
+    """Wrap a number to the range of Go's int64."""
     return (number + _INT64_MAX + 1) % (2 * _INT64_MAX + 2) - _INT64_MAX - 1
 
 
 class KeysHandler:
-    """Serves `/v2/keys` and all below it."""
+    """Serves the `/v2/keys` subtree."""
 
     def __init__(self, *, services: V2Services, answerer: Answerer, is_stream: bool) -> None:
-        """`is_stream` is for requests that wait: a stop of the member ends them at once."""
+        """Set `is_stream` for watch requests, so that they close immediately on shutdown."""
         self.is_stream = is_stream
         self._keys = services.keys
         self._auth = services.auth
@@ -96,7 +95,6 @@ class KeysHandler:
         self._position = services.position
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        """Answer one request."""
         try:
             try:
                 body = await read_body(connection) if has_form(request) else b""
@@ -163,7 +161,7 @@ class KeysHandler:
                 size = len(first) + len(second)
                 while (piece := await next_slice(pieces)) is not None:
                     size += len(piece)
-                await connection.respond_prepared(head, bytes(size))  # which is not sent, but its length is
+                await connection.respond_prepared(head, bytes(size))  # only the length is sent
                 return
             await connection.start_stream_prepared(head)
             piece = first + second
@@ -174,7 +172,7 @@ class KeysHandler:
             await connection.end_stream()
 
     async def _wait(self, connection: ServerConnection, request: Request, asked: KeysRequest) -> None:
-        """Send the head at once, and the events when they come."""
+        """Send the headers immediately, then stream events as they occur."""
         index = self._keys.store.index
         change = asked.change
         with self._keys.watching(

@@ -1,4 +1,4 @@
-"""`/v2/members` and `/v2/machines`: the members, as the v2 API lists and changes them."""
+"""The `/v2/members` and `/v2/machines` endpoints."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class _Refused(Exception):
 
 
 class MembersHandler:
-    """Serves `/v2/members` and all below it."""
+    """Serves the `/v2/members` subtree."""
 
     is_stream = False
 
@@ -50,7 +50,6 @@ class MembersHandler:
         self._answerer = answerer
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        """Answer one request."""
         answerer = self._answerer
         if request.method not in _METHODS.split(","):
             await answerer.refuse_method(connection, request, _METHODS)
@@ -107,7 +106,7 @@ class MembersHandler:
             raise missing from error
 
     async def _ask(self, name: str, request: object) -> Any:
-        """Let the service of v3 change the members. Raises `ApiError` for a member that is not there."""
+        """Change the membership through the v3 cluster service. Raises `ApiError` if the member does not exist."""
         try:
             with trio.fail_after(self._services.timeout_seconds):
                 return await self._services.cluster_method(name)(request, ANYONE)
@@ -121,7 +120,7 @@ class MembersHandler:
 
 
 class MachinesHandler:
-    """Serves `/v2/machines`: where all members serve clients."""
+    """Serves `/v2/machines`, which lists the client URLs of all members."""
 
     is_stream = False
 
@@ -130,7 +129,6 @@ class MachinesHandler:
         self._answerer = answerer
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Answer one request."""
         if request.method not in {"GET", "HEAD"}:
             await self._answerer.refuse_method(connection, request, "GET,HEAD")
             return
@@ -140,13 +138,12 @@ class MachinesHandler:
 
 
 def member_json(member: Member) -> str:
-    """A member as the v2 API tells of it."""
     peers, clients = (f"[{','.join(map(quote, urls))}]" for urls in (member.peer_urls, member.client_urls))
     return f'{{"id":"{member.id:x}","name":{quote(member.name)},"peerURLs":{peers},"clientURLs":{clients}}}'
 
 
 async def _peer_urls(connection: ServerConnection, request: Request) -> list[str]:
-    """The URLs of `{"peerURLs": [...]}`, refused in the words of Go and etcd."""
+    """Parse a `{"peerURLs": [...]}` body, using etcd's error messages."""
     kind, semicolon, _ = request.headers.get(b"content-type", b"").decode("latin-1").partition(";")
     if semicolon:
         kind = kind.strip().lower()
@@ -177,7 +174,7 @@ def _first_no_text(values: list[object]) -> object:
 
 
 def _url_refusal(text: str) -> str | None:
-    """Etcd's words for the usual mistakes."""
+    """Return etcd's error message for common URL mistakes, or None."""
     try:
         url = urlsplit(text)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""The table of the v2 API's paths."""
+"""The routing table of the v2 API."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _KEY_METHODS = "HEAD,GET,PUT,POST,DELETE"
 
 
 class StatsHandler:
-    """Serves one page of statistics; None is told by a member that does not lead."""
+    """Serves a statistics endpoint. `read` returns None if it requires this member to be the leader."""
 
     is_stream = False
 
@@ -27,7 +27,6 @@ class StatsHandler:
         self._answerer = answerer
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Answer one request."""
         found = self._read()
         if found is None:
             await self._answerer.refuse(connection, request, 403, "not current leader")
@@ -36,7 +35,7 @@ class StatsHandler:
 
 
 def v2_rows(services: V2Services, *, cors: Cors, audit: AuditLog | None = None) -> dict[str, Route]:
-    """The rows to add to a member's table; what they change is told to `audit`, if there is one."""
+    """Return the v2 routes. Writes are recorded in `audit`, if given."""
     answerer = Answerer(cors=cors, cluster_id=services.cluster_id, is_audited=audit is not None)
     rows = _rows(services, answerer)
     if audit is None:
