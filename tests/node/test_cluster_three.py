@@ -115,7 +115,7 @@ async def test_a_member_whose_disk_lost_what_it_had_synced_ends(autojump_clock: 
         victim.filesystem.syncs_lie = False
         victim.may_fail = True
         with pytest.RaisesGroup(
-            pytest.RaisesExc(LogLost, match="The log lacks entries that it was acknowledged to have"),
+            pytest.RaisesExc(LogLost, match="The log is missing acknowledged entries"),
             flatten_subgroups=True,
         ):
             await victim.start()  # which raises it if the leader is quick enough

@@ -101,7 +101,7 @@ def test_terms_over_storage_and_what_is_unsaved() -> None:
     assert not log.match_term(1, 1)
     with pytest.raises(Compacted, match="the first index is 3"):
         log.term(1)
-    with pytest.raises(Unavailable, match="entry 6 lies after the last index 5"):
+    with pytest.raises(Unavailable, match="entry 6 is past the last index 5"):
         log.term(6)
 
 
@@ -112,7 +112,7 @@ def test_a_snapshot_on_its_way_stands_for_all_before_it() -> None:
     assert [log.term(index) for index in (9, 10)] == [3, 4]
     with pytest.raises(Compacted, match="the first index is 10"):
         log.term(8)  # storage still has 3, and may go on to have anything
-    with pytest.raises(Unavailable, match="entry 11 lies after the last index 10"):
+    with pytest.raises(Unavailable, match="entry 11 is past the last index 10"):
         log.term(11)
 
 
@@ -222,7 +222,7 @@ def test_entries_out_of_range_are_refused() -> None:
     log = RaftLog(storage=stored(1, 1))
     with pytest.raises(Compacted, match="entry 2 is compacted: the first index is 3"):
         log.entries(2, NO_LIMIT)
-    with pytest.raises(RaftInvariantError, match=r"entries \[3, 9\) are asked for, the last index is 4"):
+    with pytest.raises(RaftInvariantError, match=r"entries \[3, 9\) were requested, but the last index is 4"):
         log.slice(3, 9, NO_LIMIT)
     assert [e.index for e in log.scan(3, 5, 1)] == [3, 4]
 

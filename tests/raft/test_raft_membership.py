@@ -152,7 +152,7 @@ def test_leader_that_is_removed_goes_on_unless_told_to_step_down() -> None:
         leader.core.reset(1)
         if state is StateType.LEADER:
             with pytest.raises(
-                ProposalDropped, match="member 1 was removed from the configuration while it leads term 1"
+                ProposalDropped, match="member 1 was removed from the configuration while leader of term 1"
             ):
                 leader.node.propose(b"x")
 
@@ -241,10 +241,10 @@ def test_configuration_reads_as_in_the_field() -> None:
 @pytest.mark.parametrize(
     ("configuration", "members", "marked", "reason"),
     [
-        (Configuration(incoming=frozenset({1, 2})), {1}, set(), "the progress is not that of its voters"),
-        (Configuration(incoming=frozenset({1}), learners_next=frozenset({1})), {1}, set(), "no outgoing voter"),
+        (Configuration(incoming=frozenset({1, 2})), {1}, set(), "progress does not match the voters"),
+        (Configuration(incoming=frozenset({1}), learners_next=frozenset({1})), {1}, set(), "not an outgoing voter"),
         (Configuration(incoming=frozenset({1}), learners=frozenset({1})), {1}, {1}, "a learner is a voter"),
-        (Configuration(incoming=frozenset({1}), learners=frozenset({2})), {1, 2}, {1}, r"marked are \[1\]"),
+        (Configuration(incoming=frozenset({1}), learners=frozenset({2})), {1, 2}, {1}, r"marked: \[1\]"),
         (Configuration(incoming=frozenset({1}), auto_leave=True), {1}, set(), "only a joint configuration"),
     ],
 )
@@ -310,10 +310,10 @@ def test_no_bytes_are_an_empty_change_and_unknown_fields_are_skipped() -> None:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        ("08", "has no end"),
-        ("08" + "80" * 11, "has no end within 10 bytes"),
-        ("1005", "5 is no ConfChangeType"),
-        ("2205aa", "a field of 5 bytes at byte 2 of 3: it is cut off"),
+        ("08", "is truncated"),
+        ("08" + "80" * 11, "is truncated or too long"),
+        ("1005", "invalid ConfChangeType 5"),
+        ("2205aa", "a field of 5 bytes at byte 2 of 3 is truncated"),
         ("0b", "wire type 3"),
         ("3100", "a field of 8 bytes"),
     ],

@@ -95,10 +95,10 @@ def test_ready_and_advance_alternate() -> None:
     ready = member.node.ready()
     with pytest.raises(RaftInvariantError, match="before advance"):
         member.node.ready()
-    with pytest.raises(RaftInvariantError, match="another Ready"):
+    with pytest.raises(RaftInvariantError, match="most recent Ready"):
         member.node.advance(ready._replace(must_sync=False))
     member.node.advance(ready)
-    with pytest.raises(RaftInvariantError, match="another Ready"):
+    with pytest.raises(RaftInvariantError, match="most recent Ready"):
         member.node.advance(ready)
 
 
@@ -228,7 +228,7 @@ def test_report_of_nothing_applied_changes_nothing() -> None:
 def test_advance_is_not_for_asynchronous_storage() -> None:
     member = TestMember(1, THREE, async_storage_writes=True)
     member.node.campaign()
-    with pytest.raises(RaftInvariantError, match="storage is asynchronous"):
+    with pytest.raises(RaftInvariantError, match="synchronous storage"):
         member.node.advance(member.node.ready())
 
 

@@ -178,14 +178,14 @@ def test_uncommitted_entries_are_bounded_and_freed_when_applied() -> None:
 
 def test_proposals_are_forwarded_or_dropped() -> None:
     group = TestGroup((1, 2, 3))
-    with pytest.raises(ProposalDropped, match="member 2 knows no leader in term 0"):
+    with pytest.raises(ProposalDropped, match="member 2 has no leader in term 0"):
         group[2].node.propose(b"x")
     group.elect(1)
     group[2].node.propose(b"forwarded")
     group.settle()
     assert group[3].data() == [b"forwarded"]
     group[2].node.campaign()
-    with pytest.raises(ProposalDropped, match="member 2 campaigns"):
+    with pytest.raises(ProposalDropped, match="member 2 is a candidate"):
         group[2].node.propose(b"x")
 
 
@@ -202,7 +202,7 @@ def test_forwarded_proposal_can_be_dropped_by_the_leader() -> None:
     leader.node.transfer_leader(2)
     with pytest.raises(ProposalDropped, match="transferred to 2"):
         leader.node.step(Message(MessageType.PROP, to=1, from_=3, entries=(Entry(0, 0, data=b"x"),)))
-    with pytest.raises(RaftInvariantError, match="without entries by 3"):
+    with pytest.raises(RaftInvariantError, match="without entries from 3"):
         leader.node.step(Message(MessageType.PROP, to=1, from_=3))
 
 
@@ -414,7 +414,7 @@ def test_restart_goes_on_from_what_was_saved() -> None:
 def test_storage_that_lost_entries_is_found_out_at_the_start() -> None:
     storage = MemoryStorage()
     storage.set_hard_state(storage.initial_state()[0]._replace(term=1, commit=5))
-    with pytest.raises(RaftInvariantError, match="commit index 5 lies after the last index 0"):
+    with pytest.raises(RaftInvariantError, match="commit index 5 exceeds the last index 0"):
         TestMember(1, THREE, storage=storage, applied=0)
 
 

@@ -1,6 +1,6 @@
-"""The consensus core: Raft as a function of its inputs, without a clock, a disk, a network or a log of its own.
+"""The Raft consensus core: a deterministic state machine with no clock, disk, network or logger.
 
-`RawNode` is the door. `DESIGN.md` maps the sections of the Raft thesis to the modules.
+`RawNode` is the entry point. `DESIGN.md` maps sections of the Raft thesis to modules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A leader's reaction to a follower's answer: update progress, commit, send more, release reads, hand over."""
+"""The leader's handling of append and heartbeat responses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trioetcd.raft.types import Message
 
 
 def handle_append_response(core: Core, message: Message) -> None:
-    """An append was accepted or rejected by a follower, or by the leader itself when its entries are saved."""
+    """Handle an append response from a follower, or from the leader itself once its entries are durable."""
     member = message.from_
     progress = core.tracker.progress.get(member)
     if progress is None:
@@ -42,14 +42,14 @@ def handle_append_response(core: Core, message: Message) -> None:
     ):
         send_append(core, member)
     if member != core.id:
-        # The window may have room for several messages now.
+        # The acknowledgement may have freed several slots in the in-flight window.
         while progress.next <= core.log.last_index() and send_append(core, member, if_empty=False):
             continue
         maybe_finish_transfer(core, member, progress)
 
 
 def handle_heartbeat_response(core: Core, message: Message) -> None:
-    """A follower is there: go on with it if it lacks something, and count its confirmation of a read."""
+    """Resume replication if the follower is lagging, and count its confirmation of pending reads."""
     progress = core.tracker.progress.get(message.from_)
     if progress is None:
         return

@@ -9,17 +9,16 @@ from trioetcd.raft.core import Core
 from trioetcd.raft.types import Entry, EntryType, Message, StateType
 
 _LEAVE_JOINT = Entry(0, 0, EntryType.CONF_CHANGE_V2)
-"""The entry that leaves a joint configuration. Its empty data cost nothing, so it is never refused for its size."""
+"""The entry that leaves a joint configuration. It has no payload, so the size limit never rejects it."""
 
 
 def entries_applied(core: Core, entries: Sequence[Entry]) -> None:
-    """The state machine has applied these."""
     applied_to(core, entries[-1].index)
     proposals.note_applied(core, entries)
 
 
 def applied_to(core: Core, index: int) -> None:
-    """Everything up to `index` is applied, a snapshot too; a leader leaves a joint configuration now if it is due."""
+    """Advance the applied index. A leader also proposes leaving an auto-leave joint configuration when due."""
     log = core.log
     if log.unstable.snapshot is not None:
         log.unstable.stable_snapshot_to(index)
@@ -29,27 +28,26 @@ def applied_to(core: Core, index: int) -> None:
         and core.state is StateType.LEADER
         and log.applied >= core.pending_conf_index
     ):
-        # Dropped while leadership is transferred; then the next leader does it, or this one after the next entry.
+        # The proposal is dropped during a leadership transfer. The leader retries after its next applied entry.
         proposals.try_append(core, [_LEAVE_JOINT])
 
 
 def saved(core: Core, *, term: int, last_index: int, last_term: int) -> None:
-    """All entries that were unsaved when this was asked for, in `term`, are saved: up to this one, or 0 for none.
+    """Mark entries up to `last_index` (0 for none) as durable, following a save that was requested in `term`.
 
-    In an earlier term, entries may have been replaced since; see `storage_messages`.
+    Saves from earlier terms are ignored because the entries may since have been replaced; see `storage_messages`.
     """
     if last_index and term == core.term:
         core.log.unstable.stable_to(last_index, last_term)
 
 
 def handle_storage_append_response(core: Core, message: Message) -> None:
-    """The append thread has saved everything up to this message. A snapshot is committed, and holds in any term."""
+    """Record a completed save. A snapshot contains only committed entries, so it is valid in any term."""
     saved(core, term=message.term, last_index=message.index, last_term=message.log_term)
     if message.snapshot is not None:
         applied_to(core, message.snapshot.metadata.index)
 
 
 def handle_storage_apply_response(core: Core, message: Message) -> None:
-    """The apply thread has applied these entries."""
     if message.entries:
         entries_applied(core, message.entries)

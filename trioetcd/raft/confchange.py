@@ -1,6 +1,6 @@
-"""Derives one configuration from another (thesis 4.1: one voter at a time; 4.3: any number, jointly).
+"""Configuration changes: one voter at a time (thesis 4.1) or by joint consensus (4.3).
 
-`Changer` takes a configuration with its progress and returns the next pair, or refuses; it changes nothing itself.
+`Changer` returns a new configuration and progress map, or raises `ConfChangeRefused`. It never mutates its inputs.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Changed = tuple[Configuration, ProgressMap]
 
 
 class Changer:
-    """One change on top of `configuration`; `last_index` is where the leader will probe a member that is new."""
+    """Applies one change to `configuration`. The leader starts probing new members at `last_index`."""
 
     def __init__(
         self, *, tracker: Tracker, configuration: Configuration, progress: ProgressMap, last_index: int
@@ -42,13 +42,13 @@ class Changer:
 
     @classmethod
     def of(cls, tracker: Tracker, last_index: int) -> Changer:
-        """A change on top of what the tracker holds."""
+        """Create a changer for the tracker's current configuration."""
         return cls(
             tracker=tracker, configuration=tracker.configuration, progress=tracker.progress, last_index=last_index
         )
 
     def change(self, change: ConfChangeV2) -> Changed:
-        """Make a change: leave the joint state, enter it, or change at most one voter."""
+        """Leave the joint configuration, enter one, or apply a simple change, as `change` requires."""
         if leaves_joint(change):
             return self.leave_joint()
         auto_leave = enters_joint(change)
@@ -57,7 +57,7 @@ class Changer:
         return self.enter_joint(change.changes, auto_leave=auto_leave)
 
     def enter_joint(self, changes: Iterable[ConfChangeSingle], *, auto_leave: bool) -> Changed:
-        """The old voters become the outgoing half; the changes go to the incoming half (thesis 4.3)."""
+        """Copy the current voters to the outgoing set and apply `changes` to the incoming set (thesis 4.3)."""
         if self._before.is_joint:
             raise ConfChangeRefused("config is already joint")
         if not self._incoming:
@@ -67,7 +67,7 @@ class Changer:
         return self._result(auto_leave=auto_leave)
 
     def leave_joint(self) -> Changed:
-        """The incoming half decides alone; voters that waited to be learners become it."""
+        """Drop the outgoing voters and turn the members of `learners_next` into learners."""
         if not self._before.is_joint:
             raise ConfChangeRefused("can't leave a non-joint config")
         for member in self._learners_next:
@@ -80,7 +80,7 @@ class Changer:
         return self._result(auto_leave=False)
 
     def simple(self, changes: Iterable[ConfChangeSingle]) -> Changed:
-        """Changes that come to at most one voter more or less: then old and new majorities overlap (thesis 4.1)."""
+        """Apply changes that add or remove at most one voter, so old and new majorities overlap (thesis 4.1)."""
         if self._before.is_joint:
             raise ConfChangeRefused("can't apply simple config change in joint config")
         self._apply(changes)
@@ -90,7 +90,7 @@ class Changer:
 
     def _apply(self, changes: Iterable[ConfChangeSingle]) -> None:
         for change in changes:
-            # A change that was refused by the state machine is applied with no member, and does nothing.
+            # The state machine cancels a change by clearing its node ID.
             if change.node_id != NO_NODE:
                 self._APPLY[change.type](self, change.node_id)
         if not self._incoming:
@@ -130,7 +130,7 @@ class Changer:
             self._progress.pop(member, None)
 
     def _update(self, member: int) -> None:
-        """Change nothing: what an update is about lies outside the core."""
+        """Do nothing: an update only changes member attributes, which the core does not track."""
 
     _APPLY: ClassVar[dict[ConfChangeType, Callable[[Changer, int], None]]] = {
         ConfChangeType.ADD_NODE: _make_voter,
@@ -140,7 +140,7 @@ class Changer:
     }
 
     def _add_progress(self, member: int, *, is_learner: bool) -> None:
-        # It counts as active at once: a quorum check may come before it has had a chance to answer.
+        # New members start as active because a quorum check may run before their first response.
         self._progress[member] = Progress(
             next_index=max(self._last_index, 1),
             inflights=self._tracker.new_inflights(),
@@ -161,19 +161,19 @@ class Changer:
 
 
 def leaves_joint(change: ConfChangeV2) -> bool:
-    """An empty change leaves the joint state."""
+    """Return whether `change` is the empty change that leaves a joint configuration."""
     return not change.changes and change.transition is ConfChangeTransition.AUTO
 
 
 def enters_joint(change: ConfChangeV2) -> bool | None:
-    """True if the joint state that this change enters is left automatically; None if it enters none."""
+    """Return the auto-leave flag of the joint configuration that `change` enters, or None for a simple change."""
     if change.transition is ConfChangeTransition.AUTO and len(change.changes) <= 1:
         return None
     return change.transition is not ConfChangeTransition.JOINT_EXPLICIT
 
 
 def restore(*, tracker: Tracker, conf_state: ConfState, last_index: int) -> Changed:
-    """A stored configuration with new progress, built by changes from an empty one so that each step is checked."""
+    """Rebuild a stored configuration by applying changes to an empty one, which validates every step."""
     configuration, progress = Configuration(), ProgressMap()
 
     def changer() -> Changer:
@@ -208,16 +208,16 @@ def _canonical(state: ConfState) -> ConfState:
 
 
 def check_invariants(configuration: Configuration, progress: ProgressMap) -> None:
-    """Raise `RaftInvariantError` unless the configuration is sound and the progress is exactly its members'."""
+    """Raise `RaftInvariantError` unless the configuration is consistent and `progress` covers exactly its members."""
     c = configuration
     marked = {member for member, p in progress.items() if p.is_learner}
     reason = None
     if progress.keys() != c.voters | c.learners:
-        reason = "the progress is not that of its voters and learners"
+        reason = "progress does not match the voters and learners"
     elif not c.learners_next <= c.outgoing:
-        reason = "a learner-to-be is no outgoing voter"
+        reason = "a member of learners_next is not an outgoing voter"
     elif c.learners & c.voters or marked != c.learners:
-        reason = f"a learner is a voter, or is not marked as learner (marked are {sorted(marked)})"
+        reason = f"a learner is a voter, or is not marked as learner (marked: {sorted(marked)})"
     elif c.auto_leave and not c.is_joint:
         reason = "only a joint configuration can be left automatically"
     if reason:

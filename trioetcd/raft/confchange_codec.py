@@ -1,11 +1,11 @@
-"""Configuration changes as bytes: those of the field's protocol buffers, so that others can read our log.
+"""Protobuf encoding of configuration changes, compatible with etcd's `raftpb`.
 
-    ConfChange        1 id, 2 type, 3 node_id (varints, always there), 4 context (bytes, if any)
-    ConfChangeV2      1 transition (varint, always there), 2 changes (messages), 3 context (bytes, if any)
-    ConfChangeSingle  1 type, 2 node_id (varints, always there)
+    ConfChange        1 id, 2 type, 3 node_id (varints, always present), 4 context (bytes, optional)
+    ConfChangeV2      1 transition (varint, always present), 2 changes (messages), 3 context (bytes, optional)
+    ConfChangeSingle  1 type, 2 node_id (varints, always present)
 
-No bytes at all are an empty ConfChangeV2: the entry by which a leader leaves a joint configuration on its own.
-Fields that are not known are skipped, as is the rule of that format.
+Empty input decodes to an empty ConfChangeV2, which a leader uses to leave a joint configuration automatically. Unknown
+fields are skipped.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ _Enum = TypeVar("_Enum", bound=IntEnum)
 
 
 def conf_change_entry(change: ConfChange | ConfChangeV2) -> Entry:
-    """The entry that proposes this change; term and index are the leader's to set."""
+    """Return the entry that proposes `change`. The leader assigns its term and index."""
     entry_type = EntryType.CONF_CHANGE if isinstance(change, ConfChange) else EntryType.CONF_CHANGE_V2
     return Entry(0, 0, entry_type, encode_conf_change(change))
 
 
 def decode_conf_change_entry(entry: Entry) -> ConfChange | ConfChangeV2:
-    """Reverse `conf_change_entry`. `ConfChangeMalformed` if the entry holds no change or is damaged."""
+    """Decode the change in `entry`. Raise `ConfChangeMalformed` if the entry is corrupt or of another type."""
     match entry.type:
         case EntryType.CONF_CHANGE:
             return decode_conf_change(entry.data)
@@ -48,19 +48,17 @@ def decode_conf_change_entry(entry: Entry) -> ConfChange | ConfChangeV2:
             return decode_conf_change_v2(entry.data)
         case _:
             raise ConfChangeMalformed(
-                f"entry {entry.term}/{entry.index} has type {entry.type!r}, which is not that of a conf change"
+                f"entry {entry.term}/{entry.index} has type {entry.type!r}, which is not a conf change"
             )
 
 
 def as_v2(change: ConfChange | ConfChangeV2) -> ConfChangeV2:
-    """The same change in its second version."""
     if isinstance(change, ConfChangeV2):
         return change
     return ConfChangeV2(changes=(ConfChangeSingle(change.type, change.node_id),), context=change.context)
 
 
 def encode_conf_change(change: ConfChange | ConfChangeV2) -> bytes:
-    """The bytes of a change of either version."""
     if isinstance(change, ConfChange):
         fields = _varint_field(1, change.id) + _varint_field(2, change.type) + _varint_field(3, change.node_id)
         return fields + (_bytes_field(4, change.context) if change.context else b"")
@@ -70,7 +68,7 @@ def encode_conf_change(change: ConfChange | ConfChangeV2) -> bytes:
 
 
 def decode_conf_change(data: bytes) -> ConfChange:
-    """A first-version change from its bytes; `ConfChangeMalformed` if they are damaged."""
+    """Decode a `ConfChange`, or raise `ConfChangeMalformed`."""
     numbers, texts = _collect(data)
     return ConfChange(
         type=_enum(ConfChangeType, numbers.get(2, 0)),
@@ -81,7 +79,7 @@ def decode_conf_change(data: bytes) -> ConfChange:
 
 
 def decode_conf_change_v2(data: bytes) -> ConfChangeV2:
-    """A second-version change from its bytes; none are an empty change. `ConfChangeMalformed` if damaged."""
+    """Decode a `ConfChangeV2`, or raise `ConfChangeMalformed`."""
     numbers, texts = _collect(data)
     singles = [_collect(single)[0] for single in texts.get(2, [])]
     return ConfChangeV2(
@@ -101,12 +99,12 @@ def _bytes_field(number: int, value: bytes) -> bytes:
 
 def _enum(enum: type[_Enum], value: int) -> _Enum:
     if value not in enum._value2member_map_:
-        raise ConfChangeMalformed(f"{value} is no {enum.__name__}; expected one of {[int(member) for member in enum]}")
+        raise ConfChangeMalformed(f"invalid {enum.__name__} {value}; expected one of {list(map(int, enum))}")
     return enum(value)
 
 
 def _collect(data: bytes) -> tuple[dict[int, int], dict[int, list[bytes]]]:
-    """The numbers (the last of each field counts) and the byte strings (all of each field), by field number."""
+    """Return the last value of each varint field and all values of each bytes field, keyed by field number."""
     numbers: dict[int, int] = {}
     texts: dict[int, list[bytes]] = {}
     for number, value in _fields(data):
@@ -133,7 +131,7 @@ def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         else:
             raise ConfChangeMalformed(f"wire type {wire_type} before byte {position}; expected 0, 1, 2 or 5")
         if position + length > len(data):
-            raise ConfChangeMalformed(f"a field of {length} bytes at byte {position} of {len(data)}: it is cut off")
+            raise ConfChangeMalformed(f"a field of {length} bytes at byte {position} of {len(data)} is truncated")
         if wire_type == _BYTES:
             yield tag >> 3, data[position : position + length]
         position += length
@@ -143,4 +141,4 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     try:
         return read_varint(data, position)
     except (IndexError, VarintOverflow) as error:
-        raise ConfChangeMalformed(f"the number at byte {position} of {len(data)} has no end within 10 bytes") from error
+        raise ConfChangeMalformed(f"the varint at byte {position} of {len(data)} is truncated or too long") from error

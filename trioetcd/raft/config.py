@@ -12,62 +12,62 @@ from trioetcd.raft.types import LOCAL_APPLY_THREAD, NO_LIMIT, NO_NODE
 
 
 class Randomness(Protocol):
-    """The part of `random.Random` that the core uses: elections are the only thing left to chance."""
+    """The subset of `random.Random` that the core needs to randomize election timeouts."""
 
     def randrange(self, stop: int, /) -> int:
-        """A number of [0, stop), each as likely."""
+        """Return a uniformly distributed integer in [0, stop)."""
         ...
 
 
 class ReadOnlyOption(IntEnum):
-    """The way a leader makes sure that it still leads before it lets a read pass (thesis 6.4)."""
+    """How a leader confirms its leadership before serving a read (thesis 6.4)."""
 
     SAFE = 0  # a round of heartbeats to a quorum
-    LEASE_BASED = 1  # the lease that check-quorum gives: no round, but only as safe as the clocks are
+    LEASE_BASED = 1  # the check-quorum lease: saves a round trip, but depends on bounded clock drift
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The settings of one member. Sizes are in bytes; `NO_LIMIT` never limits. Raises `ConfigInvalid`."""
+    """Raft settings for one member. Sizes are in bytes. Invalid settings raise `ConfigInvalid`."""
 
     id: int
     election_tick: int
-    """Ticks without a leader until a member campaigns; each waits a random count in [this, 2 * this)."""
+    """Minimum election timeout in ticks. The actual timeout is random in [election_tick, 2 * election_tick)."""
     heartbeat_tick: int
-    """Ticks between a leader's heartbeats; well below `election_tick`, a tenth is usual."""
+    """Heartbeat interval in ticks, typically a tenth of `election_tick`."""
     storage: LogStorage
     random: Randomness
     applied: int = 0
-    """The index that the state machine has applied already, at a restart: nothing up to it is handed out again."""
+    """The state machine's applied index at restart. Entries up to this index are not delivered again."""
     async_storage_writes: bool = False
-    """Saving and applying are asked for by messages to two local threads, and `advance` is not used."""
+    """Request saves and applies through messages to two local threads instead of using `advance`."""
     max_size_per_msg: int = 1024 * 1024
-    """Encoded size of the entries in one append; at least one entry goes, so 0 means one at a time."""
+    """Maximum encoded size of the entries in one append. Use 0 to send one entry at a time."""
     max_committed_size_per_ready: int = 0
-    """Encoded size of entries that are being applied at one time; 0 takes `max_size_per_msg`."""
+    """Maximum encoded size of entries being applied. 0 defaults to `max_size_per_msg`."""
     max_uncommitted_entries_size: int = 0
-    """Payload of a leader's uncommitted entries, past which it drops proposals; 0 is no limit."""
+    """Maximum uncommitted payload before the leader drops proposals. 0 means unlimited."""
     max_inflight_msgs: int = 256
-    """Appends that a follower may be sent ahead of its answers."""
+    """Maximum number of unacknowledged appends per follower."""
     max_inflight_bytes: int = 0
-    """Payload of those appends together; 0 is no limit."""
+    """Maximum unacknowledged payload per follower. 0 means unlimited."""
     delay_commit_notices: bool = False
-    """A leader tells followers of a commit with the next entries or heartbeat, or by `RawNode.send_commit`."""
+    """Defer sending a new commit index until the next append, heartbeat or `RawNode.send_commit`."""
     check_quorum: bool = False
-    """A leader that hears of no quorum for an election timeout steps down; others refuse votes meanwhile."""
+    """Step down after an election timeout without quorum contact, and ignore vote requests while a leader is active."""
     pre_vote: bool = False
-    """A member asks whether it could win before it raises its term (thesis 9.6)."""
+    """Check that an election can be won before incrementing the term (thesis 9.6)."""
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
-    """A follower drops proposals instead of passing them on to its leader."""
+    """Drop proposals on followers instead of forwarding them to the leader."""
     disable_conf_change_validation: bool = False
-    """A leader appends configuration changes without looking whether they follow from the active one."""
+    """Append configuration changes without validating them against the active configuration."""
     step_down_on_removal: bool = False
-    """A leader that is removed, or made a learner, becomes a follower at once."""
+    """Step down immediately when removed or demoted to learner."""
 
     def __post_init__(self) -> None:
         if not NO_NODE < self.id < LOCAL_APPLY_THREAD:
-            raise ConfigInvalid(f"id {self.id} is not in [1, 2**64 - 3]: 0 and the two highest have other meanings")
+            raise ConfigInvalid(f"id {self.id} is not in [1, 2**64 - 3]: 0 and the two highest IDs are reserved")
         if not 0 < self.heartbeat_tick < self.election_tick:
             raise ConfigInvalid(
                 f"expected 0 < heartbeat_tick < election_tick, got {self.heartbeat_tick} and {self.election_tick}"
@@ -84,10 +84,8 @@ class Config:
 
     @property
     def applying_size_bytes_max(self) -> int:
-        """The limit for what is being applied, with its default filled in; one entry goes at least."""
         return max(self.max_committed_size_per_ready or self.max_size_per_msg, 1)
 
     @property
     def uncommitted_size_bytes_max(self) -> int:
-        """The limit for uncommitted entries, with its default filled in."""
         return self.max_uncommitted_entries_size or NO_LIMIT

@@ -1,19 +1,19 @@
-"""The state of one member, and the few things that every rule does with it: send, reset, follow.
+"""A member's Raft state and the operations shared by all message handlers.
 
-    module          rules                                                   thesis
+    module          responsibility                                          thesis
     election        campaigning, voting, pre-vote, check-quorum             3.4, 3.6.1, 6.2, 9.6
-    replication     a leader's appends and their answers, committing        3.5, 3.6.2, 10.2.1
-    following       a follower's side of appends, heartbeats, snapshots     3.5, 5
-    heartbeat       the leader's beat                                       3.4
+    replication     sending appends, committing                             3.5, 3.6.2, 10.2.1
+    following       receiving appends, heartbeats and snapshots             3.5, 5
+    heartbeat       sending heartbeats                                      3.4
     reads           ReadIndex                                               6.4
     transfer        leadership transfer, forgetting a leader                3.10
-    proposals       appending or forwarding what is proposed                3.2, 6.2
+    proposals       appending or forwarding proposals                       3.2, 6.2
     membership      applying a configuration change                         4
-    applying        what follows from entries being applied                 3.2, 4.3
-    step            which message goes to which rule, and the rule of terms 3.3
+    applying        tracking saved and applied entries                      3.2, 4.3
+    step            term checks and message dispatch                        3.3
 
-Rules are functions of a `Core`; they change it, and queue messages in it. Nothing here reads a clock, a disk, or
-chance other than the `Randomness` that the member was given.
+Handlers are functions that mutate a `Core` and queue messages on it. They use no clock or disk, and take all randomness
+from the injected `Randomness`.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from trioetcd.raft.types import (
 )
 
 _VOTING = frozenset({MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP})
-_TERMLESS = frozenset({MessageType.PROP, MessageType.READ_INDEX})  # forwarded: the leader's term is not the sender's
+_TERMLESS = frozenset({MessageType.PROP, MessageType.READ_INDEX})  # forwarded requests are valid in any term
 _AFTER_SAVE = frozenset({MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
 
 
 class Core:
-    """Everything that one member knows. Fields with a comment are moved only by the module it names."""
+    """The Raft state of one member. Where a field's comment names a module, that module owns the field."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -55,29 +55,29 @@ class Core:
             inflight_messages_max=config.max_inflight_msgs, inflight_bytes_max=config.max_inflight_bytes
         )
 
-        self.messages: list[Message] = []  # to other members; none depends on what is not saved yet
+        self.messages: list[Message] = []  # outgoing messages that do not depend on unsaved state
         self.messages_after_save: list[Message] = []  # votes and acknowledgements, some of them to this member
         self.read_states: list[ReadState] = []  # reads
 
-        self.election_elapsed = 0  # ticks since the leader was heard from; of a leader, since the last quorum check
-        self.heartbeat_elapsed = 0  # ticks since a leader's last beat
-        self.election_timeout = 0  # of this member, this time: [election_tick, 2 * election_tick)
+        self.election_elapsed = 0  # ticks since the last leader contact, or the last quorum check if leader
+        self.heartbeat_elapsed = 0  # ticks since the leader last sent heartbeats
+        self.election_timeout = 0  # randomized in [election_tick, 2 * election_tick)
 
-        self.transferee = NO_NODE  # transfer: the member that leadership is being handed to
-        self.pending_conf_index = 0  # proposals: no unapplied configuration change lies after this index
+        self.transferee = NO_NODE  # transfer: target of the current leadership transfer
+        self.pending_conf_index = 0  # proposals: upper bound on the index of any unapplied configuration change
         self.uncommitted_size = 0  # proposals: payload of the leader's uncommitted entries, an estimate
         self.read_queue = ReadQueue()  # reads: waiting for a quorum's confirmation
         self.reads_before_commit: list[Message] = []  # reads: waiting for the first commit of the term
-        self.read_quorum: dict[int, bool] = {}  # reads: who confirmed the last one; nobody yet in this term, if empty
+        self.read_quorum: dict[int, bool] = {}  # reads: members that confirmed this term's latest read
 
     # -- sending ------------------------------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Queue a message from this member, with its term.
+        """Queue a message, filling in the sender and term.
 
-        A vote, and the acknowledgement of an append, wait until everything known up to now is saved (thesis 3.8):
-        rejections too, for they can rest on what is not saved yet. They may be to this member itself: a candidate's
-        own vote and a leader's own append count when they are saved, and no sooner.
+        Vote and append responses are held until the current state is durable (thesis 3.8). This includes rejections,
+        which may depend on unsaved state. A member also sends these responses to itself, so its own vote and appends
+        count only once they are durable.
         """
         kind = message.type
         if message.from_ == NO_NODE:
@@ -105,7 +105,7 @@ class Core:
     # -- terms and roles ----------------------------------------------------------------------------------------
 
     def reset(self, term: int) -> None:
-        """Begin a role: in a later term, without a vote; with no leader, progress, votes or reads in any case."""
+        """Reset per-role state on a role change. The vote is cleared only if the term changes."""
         if self.term != term:
             self.term = term
             self.vote = NO_NODE
@@ -126,40 +126,38 @@ class Core:
         self.read_quorum = {}
 
     def reset_election_timeout(self) -> None:
-        """Draw another timeout, so that members seldom campaign at once (thesis 3.4)."""
+        """Pick a new random election timeout, which makes split votes unlikely (thesis 3.4)."""
         tick = self.config.election_tick
         self.election_timeout = tick + self.config.random.randrange(tick)
 
     def become_follower(self, term: int, lead: int) -> None:
-        """Follow `lead`, or nobody yet, in `term`."""
+        """Become a follower in `term`. `lead` is `NO_NODE` if the leader is unknown."""
         self.reset(term)
         self.lead = lead
         self.state = StateType.FOLLOWER
 
-    # -- what others ask ------------------------------------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------------------------
 
     def soft_state(self) -> SoftState:
-        """The leader and this member's role."""
         return SoftState(self.lead, self.state)
 
     def hard_state(self) -> HardState:
-        """Term, vote and commit index, which have to be saved."""
         return make(HardState, (self.term, self.vote, self.log.committed))
 
     def promotable(self) -> bool:
-        """True if this member may campaign: it is a voter, and no snapshot is on its way into its storage."""
+        """Return whether this member may campaign: it must be a voter with no pending snapshot."""
         own = self.tracker.progress.get(self.id)
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
     def load(self, hard_state: HardState) -> None:
-        """Go on from what was saved.
+        """Restore the saved hard state.
 
-        The saved commit index may lie before the snapshot, for it is saved without a sync; what a snapshot stands for
-        is committed all the same.
+        The commit index is saved without fsync, so it may be lower than the snapshot index. The snapshot index takes
+        precedence in that case.
         """
         if hard_state.commit > self.log.last_index():
             raise RaftInvariantError(
-                f"the saved commit index {hard_state.commit} lies after the last index {self.log.last_index()}: "
+                f"the saved commit index {hard_state.commit} exceeds the last index {self.log.last_index()}: "
                 f"the log lost entries that were saved"
             )
         self.log.commit_to(hard_state.commit)

@@ -1,4 +1,4 @@
-"""Campaigns and votes (thesis 3.4, 3.6.1), with the pre-vote before them (9.6)."""
+"""Leader election (thesis 3.4, 3.6.1) and pre-vote (9.6)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trioetcd.raft.replication import append, broadcast_append
 from trioetcd.raft.types import NO_NODE, Entry, EntryType, Message, MessageType, StateType
 
 TRANSFER_CONTEXT = b"CampaignTransfer"
-"""Marks the vote requests of a member that leadership is handed to: a lease does not stand in their way."""
+"""Marks vote requests that result from a leadership transfer. They override the leader lease."""
 
 _RESPONSE = {MessageType.VOTE: MessageType.VOTE_RESP, MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESP}
 _OWN_RESPONSE = {StateType.CANDIDATE: MessageType.VOTE_RESP, StateType.PRE_CANDIDATE: MessageType.PRE_VOTE_RESP}
@@ -19,18 +19,16 @@ _CONF_CHANGES = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2})
 
 
 class CampaignKind(Enum):
-    """The reason of a campaign."""
-
-    PRE_ELECTION = 0  # to learn whether it could win, in the term as it is
+    PRE_ELECTION = 0  # checks whether the member could win, without incrementing the term
     ELECTION = 1
-    TRANSFER = 2  # the leader asked for it
+    TRANSFER = 2  # requested by the leader
 
 
 # -- roles ------------------------------------------------------------------------------------------------------
 
 
 def become_candidate(core: Core) -> None:
-    """Campaign in the next term, with this member's own vote."""
+    """Increment the term and vote for this member."""
     _refuse_from(core, StateType.LEADER, StateType.CANDIDATE)
     core.reset(core.term + 1)
     core.vote = core.id
@@ -38,7 +36,7 @@ def become_candidate(core: Core) -> None:
 
 
 def become_pre_candidate(core: Core) -> None:
-    """Ask around; term and vote stay as they are."""
+    """Enter the pre-vote phase without changing the term or vote."""
     _refuse_from(core, StateType.LEADER, StateType.PRE_CANDIDATE)
     core.tracker.votes = {}
     core.lead = NO_NODE
@@ -46,7 +44,7 @@ def become_pre_candidate(core: Core) -> None:
 
 
 def become_leader(core: Core) -> None:
-    """Lead the term, and begin it with an empty entry, for older ones are committed only with it (thesis 3.6.2)."""
+    """Become leader and append an empty entry, which is needed to commit entries of earlier terms (thesis 3.6.2)."""
     _refuse_from(core, StateType.FOLLOWER, StateType.LEADER)
     core.reset(core.term)
     core.lead = core.id
@@ -54,21 +52,23 @@ def become_leader(core: Core) -> None:
     own = core.tracker.progress[core.id]
     own.become_replicate()
     own.recent_active = True
-    # There may be a configuration change among the entries that are not applied; to look would cost too much.
+    # Assume that an unapplied configuration change exists, because scanning the log could be expensive.
     core.pending_conf_index = core.log.last_index()
     append(core, [Entry(0, 0)])
 
 
 def _refuse_from(core: Core, state: StateType, to: StateType) -> None:
     if core.state is state:
-        raise RaftInvariantError(f"member {core.id} in term {core.term}: no way from {state.name} to {to.name}")
+        raise RaftInvariantError(
+            f"member {core.id} in term {core.term}: invalid transition from {state.name} to {to.name}"
+        )
 
 
 # -- campaigning ------------------------------------------------------------------------------------------------
 
 
 def tick_election(core: Core) -> None:
-    """One tick of a follower or candidate; it campaigns when its timeout has passed without a leader."""
+    """Advance a follower's or candidate's election timer, and campaign when it expires."""
     core.election_elapsed += 1
     if core.election_elapsed >= core.election_timeout and core.promotable():
         core.election_elapsed = 0
@@ -76,7 +76,6 @@ def tick_election(core: Core) -> None:
 
 
 def handle_hup(core: Core, _message: Message) -> None:
-    """The member is told to campaign."""
     campaign_by_timeout(core)
 
 
@@ -86,20 +85,20 @@ def campaign_by_timeout(core: Core) -> None:
 
 
 def campaign_if_allowed(core: Core, kind: CampaignKind) -> None:
-    """Campaign, unless this member leads, may not lead, or has configuration changes to apply before."""
+    """Campaign unless this member is already leader, is ineligible, or has unapplied configuration changes."""
     if core.state is not StateType.LEADER and core.promotable() and not _has_unapplied_conf_changes(core):
         campaign(core, kind)
 
 
 def _has_unapplied_conf_changes(core: Core) -> bool:
     log = core.log
-    first = max(log.applied + 1, log.first_index())  # storage gives up nothing that is not applied
+    first = max(log.applied + 1, log.first_index())  # only applied entries are ever compacted
     unapplied = log.scan(first, log.committed + 1, log.max_applying_size_bytes)
     return any(entry.type in _CONF_CHANGES for entry in unapplied)
 
 
 def campaign(core: Core, kind: CampaignKind) -> None:
-    """Ask every voter for its vote, or whether it would give it."""
+    """Send a vote or pre-vote request to every voter."""
     if kind is CampaignKind.PRE_ELECTION:
         become_pre_candidate(core)
         request, term = MessageType.PRE_VOTE, core.term + 1
@@ -111,14 +110,14 @@ def campaign(core: Core, kind: CampaignKind) -> None:
     last_term = core.log.last_term()
     for voter in sorted(core.tracker.configuration.voters):
         if voter == core.id:
-            # The own vote counts when it is saved, and comes as an answer from oneself.
+            # The candidate's own vote is a self-addressed response, delivered once the vote is durable.
             core.send(Message(_RESPONSE[request], to=voter, term=term))
         else:
             core.send(Message(request, to=voter, term=term, log_term=last_term, index=last_index, context=context))
 
 
 def handle_vote_response(core: Core, message: Message) -> None:
-    """An answer to a candidate; answers to the other kind of campaign are late, and ignored."""
+    """Count a vote or pre-vote. Responses that belong to the other phase are stale and are ignored."""
     if message.type != _OWN_RESPONSE[core.state]:
         return
     match core.tracker.record_vote(message.from_, not message.reject):
@@ -135,7 +134,7 @@ def handle_vote_response(core: Core, message: Message) -> None:
 
 
 def in_lease(core: Core, message: Message) -> bool:
-    """True if this request for a vote is ignored: a leader was heard from within the minimum timeout (thesis 6.2)."""
+    """Return whether to ignore a vote request because the leader was active within the last timeout (thesis 6.2)."""
     return (
         core.config.check_quorum
         and core.lead != NO_NODE
@@ -145,9 +144,9 @@ def in_lease(core: Core, message: Message) -> bool:
 
 
 def handle_vote(core: Core, message: Message) -> None:
-    """Grant or refuse a vote, or a pre-vote, which promises nothing.
+    """Grant or reject a vote or a (non-binding) pre-vote.
 
-    Learners vote too: one may have been made a voter and not know it yet, and its vote may be needed.
+    Learners also vote: a learner may not know yet that it was promoted, and its vote may be needed for a quorum.
     """
     can_vote = (
         core.vote == message.from_
@@ -158,7 +157,7 @@ def handle_vote(core: Core, message: Message) -> None:
     if not can_vote or not core.log.is_up_to_date(message.index, message.log_term):
         core.send(Message(response, to=message.from_, term=core.term, reject=True))
         return
-    # With the term of the request: a pre-candidate has a later one in mind, and ignores answers of earlier ones.
+    # Respond with the request's term: a pre-candidate may be in a later term and would ignore our lower one.
     core.send(Message(response, to=message.from_, term=message.term))
     if message.type == MessageType.VOTE:
         core.election_elapsed = 0

@@ -1,68 +1,67 @@
-"""Two kinds of failure, never mixed: what a caller may meet and handle, and what must never happen.
+"""Errors raised by the Raft core.
 
-A `RaftError` is a refusal: the core's state is unchanged and the caller goes on. A `RaftInvariantError` says that
-the algorithm's own rules do not hold any more (a bug here, or storage that lost what it had promised to keep); the
-member must stop, because every further step could acknowledge what is not there.
+A `RaftError` is recoverable and leaves the core unchanged. A `RaftInvariantError` indicates a bug or lost durable data.
+The member must then stop, because it could otherwise acknowledge entries that it does not have.
 """
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """The base of every refusal: nothing was changed, the caller decides what follows."""
+    """Base class for recoverable errors, which leave the core unchanged."""
 
 
 class ProposalDropped(RaftError):
-    """The proposal was not appended and was not forwarded: propose again later, or elsewhere."""
+    """The proposal was neither appended nor forwarded. It is safe to retry."""
 
 
 class StepLocalMessage(RaftError):
-    """A message that only this member may send to itself arrived from outside: drop it."""
+    """A local-only message arrived from the network. The caller should drop it."""
 
 
 class StepPeerNotFound(RaftError):
-    """A response arrived from a member that the active configuration does not know: drop it."""
+    """A response arrived from a member outside the active configuration. The caller should drop it."""
 
 
 class ForeignLog(RaftError):
-    """A follower has committed more than this leader's log has, so one of the two logs is not the group's: drop it."""
+    """A follower has committed past the end of the leader's log, so their histories differ. Drop the response."""
 
 
 class ConfChangeRefused(RaftError):
-    """A configuration change that does not follow from the active configuration. `str()` is the reason."""
+    """The change is not valid for the active configuration."""
 
 
 class ConfChangeMalformed(RaftError):
-    """The bytes of a configuration change do not decode. `str()` says at which byte and why."""
+    """A configuration change could not be decoded."""
 
 
 class ConfigInvalid(RaftError, ValueError):
-    """A `Config` whose values contradict each other or lie outside their range."""
+    """A `Config` has inconsistent or out-of-range values."""
 
 
 class StorageError(RaftError):
-    """The base of what a `LogStorage` answers when it does not have what it is asked for."""
+    """Base class for errors raised by `LogStorage`."""
 
 
 class Compacted(StorageError):
-    """The index lies before the first one that is kept: a snapshot stands for it."""
+    """The requested index has been compacted into a snapshot."""
 
 
 class Unavailable(StorageError):
-    """The index lies after the last one that is stored."""
+    """The requested index is past the last stored entry."""
 
 
 class SnapshotOutOfDate(StorageError):
-    """The given snapshot is not newer than the one that is kept."""
+    """The snapshot is not newer than the current snapshot."""
 
 
 class SnapshotTemporarilyUnavailable(StorageError):
-    """A snapshot is being made: ask again after a while."""
+    """A snapshot is still being created. Retry later."""
 
 
 class RaftInvariantError(Exception):
-    """The algorithm's rules were broken; the message carries the numbers. Stop the member, never continue."""
+    """A Raft invariant was violated. The member must stop."""
 
 
 class LogLost(RaftInvariantError):
-    """The log has less than it was acknowledged to have: its disk lost something, or an old copy was put back."""
+    """The log is missing acknowledged entries, because the disk lost data or an old copy was restored."""

@@ -1,4 +1,4 @@
-"""A follower's side of replication: appends, heartbeats and snapshots of its leader (thesis 3.5, 5)."""
+"""The follower's handling of appends, heartbeats and snapshots (thesis 3.5, 5)."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from trioetcd.raft.types import FOLLOWER, HEARTBEAT_RESP, Message, MessageType, 
 
 
 def handle_append(core: Core, message: Message) -> None:
-    """Append what the leader sent if the logs match before it, or answer where they may match."""
+    """Append the leader's entries, or reject them with a hint if the preceding entry does not match."""
     _follow_sender(core, message)
     log = core.log
     if message.index < log.committed:
-        # An old message: what it could say is known to match already.
+        # The message is stale: the log is already known to match up to the commit index.
         core.acknowledge_append(message.from_, log.committed)
         return
-    is_commit_notice = not message.entries and message.commit > log.committed  # the leader expects no news
+    is_commit_notice = not message.entries and message.commit > log.committed  # its response is not urgent
     last_new = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last_new is not None:
         core.acknowledge_append(message.from_, last_new, may_wait=is_commit_notice)
@@ -34,16 +34,16 @@ def handle_append(core: Core, message: Message) -> None:
 
 
 def handle_heartbeat(core: Core, message: Message) -> None:
-    """Commit as far as the leader says, and answer with the context of the read that it may carry."""
+    """Advance the commit index and respond, echoing the heartbeat's ReadIndex context."""
     _follow_sender(core, message)
     core.log.commit_to(message.commit)
-    answer = Message(HEARTBEAT_RESP, message.from_, core.id, core.term)
-    answer.context = message.context
-    core.messages.append(answer)
+    response = Message(HEARTBEAT_RESP, message.from_, core.id, core.term)
+    response.context = message.context
+    core.messages.append(response)
 
 
 def handle_snapshot(core: Core, message: Message) -> None:
-    """Replace the log by the leader's snapshot, unless what it holds is here already."""
+    """Replace the log with the leader's snapshot, unless the log already covers it."""
     _follow_sender(core, message)
     snapshot = message.snapshot or Snapshot()
     restored = _restore(core, snapshot)
@@ -51,7 +51,7 @@ def handle_snapshot(core: Core, message: Message) -> None:
 
 
 def _follow_sender(core: Core, message: Message) -> None:
-    """Take the sender for the leader of the current term, as only a leader sends these; a candidate gives up."""
+    """Recognize the sender as the current leader. A candidate reverts to follower."""
     if core.state is FOLLOWER:
         core.election_elapsed = 0
         core.lead = message.from_
@@ -65,9 +65,9 @@ def _restore(core: Core, snapshot: Snapshot) -> bool:
         return False
     state = metadata.conf_state
     if core.id not in state.voters + state.learners + state.voters_outgoing:
-        return False  # not for this member: to take it would leave one that is in no configuration
+        return False  # restoring it would leave this member outside its own configuration
     if core.log.match_term(metadata.index, metadata.term):
-        core.log.commit_to(metadata.index)  # the entries are here: all that was missing is that they are committed
+        core.log.commit_to(metadata.index)  # the log already has the entries, so just commit them
         return False
     core.log.restore(snapshot)
     restore_configuration(core, state)

@@ -1,4 +1,4 @@
-"""A leader's beat: it keeps others from campaigning, tells them the commit index, and carries reads (thesis 3.4)."""
+"""Leader heartbeats, which prevent elections, propagate the commit index and confirm reads (thesis 3.4)."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from trioetcd.raft.types import HEARTBEAT, NO_NODE, Message, MessageType, StateT
 
 
 def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] = ()) -> None:
-    """Beat to every member; `context` is that of the read to be confirmed, or empty.
+    """Send a heartbeat to every other member. `context` identifies the read to confirm, if any.
 
-    If a `quorum` is given, there is no hurry for other members. The commit index is cut at what is known to match: a
-    follower may hold other entries after that.
+    If `quorum` is given, heartbeats to members outside it may be delayed. The commit index is capped at each follower's
+    match index, because its later entries may conflict with the leader's.
     """
     committed = core.log.committed
     for member, progress in core.tracker.progress.items():
@@ -25,14 +25,14 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
 
 
 def handle_beat(core: Core, _message: Message) -> None:
-    """Send heartbeats; they ask again for the latest read's confirmation, and so for all before it."""
+    """Send periodic heartbeats, which also retry confirmation of all pending reads."""
     for progress in core.tracker.progress.values():
         progress.beat_sent = True
     broadcast_heartbeat(core, core.read_queue.last_context())
 
 
 def handle_check_quorum(core: Core, _message: Message) -> None:
-    """Step down if no quorum was heard from for an election timeout (thesis 6.2), and begin the next count."""
+    """Step down unless a quorum was active during the last election timeout (thesis 6.2)."""
     if not core.tracker.quorum_active():
         core.become_follower(core.term, NO_NODE)
     for member, progress in core.tracker.progress.items():
@@ -41,14 +41,14 @@ def handle_check_quorum(core: Core, _message: Message) -> None:
 
 
 def tick_heartbeat(core: Core) -> None:
-    """One tick of a leader: quorum check and transfer timeout every election timeout, beat every heartbeat."""
+    """Advance the leader's timers for heartbeats, quorum checks and leadership transfer."""
     core.heartbeat_elapsed += 1
     core.election_elapsed += 1
     if core.election_elapsed >= core.config.election_tick:
         core.election_elapsed = 0
         if core.config.check_quorum:
             handle_check_quorum(core, _NOTHING)
-        core.transferee = NO_NODE  # a transfer that took this long has failed: lead on (thesis 3.10)
+        core.transferee = NO_NODE  # abort a transfer that has timed out (thesis 3.10)
     if core.state is StateType.LEADER and core.heartbeat_elapsed >= core.config.heartbeat_tick:
         core.heartbeat_elapsed = 0
         handle_beat(core, _NOTHING)

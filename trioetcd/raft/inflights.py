@@ -1,4 +1,4 @@
-"""The window of append messages that a follower has been sent and has not acknowledged (thesis 10.2.1)."""
+"""The sliding window of unacknowledged appends to a follower (thesis 10.2.1)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from trioetcd.raft.errors import RaftInvariantError
 
 
 class Inflights:
-    """A window bounded by a number of messages and, if `bytes_max` is not 0, by the bytes in them.
+    """A flow control window limited by message count and, unless `bytes_max` is 0, by size.
 
-    Each message is known by its last index; indexes are added in rising order. The limit of bytes is soft by one
-    message: the window is full once it is reached, not before it would be passed.
+    Messages are identified by their last index and must be added in ascending order. The last message may exceed the
+    byte limit.
     """
 
     __slots__ = ("_bytes", "_bytes_max", "_messages", "_messages_max", "full")
@@ -24,7 +24,7 @@ class Inflights:
         self.full = False  # no further message may be sent
 
     def add(self, index: int, size_bytes: int) -> None:
-        """Note a message that ends with `index`. The caller must have checked `full` before."""
+        """Record a message whose last entry is `index`. The window must not be full."""
         if self.full:
             raise RaftInvariantError(
                 f"a message up to index {index} is sent into a full window "
@@ -35,14 +35,13 @@ class Inflights:
         self.full = len(self._messages) >= self._messages_max or 0 < self._bytes_max <= self._bytes
 
     def free_through(self, index: int) -> None:
-        """Forget every message that ends at `index` or before: it is acknowledged."""
+        """Release all acknowledged messages, up to and including `index`."""
         messages = self._messages
         while messages and messages[0][0] <= index:
             self._bytes -= messages.popleft()[1]
             self.full = 0 < self._bytes_max <= self._bytes
 
     def clear(self) -> None:
-        """Forget all: the state of the follower changed, and these will not be waited for."""
         self._messages.clear()
         self._bytes = 0
         self.full = False

@@ -1,4 +1,4 @@
-"""Making another configuration the active one (thesis 4): when its entry is applied, or a snapshot is restored."""
+"""Activates a new configuration when its entry is applied or a snapshot is restored (thesis 4)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from trioetcd.raft.types import NO_NODE, ConfChangeV2, ConfState, StateType
 
 
 def apply_conf_change(core: Core, change: ConfChangeV2) -> ConfState:
-    """Make the change that was committed; it must follow from the active configuration.
+    """Apply a committed change, which must be valid for the active configuration.
 
-    While a snapshot is on its way into storage, its configuration is active already, and whatever is still being
-    applied lies before it: such a change is part of it.
+    The change is ignored while a snapshot is pending: the snapshot's configuration is already active and includes it.
     """
     if core.log.unstable.snapshot is not None:
         return core.tracker.configuration.conf_state()
@@ -28,14 +27,14 @@ def apply_conf_change(core: Core, change: ConfChangeV2) -> ConfState:
 
 
 def restore_configuration(core: Core, conf_state: ConfState) -> None:
-    """Make a stored configuration the active one, with nothing known of its members yet."""
+    """Activate a stored configuration and reset the progress of all members."""
     core.tracker.votes = {}
     configuration, progress = restore(tracker=core.tracker, conf_state=conf_state, last_index=core.log.last_index())
     switch(core, configuration, progress)
 
 
 def switch(core: Core, configuration: Configuration, progress: ProgressMap) -> ConfState:
-    """Activate another configuration. A leader then commits what the new quorum has, and sends to new members."""
+    """Activate a configuration. A leader then recomputes the commit index and probes new members."""
     core.tracker.switch(configuration, progress)
     if core.state is StateType.LEADER:
         own = progress.get(core.id)
@@ -43,11 +42,11 @@ def switch(core: Core, configuration: Configuration, progress: ProgressMap) -> C
             if core.config.step_down_on_removal:
                 core.become_follower(core.term, NO_NODE)
         else:
-            _lead_on(core)
+            _resume_replication(core)
     return configuration.conf_state()
 
 
-def _lead_on(core: Core) -> None:
+def _resume_replication(core: Core) -> None:
     if maybe_commit(core):
         broadcast_append(core)
     else:

@@ -16,9 +16,9 @@ _NORMAL = EntryType.NORMAL
 
 
 def handle_proposal(core: Core, message: Message) -> None:
-    """A leader is asked to append; raises `ProposalDropped`."""
+    """Append a proposal on the leader, or raise `ProposalDropped`."""
     if not message.entries:
-        raise RaftInvariantError(f"member {core.id} was handed a proposal without entries by {message.from_}")
+        raise RaftInvariantError(f"member {core.id} received a proposal without entries from {message.from_}")
     if (progress := core.tracker.progress.get(message.from_)) is not None:
         progress.wants_commit = True
     reason = try_append(core, message.entries)
@@ -27,9 +27,9 @@ def handle_proposal(core: Core, message: Message) -> None:
 
 
 def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
-    """Append and send entries as the leader; the reason if they are dropped, else None."""
+    """Append and broadcast entries on the leader. Return None, or the reason why they were dropped."""
     if core.id not in core.tracker.progress:
-        return f"member {core.id} was removed from the configuration while it leads term {core.term}"
+        return f"member {core.id} was removed from the configuration while leader of term {core.term}"
     if core.transferee != NO_NODE:
         return f"leadership of term {core.term} is being transferred to {core.transferee}"
     for entry in entries:
@@ -38,7 +38,7 @@ def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
             break
     size = payload_size(entries)
     total = core.uncommitted_size + size
-    # Empty entries are never refused, nor is the first of any size while nothing is uncommitted.
+    # Always accept empty entries. Accept a proposal of any size if nothing else is uncommitted.
     if core.uncommitted_size > 0 and size > 0 and total > core.config.uncommitted_size_bytes_max:
         return f"{total} bytes would be uncommitted, more than {core.config.uncommitted_size_bytes_max}"
     core.uncommitted_size = total
@@ -48,7 +48,7 @@ def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
 
 
 def _validated(core: Core, entries: Sequence[Entry]) -> list[Entry]:
-    """The entries, with each configuration change that cannot be made now replaced by an empty entry."""
+    """Return `entries` with each disallowed configuration change replaced by an empty entry."""
     last_index = core.log.last_index()
     validated: list[Entry] = []
     for index, entry in enumerate(entries, last_index + 1):
@@ -69,20 +69,20 @@ def _is_refused(core: Core, entry: Entry) -> bool:
 
 
 def note_applied(core: Core, entries: Sequence[Entry]) -> None:
-    """These entries are committed and applied: they do not count against the limit any more."""
+    """Stop counting applied entries toward the uncommitted size limit."""
     if core.uncommitted_size:
         core.uncommitted_size = max(core.uncommitted_size - payload_size(entries), 0)
 
 
 def forward_proposal(core: Core, message: Message) -> None:
-    """A follower passes a proposal on to its leader; raises `ProposalDropped`."""
+    """Forward a proposal to the leader, or raise `ProposalDropped`."""
     if core.lead == NO_NODE:
-        raise ProposalDropped(f"member {core.id} knows no leader in term {core.term}")
+        raise ProposalDropped(f"member {core.id} has no leader in term {core.term}")
     if core.config.disable_proposal_forwarding:
         raise ProposalDropped(f"member {core.id} does not forward to the leader {core.lead} of term {core.term}")
     core.send(replace(message, to=core.lead))
 
 
 def drop_proposal(core: Core, _message: Message) -> None:
-    """A candidate can neither append nor forward; raises `ProposalDropped`."""
-    raise ProposalDropped(f"member {core.id} campaigns, there is no leader in term {core.term}")
+    """Raise `ProposalDropped`, because a candidate can neither append nor forward proposals."""
+    raise ProposalDropped(f"member {core.id} is a candidate; there is no leader in term {core.term}")

@@ -1,7 +1,7 @@
-"""Majorities, simple and joint (thesis 3.4, 3.6, 4.3): what is committed, and who has won.
+"""Commit index and vote calculations for simple and joint quorums (thesis 3.4, 3.6, 4.3).
 
-A joint quorum decides only what both of its majorities decide. An empty majority decides everything: so a joint
-quorum of which one half is empty is the other half.
+A joint quorum requires both majorities to agree. An empty voter set agrees to everything, so a joint quorum with one
+empty half behaves like the other half.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Final
 
 COMMITTED_ALL: Final = 2**64 - 1
-"""The committed index of an empty majority: no limit to what the other half of a joint quorum commits."""
+"""The commit index of an empty voter set, which does not constrain the other half of a joint quorum."""
 
 
 class VoteResult(Enum):
@@ -23,7 +23,7 @@ class VoteResult(Enum):
 
 
 def majority_committed(acked: list[int]) -> int:
-    """The highest index that a majority has acknowledged (thesis 3.6.2), of what each voter has; the list is sorted."""
+    """Return the highest index acknowledged by a majority (thesis 3.6.2). Sorts `acked` in place."""
     if not acked:
         return COMMITTED_ALL
     acked.sort()
@@ -31,24 +31,24 @@ def majority_committed(acked: list[int]) -> int:
 
 
 def joint_committed(incoming: list[int], outgoing: list[int]) -> int:
-    """The highest index that both majorities have acknowledged (thesis 4.3: agreement needs both)."""
+    """Return the highest index acknowledged by both majorities (thesis 4.3)."""
     return min(majority_committed(incoming), majority_committed(outgoing))
 
 
 def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Count each voter's vote once; votes of others do not count. Without voters the vote is won."""
+    """Tally the votes of `voters`, ignoring all others. An empty voter set wins."""
     if not voters:
         return VoteResult.WON
     quorum = len(voters) // 2 + 1
-    answers = [votes.get(voter) for voter in voters]
-    granted = answers.count(True)
+    ballots = [votes.get(voter) for voter in voters]
+    granted = ballots.count(True)
     if granted >= quorum:
         return VoteResult.WON
-    return VoteResult.PENDING if granted + answers.count(None) >= quorum else VoteResult.LOST
+    return VoteResult.PENDING if granted + ballots.count(None) >= quorum else VoteResult.LOST
 
 
 def joint_vote(incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Won when both majorities have won, lost as soon as one has lost (thesis 4.3)."""
+    """Tally a joint vote, which is won if both halves win and lost if either loses (thesis 4.3)."""
     if not outgoing:
         return majority_vote(incoming, votes)
     results = {majority_vote(incoming, votes), majority_vote(outgoing, votes)}

@@ -1,14 +1,14 @@
-"""The one door to the core: messages, ticks and wishes go in, a `Ready` comes out.
+"""The core's public interface: it consumes messages, ticks and proposals and produces `Ready` batches.
 
     while True:
-        feed it: tick, step, propose, read_index, ...
+        ...call tick, step, propose, read_index...
         if node.has_ready():
             ready = node.ready()
-            ...do what it says, in the order it says...
+            ...process it in the order that `Ready` documents...
             node.advance(ready)            # synchronous storage
             node.step(response)            # asynchronous: each response when its work is done
 
-It is synchronous and belongs to one task. Whatever it raises as a `RaftError` changed nothing.
+All methods are synchronous and not thread-safe. A `RaftError` leaves the state unchanged.
 """
 
 from __future__ import annotations
@@ -71,44 +71,44 @@ class RawNode:
         self._async = config.async_storage_writes
         self._last_soft_state = core.soft_state()
         self._last_hard_state = core.hard_state()
-        self._accepted: Ready | None = None  # handed out, not advanced; synchronous storage only
-        self._accepted_term = 0  # in which it was handed out,
-        self._accepted_last = _NO_ENTRY  # and what was last in the log then and not saved
-        self._on_advance: list[Message] = []  # what this member tells itself when `_accepted` is done
-        self._advanced_to = 0  # the last entry or snapshot of what `advance` was told is done
+        self._accepted: Ready | None = None  # the Ready awaiting `advance`; synchronous storage only
+        self._accepted_term = 0  # the term when `_accepted` was returned
+        self._accepted_last = _NO_ENTRY  # the last unstable entry at that time
+        self._on_advance: list[Message] = []  # self-addressed messages to deliver in `advance`
+        self._advanced_to = 0  # index of the last committed entry or snapshot passed to `advance`
 
-    # -- what goes in -------------------------------------------------------------------------------------------
+    # -- inputs -------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Time passed: one tick, of which `Config` counts its timeouts."""
+        """Advance the logical clock by one tick."""
         step.tick(self._core)
 
     def step(self, message: Message) -> None:
-        """Take a message from another member, or a response from a local thread.
+        """Process a message from another member or a response from a local storage thread.
 
-        Raises `StepLocalMessage`, `StepPeerNotFound`, `ForeignLog`, and `ProposalDropped` for a forwarded proposal:
-        drop it then.
+        May raise `StepLocalMessage`, `StepPeerNotFound`, `ForeignLog` or, for a forwarded proposal, `ProposalDropped`.
+        The caller should then drop the message.
         """
         kind = message.type
         if message.from_ not in _THREADS:
             if kind in LOCAL_MESSAGES:
-                raise StepLocalMessage(f"{kind.name} came from member {message.from_}; only a member itself sends it")
+                raise StepLocalMessage(f"{kind.name} came from member {message.from_}, but is a local-only message")
             if kind in _RESPONSES and message.from_ not in self._core.tracker.progress:
                 raise StepPeerNotFound(f"{kind.name} came from {message.from_}, which is not in the configuration")
         step.step(self._core, message)
 
     def campaign(self) -> None:
-        """Campaign now, if this member may; else nothing happens."""
+        """Start an election if this member is eligible."""
         step.step(self._core, Message(MessageType.HUP))
 
     def propose(self, data: bytes) -> None:
-        """Append these data to the log, here or at the leader. Raises `ProposalDropped`."""
+        """Propose appending `data` to the log. May raise `ProposalDropped`."""
         self._propose(Entry(0, 0, NORMAL, data))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
-        """Propose another configuration. Raises `ProposalDropped`.
+        """Propose a configuration change. May raise `ProposalDropped`.
 
-        A change that cannot follow from the active configuration becomes an empty entry, unless validation is off.
+        Unless validation is disabled, a change that is not currently allowed is replaced with an empty entry.
         """
         self._propose(conf_change_entry(change))
 
@@ -122,52 +122,52 @@ class RawNode:
             step.step(core, Message(MessageType.PROP, from_=core.id, entries=(entry,)))
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
-        """Make a committed change the active configuration, and return that as snapshots store it.
+        """Apply a committed configuration change and return the resulting `ConfState`.
 
-        Call it for every change when it is applied, before `advance`; one that the state machine refuses is applied
-        with no member in it. Raises `RaftInvariantError` if it does not follow from the active configuration. If a
-        snapshot came meanwhile, what is returned is the configuration of that one, which is active already.
+        Call this for every change before reporting it as applied. To cancel a change, clear its node ID. An invalid
+        change raises `RaftInvariantError`. If a newer snapshot has arrived, its configuration stays active and is
+        returned.
         """
         return membership.apply_conf_change(self._core, as_v2(change))
 
     def read_index(self, context: bytes) -> None:
-        """Ask how far a read that comes now must have applied; a `ReadState` with this context will tell.
+        """Request a read index, which a later `Ready` returns as a `ReadState` with the same context.
 
-        The context is unique among requests that are open. There may be no answer: ask again after a timeout.
+        `context` must be unique among pending requests. Requests can be lost, so retry after a timeout.
         """
         request = Message(READ_INDEX)
         request.entries = (make(Entry, (0, 0, NORMAL, context)),)
         step.step(self._core, request)
 
     def send_commit(self, index: int) -> bool:
-        """As a leader, tell followers who do not know yet that `index` is committed; true if there are any."""
+        """Notify followers that have not yet been sent commit index `index`. Return whether any message was queued."""
         return self._core.state is LEADER and replication.send_commit(self._core, index)
 
     def transfer_leader(self, member: int) -> None:
-        """Hand leadership to this voter, which has one election timeout for it; `status().lead_transferee` tells."""
+        """Transfer leadership to a voter. `status().lead_transferee` is set until it completes or times out."""
         step.step(self._core, Message(MessageType.TRANSFER_LEADER, from_=member))
 
     def forget_leader(self) -> None:
-        """Forget a leader that is known to be gone, so that others' campaigns find no lease here."""
+        """Forget a leader that is known to be down, so that its lease no longer blocks votes."""
         step.step(self._core, Message(MessageType.FORGET_LEADER))
 
     def beat(self) -> None:
-        """Send heartbeats now, if this member leads."""
+        """Send heartbeats now if this member is the leader."""
         step.step(self._core, Message(MessageType.BEAT))
 
     def report_unreachable(self, member: int) -> None:
-        """A message to this member was lost."""
+        """Report that a message to `member` could not be delivered."""
         step.step(self._core, Message(MessageType.UNREACHABLE, from_=member))
 
     def report_snapshot(self, member: int, ok: bool) -> None:  # noqa: FBT001 (the outcome is the value)
-        """The snapshot for this member was delivered, or not; without a report it is sent nothing more."""
+        """Report whether a snapshot reached `member`. Replication to it stays paused until then."""
         step.step(self._core, Message(MessageType.SNAP_STATUS, from_=member, reject=not ok))
 
     def set_election_timeout(self, ticks: int) -> None:
-        """Fix the timeout that is drawn by chance, until the next change of role; for transcripts and tests."""
+        """Override the randomized election timeout until the next role change. Intended for tests."""
         self._core.election_timeout = ticks
 
-    # -- what comes out -----------------------------------------------------------------------------------------
+    # -- outputs ------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
         """True if `ready` would return any work."""
@@ -180,7 +180,7 @@ class RawNode:
             return True
         if log.applying < log.committed and log.has_next_committed(allow_unstable=not self._async):
             return True
-        # Written out, as this is asked several times a round: the last states are those of now.
+        # Compare field by field to avoid allocating state tuples on this hot path.
         term, vote, commit = self._last_hard_state
         lead, state = self._last_soft_state
         return (
@@ -192,9 +192,9 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """All there is to do. With synchronous storage, the next one comes after `advance` only."""
+        """Return all pending work. With synchronous storage, call `advance` before calling this again."""
         if self._accepted is not None:
-            raise RaftInvariantError("ready() was called again before advance() of the Ready that came before")
+            raise RaftInvariantError("ready() was called again before advance() was called for the previous Ready")
         core = self._core
         log, unstable = core.log, core.log.unstable
         before = self._last_hard_state
@@ -212,7 +212,7 @@ class RawNode:
         else:
             now, after = self._sync_messages(ballot_changed=ballot_changed)
         must_sync = bool(entries) or ballot_changed
-        # By position, which takes half the time.
+        # Positional arguments are faster than keywords.
         ready = Ready(soft_state, hard_state, core.read_states, entries, snapshot, committed, now, after, must_sync)
         self._accept(ready)
         return ready
@@ -231,7 +231,7 @@ class RawNode:
                 log.accept_applying(ready.committed_entries, allow_unstable=False)
             return
         if ready.committed_entries:
-            log.applying = ready.committed_entries[-1].index  # `advance` comes before anything else is handed out
+            log.applying = ready.committed_entries[-1].index  # no other batch is delivered before `advance`
         self._accepted = ready
         self._accepted_term = core.term
         self._accepted_last = log.unstable.last_entry or _NO_ENTRY
@@ -253,10 +253,10 @@ class RawNode:
         return messages, ()
 
     def _sync_messages(self, *, ballot_changed: bool) -> tuple[Sequence[Message], Sequence[Message]]:
-        """Split the messages by what they wait for, and keep those to this member until `advance`.
+        """Split messages into (send now, send after saving), holding self-addressed messages until `advance`.
 
-        A leader may send its entries while it saves them itself (thesis 10.2.1), as it counts its own save only when
-        it is done; but its term must be saved. All that a follower or candidate says waits for its save.
+        A leader whose term is durable may send entries while saving them (thesis 10.2.1), because it counts its own
+        copy only afterward. All messages from a follower or candidate wait for the save.
         """
         core = self._core
         own = core.id
@@ -268,16 +268,14 @@ class RawNode:
         return (), core.messages + after
 
     def advance(self, ready: Ready, *, is_applied: bool = True) -> None:
-        """The Ready that came last is done: saved, sent and applied. Synchronous storage only.
+        """Report that the last Ready has been saved, sent and applied. Synchronous storage only.
 
-        Normal entries may be applied later, in order. Say so of configuration changes and snapshots, also those of an
-        earlier Ready: with `is_applied` False, and `report_applied` once all of them are. Until then no other change
-        is proposed (thesis 4.1), and this member does not campaign.
+        Normal entries may be applied later, in order. If any configuration change or snapshot is still unapplied, pass
+        `is_applied=False` and call `report_applied` when all are done. Until then this member neither accepts another
+        change (thesis 4.1) nor campaigns.
         """
         if ready is not self._accepted:
-            raise RaftInvariantError(
-                "advance() got another Ready than ready() returned last, or storage is asynchronous"
-            )
+            raise RaftInvariantError("advance() requires the most recent Ready and synchronous storage")
         self._accepted = None
         messages, self._on_advance = self._on_advance, []
         for message in messages:
@@ -300,10 +298,10 @@ class RawNode:
             self.report_applied()
 
     def report_applied(self) -> None:
-        """All configuration changes and snapshots of past Readies are applied."""
+        """Report that all configuration changes and snapshots passed to `advance` have been applied."""
         applying.applied_to(self._core, self._advanced_to)
 
-    # -- what can be asked --------------------------------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------------------------
 
     @property
     def is_transferring(self) -> bool:
@@ -316,9 +314,9 @@ class RawNode:
         return self._core.log.last_index()
 
     def status(self) -> Status:
-        """Everything, with a leader's view of its followers."""
+        """Return the full status, including follower progress on a leader."""
         return full_status(self._core)
 
     def basic_status(self) -> BasicStatus:
-        """The cheap part of `status`, for asking it often."""
+        """Return the subset of `status` that is cheap to compute."""
         return basic_status(self._core)

@@ -1,4 +1,4 @@
-"""Read requests that wait until a quorum confirms that their leader still leads (thesis 6.4)."""
+"""The queue of ReadIndex requests waiting for a quorum to confirm leadership (thesis 6.4)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from trioetcd.raft.types import Message
 
 @dataclass(slots=True)
 class PendingRead:
-    """One request: the commit index when it came, and who has answered the heartbeat that carries its context."""
+    """A ReadIndex request, the commit index when it arrived, and the members that have confirmed it."""
 
     request: Message
     index: int
@@ -17,17 +17,17 @@ class PendingRead:
 
 
 class ReadQueue:
-    """Requests in the order they came, by their context, which must be unique among those that wait."""
+    """Pending requests in arrival order, keyed by their unique context."""
 
     def __init__(self) -> None:
         self._pending: dict[bytes, PendingRead] = {}
 
     def add(self, index: int, request: Message) -> None:
-        """Queue a request that came at commit index `index`; a context that waits already is not queued again."""
+        """Queue a request received at commit index `index`. Duplicate contexts are ignored."""
         self._pending.setdefault(request.entries[0].data, PendingRead(request, index))
 
     def acknowledge(self, member: int, context: bytes) -> dict[int, bool]:
-        """Note that a member confirmed this context; who has so far. Nobody, if no such request waits."""
+        """Record a confirmation and return all confirmations so far (empty if `context` is not pending)."""
         read = self._pending.get(context)
         if read is None:
             return {}
@@ -35,7 +35,7 @@ class ReadQueue:
         return read.acks
 
     def release(self, context: bytes) -> list[PendingRead]:
-        """Take out the request and all that came before it: its confirmation is theirs too."""
+        """Remove and return the confirmed request and all earlier ones, which it implicitly confirms."""
         if context not in self._pending:
             return []
         released = []
@@ -44,5 +44,5 @@ class ReadQueue:
         return released
 
     def last_context(self) -> bytes:
-        """The context that the next heartbeat carries, so that lost ones are asked again; empty if none waits."""
+        """Return the newest pending context for the next heartbeat to retry, or empty bytes if there is none."""
         return next(reversed(self._pending), b"")

@@ -20,31 +20,31 @@ from trioetcd.raft.types import NO_NODE, Message, MessageType, ReadState, make
 
 
 def handle_read_index(core: Core, message: Message) -> None:
-    """A leader is asked how far a read that comes now must have applied.
+    """Handle a ReadIndex request on the leader.
 
-    Until an entry of its own term is committed, a leader does not know how far its predecessors had committed
-    (6.4, step 1): the request waits. That holds for an only voter as well: the commit index is saved without a sync,
-    so it may be lower after a crash than what was acknowledged.
+    A leader does not know the true commit index until it commits an entry in its own term (thesis 6.4, step 1), so the
+    request waits until then. This also applies to a sole voter: the commit index is saved without fsync and may regress
+    after a crash.
     """
     if core.log.term_or_zero(core.log.committed) != core.term:
         core.reads_before_commit.append(message)
     else:
-        _confirm_or_answer(core, message)
+        _confirm_or_respond(core, message)
 
 
 def release_reads_before_commit(core: Core) -> None:
-    """The first entry of the term is committed: go on with the reads that waited for it."""
+    """Resume reads that were waiting for the first commit of the term."""
     if core.reads_before_commit:
         waiting, core.reads_before_commit = core.reads_before_commit, []
         for message in waiting:
-            _confirm_or_answer(core, message)
+            _confirm_or_respond(core, message)
 
 
-def _confirm_or_answer(core: Core, request: Message) -> None:
+def _confirm_or_respond(core: Core, request: Message) -> None:
     lease = core.config.read_only_option is ReadOnlyOption.LEASE_BASED
     # Only voters count: a removed leader keeps leading, but the remaining voters may have elected another.
     if lease or core.tracker.vote_result({core.id: True, request.from_: True}) is VoteResult.WON:
-        _answer(core, request, core.log.committed)
+        _respond(core, request, core.log.committed)
         return
     context = request.entries[0].data
     core.read_queue.add(core.log.committed, request)
@@ -53,15 +53,15 @@ def _confirm_or_answer(core: Core, request: Message) -> None:
 
 
 def confirm_reads(core: Core, member: int, context: bytes) -> None:
-    """A follower still takes this member for its leader; with a quorum of them, the reads up to this one may pass."""
+    """Record a follower's confirmation, and release all reads up to `context` once a quorum has confirmed."""
     acks = core.read_queue.acknowledge(member, context)
     if acks and core.tracker.vote_result(acks) is VoteResult.WON:
         core.read_quorum = acks
         for read in core.read_queue.release(context):
-            _answer(core, read.request, read.index)
+            _respond(core, read.request, read.index)
 
 
-def _answer(core: Core, request: Message, index: int) -> None:
+def _respond(core: Core, request: Message, index: int) -> None:
     if request.from_ in (NO_NODE, core.id):
         core.read_states.append(make(ReadState, (index, request.entries[0].data)))
     else:
@@ -69,13 +69,12 @@ def _answer(core: Core, request: Message, index: int) -> None:
 
 
 def forward_read_index(core: Core, message: Message) -> None:
-    """A follower passes the request on to its leader; without one it is dropped, and the asker asks again."""
+    """Forward a ReadIndex request to the leader. If there is none, drop it and let the caller retry."""
     if core.lead != NO_NODE:
         core.send(replace(message, to=core.lead))
 
 
 def handle_read_index_response(core: Core, message: Message) -> None:
-    """The leader's answer to a request that this follower passed on."""
     if len(message.entries) == 1:
         core.log.maybe_commit(message.index, message.term)  # the read need not wait for a commit notice
         core.read_states.append(ReadState(message.index, message.entries[0].data))

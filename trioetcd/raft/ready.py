@@ -1,4 +1,4 @@
-"""The work that the core hands out, with its order in the types (thesis 3.8, 10.2.1)."""
+"""The core's output and the order in which it must be processed (thesis 3.8, 10.2.1)."""
 
 from __future__ import annotations
 
@@ -9,41 +9,41 @@ from trioetcd.raft.types import Entry, HardState, Message, ReadState, Snapshot, 
 
 
 class Ready(NamedTuple):
-    """One round of work.
+    """A batch of work for the caller.
 
-    With synchronous storage, do this in order, then call `RawNode.advance`:
+    With synchronous storage, follow these steps and then call `RawNode.advance`:
 
-    1. `messages_now` may leave at any time from now on, also while the save runs.
-    2. Save `snapshot` (replacing the log), `entries` (replacing all from the first of them on) and `hard_state`; with
-       one sync if `must_sync` or if there is a snapshot, else the next sync is soon enough.
-    3. `messages_after_save` leave, and no sooner.
-    4. Apply `snapshot`, then `committed_entries`; tell `read_states` to those who wait.
+    1. Send `messages_now`. This may overlap with step 2.
+    2. Save `snapshot` (replacing the log), `entries` (replacing any overlapping suffix) and `hard_state`.
+       An fsync is required only if `must_sync` is set or there is a snapshot.
+    3. Send `messages_after_save`.
+    4. Apply `snapshot`, then `committed_entries`, and deliver `read_states` to waiting readers.
 
-    With asynchronous storage, `messages_now` holds everything: the messages to `LOCAL_APPEND_THREAD` and
-    `LOCAL_APPLY_THREAD` carry what 2 and 4 would do, and the answers that leave when it is done; `entries`,
-    `hard_state`, `snapshot` and `committed_entries` are then for information. A VOTE in it is to be held until the
-    STORAGE_APPEND beside it is saved: a candidate that crashes before could win the same term twice, and append
-    different entries at one index of it.
+    With asynchronous storage, `messages_now` holds all messages. Those addressed to `LOCAL_APPEND_THREAD` and
+    `LOCAL_APPLY_THREAD` carry the work of steps 2 and 4 and the responses to deliver afterward. `entries`,
+    `hard_state`, `snapshot` and `committed_entries` are then informational. Hold a VOTE until the accompanying
+    STORAGE_APPEND is durable. Otherwise a candidate that crashes could win the same term twice and append different
+    entries at the same index.
     """
 
     soft_state: SoftState | None
-    """The leader and this member's role, if either changed; not to be saved."""
+    """The leader and this member's role, if either changed. Not persisted."""
     hard_state: HardState | None
     """Term, vote and commit index, if any of them changed."""
     read_states: Sequence[ReadState]
-    """Answers to `read_index`: a read may pass once the index is applied here."""
+    """Results of `read_index`. Each read may be served once its index has been applied locally."""
     entries: Sequence[Entry]
-    """To be appended to the saved log."""
+    """Entries to append to stable storage."""
     snapshot: Snapshot | None
-    """To replace the saved log and the state machine's state."""
+    """A snapshot that replaces the stored log and the state machine."""
     committed_entries: Sequence[Entry]
-    """To be applied; saved before, or in this same Ready."""
+    """Entries to apply. They are already saved or are included in `entries`."""
     messages_now: Sequence[Message]
     messages_after_save: Sequence[Message]
     must_sync: bool
-    """True if the save must be durable before `messages_after_save` leave: entries, a new term, or a vote."""
+    """Whether to fsync before sending `messages_after_save`. Set for new entries, a new term or a vote."""
 
     @property
     def messages(self) -> list[Message]:
-        """All messages, in the order in which the rules queued them."""
+        """All messages, in sending order."""
         return [*self.messages_now, *self.messages_after_save]

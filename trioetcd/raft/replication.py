@@ -1,4 +1,4 @@
-"""A leader's appends and what becomes of them (thesis 3.5, 3.6.2, 10.2.1)."""
+"""Log replication and commitment on the leader (thesis 3.5, 3.6.2, 10.2.1)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _APP = MessageType.APP
 
 
 def append(core: Core, entries: Sequence[Entry]) -> None:
-    """Append entries of this term at the end of the leader's log; its own acknowledgement waits for the save."""
+    """Append entries to the leader's log in the current term. The leader acknowledges them once they are durable."""
     index = core.log.last_index()
     term = core.term
     stamped = [Entry(term, index + n, entry.type, entry.data) for n, entry in enumerate(entries, 1)]
@@ -24,35 +24,34 @@ def append(core: Core, entries: Sequence[Entry]) -> None:
 
 
 def broadcast_append(core: Core) -> None:
-    """Send everybody what they lack, and the commit index in any case."""
+    """Send each follower its missing entries, or an empty append carrying the commit index."""
     for member in core.tracker.progress:
         if member != core.id:
             send_append(core, member)
 
 
 def broadcast_entries(core: Core) -> None:
-    """Send everybody the entries they lack; nothing to those who lack none."""
+    """Send each follower its missing entries, skipping followers that are up to date."""
     for member in core.tracker.progress:
         if member != core.id:
             send_append(core, member, if_empty=False)
 
 
 def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
-    """Send one append, or a snapshot if what is to be sent is compacted; false if nothing was sent.
+    """Send one append, or a snapshot if the entries are compacted. Return whether anything was sent.
 
-    While the window is full an append goes out empty (and then no more until an answer): if all that fills the
-    window was lost, the answer to it tells.
+    When the window is full, send a single empty append. Its response reveals whether the in-flight appends were lost.
     """
     progress = core.tracker.progress[to]
     log = core.log
-    is_level = progress.next == log.last_index() + 1
-    if progress.paused or (is_level and not if_empty):
+    is_caught_up = progress.next == log.last_index() + 1
+    if progress.paused or (is_caught_up and not if_empty):
         return False
     previous = progress.next - 1
     try:
         previous_term = log.term(previous)
         entries: Sequence[Entry] = ()
-        if not is_level and (progress.state is not _REPLICATE or not progress.inflights.full):
+        if not is_caught_up and (progress.state is not _REPLICATE or not progress.inflights.full):
             entries = log.entries(progress.next, core.config.max_size_per_msg)
     except Compacted:
         return _send_snapshot(core, to, progress)
@@ -77,7 +76,7 @@ def send_append(core: Core, to: int, *, if_empty: bool = True) -> bool:
 
 
 def announce_commit(core: Core) -> None:
-    """The commit index rose: send it to everybody, or only to those who cannot wait for the next entries."""
+    """Send a new commit index to all followers or, if notices are delayed, only to those that need it promptly."""
     if not core.config.delay_commit_notices:
         broadcast_append(core)
         return
@@ -87,12 +86,12 @@ def announce_commit(core: Core) -> None:
 
 
 def send_commit(core: Core, index: int) -> bool:
-    """Send the commit index to those who do not know of `index` yet; true if there is anything to be sent."""
+    """Notify followers that have not yet been sent commit index `index`. Return whether any message was queued."""
     is_any_sent = False
     for member, progress in core.tracker.progress.items():
         if member != core.id and progress.can_bump_commit(index):
             is_sent = send_append(core, member)
-            progress.wants_commit |= not is_sent  # with its next answer
+            progress.wants_commit |= not is_sent  # retry on the follower's next response
             is_any_sent |= is_sent
     return is_any_sent
 
@@ -107,7 +106,7 @@ def _send_snapshot(core: Core, to: int, progress: Progress) -> bool:
     if snapshot.is_empty:
         raise RaftInvariantError(
             f"member {to} needs entry {progress.next}, the log begins at {core.log.first_index()}, "
-            f"and storage has no snapshot of what lies before"
+            f"and storage has no snapshot of the earlier entries"
         )
     progress.become_snapshot(snapshot.metadata.index)
     core.send(Message(MessageType.SNAP, to=to, snapshot=snapshot))
@@ -115,15 +114,15 @@ def _send_snapshot(core: Core, to: int, progress: Progress) -> bool:
 
 
 def maybe_commit(core: Core) -> bool:
-    """Commit what a quorum has saved, if that reaches an entry of the leader's own term; true if the index rose."""
+    """Commit the quorum's match index if it is from the current term. Return whether the commit index advanced."""
     return core.log.maybe_commit(core.tracker.committed(), core.term)
 
 
 def handle_append_rejected(core: Core, progress: Progress, message: Message) -> None:
-    """The follower's log does not match: go back, by whole terms if its hint allows (thesis 3.5, at the end)."""
+    """Back up after a log mismatch, skipping entire terms when the follower's hint allows (thesis 3.5)."""
     hint = message.reject_hint
     if message.log_term > 0:
-        # Its entry at the hint is of this term; ours of later terms cannot be in its log, so they are skipped.
+        # The follower has `log_term` at the hint, so none of our entries from later terms can match.
         hint, _ = core.log.find_conflict_by_term(hint, message.log_term)
     if progress.maybe_decrease(message.index, hint):
         if progress.state is _REPLICATE:
@@ -132,8 +131,8 @@ def handle_append_rejected(core: Core, progress: Progress, message: Message) -> 
 
 
 def note_accepted(core: Core, progress: Progress, index: int) -> bool:
-    """Take an acknowledgement up to `index`; false if it says nothing new."""
-    # A probed follower that is level already says nothing new, but may be sent ahead again.
+    """Record an acknowledgement up to `index`. Return False if it is stale."""
+    # A probed follower that is already caught up repeats its match index, but can resume pipelining.
     if not progress.maybe_update(index) and not (progress.match == index and progress.state is _PROBE):
         return False
     if progress.state is _PROBE:
@@ -141,21 +140,21 @@ def note_accepted(core: Core, progress: Progress, index: int) -> bool:
     elif progress.state is _REPLICATE:
         progress.inflights.free_through(index)
     elif progress.match + 1 >= core.log.first_index():
-        # Whatever snapshot brought it here, the log goes on from where it is.
+        # The follower can now catch up from the log, regardless of which snapshot it received.
         progress.become_probe()
         progress.become_replicate()
     return True
 
 
 def handle_unreachable(core: Core, message: Message) -> None:
-    """An append was probably lost: stop sending ahead."""
+    """Stop pipelining, because an append was probably lost."""
     progress = core.tracker.progress.get(message.from_)
     if progress is not None and progress.state is _REPLICATE:
         progress.become_probe()
 
 
 def handle_snapshot_status(core: Core, message: Message) -> None:
-    """A snapshot was delivered or failed: probe, once the follower has answered or a heartbeat was."""
+    """Return to probing after a snapshot transfer, and pause until the follower next responds."""
     progress = core.tracker.progress.get(message.from_)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return

@@ -23,7 +23,7 @@ class BasicStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProgressStatus:
-    """One follower as its leader sees it; `str()` is the field's one-line form."""
+    """The leader's view of one follower. `str()` uses etcd's one-line format."""
 
     match: int
     next: int
@@ -38,7 +38,6 @@ class ProgressStatus:
 
     @classmethod
     def of(cls, progress: Progress) -> ProgressStatus:
-        """The progress as it is now."""
         return cls(
             match=progress.match,
             next=progress.next,
@@ -64,14 +63,13 @@ class ProgressStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status(BasicStatus):
-    """All there is to tell; `progress` is empty unless this member leads."""
+    """A member's full Raft status. `progress` is empty unless it is the leader."""
 
     config: Configuration
     progress: dict[int, ProgressStatus]
 
 
 def basic_status(core: Core) -> BasicStatus:
-    """The member as it is now, without configuration and progress."""
     return BasicStatus(
         id=core.id,
         hard_state=core.hard_state(),
@@ -82,9 +80,8 @@ def basic_status(core: Core) -> BasicStatus:
 
 
 def full_status(core: Core) -> Status:
-    """The member as it is now."""
-    leads = core.state is StateType.LEADER
-    progress = core.tracker.progress if leads else {}
+    is_leader = core.state is StateType.LEADER
+    progress = core.tracker.progress if is_leader else {}
     return Status(
         id=core.id,
         hard_state=core.hard_state(),

@@ -1,4 +1,4 @@
-"""Finds the rule for a message: the rule of terms first (thesis 3.3), then a table by role and type."""
+"""Message dispatch: check the term (thesis 3.3), then look up the handler by role and message type."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Handler = Callable[[Core, Message], None]
 
 
 def ignore(_core: Core, _message: Message) -> None:
-    """Do nothing about a message that is late, or meant for another role."""
+    """Ignore a message that is stale or intended for another role."""
 
 
 _ANY_ROLE: dict[MessageType, Handler] = {
@@ -96,41 +96,41 @@ _NUDGED = frozenset({MessageType.APP, MessageType.HEARTBEAT})
 
 
 def tick(core: Core) -> None:
-    """Time passed, by one tick."""
     _TICKS[core.state](core)
 
 
 def step(core: Core, message: Message) -> None:
-    """Take one message. Messages without a term are this member's own, or forwarded."""
+    """Process one message. Local and forwarded messages have term 0."""
     if message.term > core.term:
         if not _enter_later_term(core, message):
             return
     elif 0 < message.term < core.term:
-        _answer_earlier_term(core, message)
+        _handle_earlier_term(core, message)
         return
     HANDLERS[core.state][message.type](core, message)
 
 
 def _enter_later_term(core: Core, message: Message) -> bool:
-    """Follow into a later term, or not; false if the message is to be ignored."""
+    """Adopt the message's higher term if appropriate. Return False if the message should be ignored."""
     kind = message.type
     if kind in _VOTE_REQUESTS and election.in_lease(core, message):
         return False
-    # A pre-vote, and one that is granted, speak of a term that may never begin.
+    # Pre-vote requests and grants carry a future term that may never start.
     if kind != MessageType.PRE_VOTE and (kind != MessageType.PRE_VOTE_RESP or message.reject):
         core.become_follower(message.term, message.from_ if kind in _FROM_LEADER else NO_NODE)
     return True
 
 
-def _answer_earlier_term(core: Core, message: Message) -> None:
-    """A message of an earlier term is ignored, but for those that must not be met with silence."""
+def _handle_earlier_term(core: Core, message: Message) -> None:
+    """Ignore a message from an earlier term, except where that could prevent progress."""
     kind = message.type
     if kind in _NUDGED and (core.config.check_quorum or core.config.pre_vote):
-        # This member's term rose while it was cut off. Nobody will follow it there, as votes are refused in a lease
-        # and in pre-vote; so its term has to reach the leader otherwise, or it would stay out for good.
+        # This member's term increased during a partition. The leader lease and pre-vote keep its vote requests from
+        # spreading that term, so it must send the term to the leader or it could never rejoin.
         core.send(Message(MessageType.APP_RESP, to=message.from_))
     elif kind == MessageType.PRE_VOTE:
-        # Members that were candidates before pre-vote came could be stuck in a higher term with a shorter log.
+        # Otherwise, members that campaigned before pre-vote was enabled could deadlock with a higher term and a shorter
+        # log.
         core.send(Message(MessageType.PRE_VOTE_RESP, to=message.from_, term=core.term, reject=True))
     elif kind == MessageType.STORAGE_APPEND_RESP:
         applying.handle_storage_append_response(core, message)

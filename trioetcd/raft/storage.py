@@ -1,4 +1,4 @@
-"""Read access of the core to the stored log: `LogStorage`, declared here by its caller, and one in memory."""
+"""The `LogStorage` interface through which the core reads the stored log, and an in-memory implementation."""
 
 from __future__ import annotations
 
@@ -11,41 +11,41 @@ from trioetcd.raft.types import ConfState, Entry, HardState, Snapshot, SnapshotM
 
 
 class LogStorage(Protocol):
-    """The saved log, as far as it is not compacted, and the latest snapshot. The core reads it and never writes it.
+    """Read-only access to the stored log and the latest snapshot.
 
-    Everything that a `Ready` asked to be saved must be readable here once it was reported saved, and nothing may come
-    behind it that no `Ready` asked for: where the log ends is not asked again after the start.
+    Entries must be readable once they are reported as saved. Only entries from a `Ready` may be appended, because the
+    core reads the last index only at startup.
     """
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state saved last, and the configuration of the latest snapshot; called once, at the start."""
+        """Return the saved hard state and the latest snapshot's configuration. Called once, at startup."""
         ...
 
     def entries(self, lo: int, hi: int, max_size_bytes: int) -> Sequence[Entry]:
-        """The entries of [lo, hi), as many as fit the limit but one at least; `Compacted`, `Unavailable`."""
+        """Return entries in [lo, hi) up to the size limit, but at least one. May raise `Compacted` or `Unavailable`."""
         ...
 
     def term(self, index: int) -> int:
-        """The term of an entry in [first_index - 1, last_index]; `Compacted` before, `Unavailable` after."""
+        """Return the term at `index`. Raise `Compacted` or `Unavailable` outside [first_index - 1, last_index]."""
         ...
 
     def first_index(self) -> int:
-        """The index of the first entry that can be had; those before it are in the snapshot."""
+        """Return the index of the first entry that has not been compacted."""
         ...
 
     def last_index(self) -> int:
-        """The index of the last entry; `first_index() - 1` if there are none."""
+        """Return the index of the last entry, or `first_index() - 1` if the log is empty."""
         ...
 
     def snapshot(self) -> Snapshot:
-        """The latest snapshot; `SnapshotTemporarilyUnavailable` if it is being made: the core asks again later."""
+        """Return the latest snapshot, or raise `SnapshotTemporarilyUnavailable` to have the core retry later."""
         ...
 
 
 class MemoryStorage:
-    """The saved entries behind the last compaction, in memory. A member gives them to its write-ahead log first.
+    """An in-memory `LogStorage`. The caller must write entries to the WAL before appending them here.
 
-    `hard_state`, `snapshot` and `entries` are what a restart found, or nothing.
+    On restart, pass the recovered `hard_state`, `snapshot` and `entries`.
     """
 
     def __init__(
@@ -57,31 +57,27 @@ class MemoryStorage:
     ) -> None:
         self._hard_state = hard_state
         self._snapshot = snapshot
-        # Entry 0 stands for what was compacted last, so that its term can still be told; indexes have no gaps.
+        # Element 0 is a placeholder that preserves the term of the last compacted entry. Indexes are contiguous.
         self._entries = [Entry(snapshot.metadata.term, snapshot.metadata.index)]
-        self.payload_bytes = 0  # of all entries, without their heads
+        self.payload_bytes = 0  # total size of the entries' data
         self.append(entries)
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """See `LogStorage`."""
         return self._hard_state, self._snapshot.metadata.conf_state
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Keep this as what was saved last."""
         self._hard_state = hard_state
 
     def entries(self, lo: int, hi: int, max_size_bytes: int) -> Sequence[Entry]:
-        """See `LogStorage`."""
         offset = self._entries[0].index
         if lo <= offset:
             raise Compacted(f"entry {lo} is compacted: the first index is {offset + 1}")
         if hi > offset + len(self._entries):
-            raise RaftInvariantError(f"entries [{lo}, {hi}) are asked for, the last is {self.last_index()}")
+            raise RaftInvariantError(f"entries [{lo}, {hi}) were requested, but the last is {self.last_index()}")
         found = self._entries[lo - offset : hi - offset]
         return found if len(found) == 1 else limit_size(found, max_size_bytes)
 
     def term(self, index: int) -> int:
-        """See `LogStorage`."""
         offset = self._entries[0].index
         if index < offset:
             raise Compacted(f"the term of entry {index} is compacted: the first index is {self.first_index()}")
@@ -90,19 +86,16 @@ class MemoryStorage:
         return self._entries[index - offset].term
 
     def first_index(self) -> int:
-        """See `LogStorage`."""
         return self._entries[0].index + 1
 
     def last_index(self) -> int:
-        """See `LogStorage`."""
         return self._entries[-1].index
 
     def snapshot(self) -> Snapshot:
-        """See `LogStorage`."""
         return self._snapshot
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace the log by a snapshot; `SnapshotOutOfDate` if it is not newer than the one that is kept."""
+        """Replace the log with a snapshot. Raise `SnapshotOutOfDate` unless it is newer than the current one."""
         if snapshot.metadata.index <= self._snapshot.metadata.index:
             raise SnapshotOutOfDate(
                 f"snapshot {snapshot.metadata.index} is not newer than {self._snapshot.metadata.index}"
@@ -112,9 +105,9 @@ class MemoryStorage:
         self.payload_bytes = 0
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes = b"") -> Snapshot:
-        """Keep a snapshot of the state as of an entry that is still in the log, and return it.
+        """Record and return a snapshot at `index`, which must still be in the log.
 
-        A member's snapshots have no data: the state is the engine, and is read from it when a snapshot is sent.
+        The server leaves `data` empty and reads the state from the storage engine when it sends a snapshot.
         """
         if index <= self._snapshot.metadata.index:
             raise SnapshotOutOfDate(f"snapshot {index} is not newer than {self._snapshot.metadata.index}")
@@ -122,7 +115,7 @@ class MemoryStorage:
         return self._snapshot
 
     def first_within(self, payload_bytes_max: int, index: int) -> int:
-        """The first entry from which on those up to `index` hold so many bytes at most; `index + 1` if not one does."""
+        """Return the start of the longest range ending at `index` that fits the limit, or `index + 1` if none fits."""
         offset = self._entries[0].index
         left = payload_bytes_max
         while index > offset:
@@ -133,7 +126,7 @@ class MemoryStorage:
         return index + 1
 
     def compact(self, index: int) -> None:
-        """Forget the entries up to and with `index`; `Compacted` if they are gone already."""
+        """Discard entries up to and including `index`. Raise `Compacted` if they were already discarded."""
         offset = self._entries[0].index
         if index <= offset:
             raise Compacted(f"entry {index} is compacted: the first index is {offset + 1}")
@@ -143,8 +136,8 @@ class MemoryStorage:
         self._entries[0] = Entry(term=self._entries[0].term, index=index)
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries, which replace all that is stored from the first of them on; compacted ones are skipped."""
-        if entries and entries[0].index == self._entries[-1].index + 1:  # as nearly always
+        """Append entries, replacing any overlapping suffix and skipping entries that are already compacted."""
+        if entries and entries[0].index == self._entries[-1].index + 1:  # the common case
             self._entries += entries
             for entry in entries:
                 self.payload_bytes += len(entry.data)

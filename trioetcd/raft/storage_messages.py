@@ -1,18 +1,17 @@
-"""Asynchronous storage writes: what is to be saved and applied, as messages to two local threads (thesis 10.2.1).
+"""Messages that request asynchronous saves and applies from two local threads (thesis 10.2.1).
 
-    STORAGE_APPEND  to LOCAL_APPEND_THREAD   entries, hard state (term, vote, commit), snapshot: save them in order
-    STORAGE_APPLY   to LOCAL_APPLY_THREAD    committed entries: apply them in order
+    STORAGE_APPEND  to LOCAL_APPEND_THREAD   entries, hard state (term, vote, commit) and snapshot to save
+    STORAGE_APPLY   to LOCAL_APPLY_THREAD    committed entries to apply
 
-Each carries `responses`, which are delivered when its work is done, to this member or to others; a STORAGE_APPEND
-without responses need not be synced. A thread takes its messages in order and loses none.
+Each thread must process all its messages in order, delivering a message's `responses` when the work is done. A
+STORAGE_APPEND without responses needs no fsync.
 
-Why the response of an append carries a term and the log's last entry (the ABA case): entries that are being saved
-may be replaced by a later leader's, and these again by the first ones, which a third leader still has. When the first
-save is reported, the entries here are the same as those it saved; yet in storage the second leader's will still
-overwrite them, before the third save sets it right. So a report counts only in the term in which the save was asked
-for: nobody else can have replaced anything within it. That loses reports, so every append asks for one as long as
-anything is unsaved, not only those that carry entries; each change of term makes a hard state to save, hence an
-append, hence a report that counts.
+An append response carries the term to avoid an ABA problem. While entries A are being saved, a second leader can
+replace them with B, and a third can restore A. When the first save completes, the log matches it, but the queued save
+of B will still overwrite storage. A response therefore counts only in the term in which the save was requested.
+
+Because responses can be ignored, every append requests one while any entries are unstable, even if it carries no
+entries itself. A term change always saves a hard state, so a valid response eventually arrives.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from trioetcd.raft.types import (
 
 
 def append_response(core: Core, snapshot: Snapshot | None) -> Message | None:
-    """The report that what is unsaved now has been saved; None if there is nothing to report."""
+    """Build the response that marks the current unstable entries and snapshot as saved, or None if there are none."""
     unsaved = core.log.unstable.entries
     if not unsaved and snapshot is None:
         return None
@@ -50,11 +49,11 @@ def append_request(
     hard_state: HardState | None,
     snapshot: Snapshot | None,
 ) -> Message | None:
-    """The message to the append thread; None if there is nothing to save and no message that waits for saves."""
+    """Build the STORAGE_APPEND message, or return None if there is nothing to save and no response is waiting."""
     if not entries and hard_state is None and snapshot is None and not core.messages_after_save:
         return None
     saved = hard_state or HardState()
-    # The leader's own acknowledgement comes before the report: it looks entries up while they are still in memory.
+    # The leader's own acknowledgement goes first, so that it can look up entries before they leave the unstable log.
     responses = list(core.messages_after_save)
     report = append_response(core, snapshot)
     if report is not None:
@@ -73,7 +72,7 @@ def append_request(
 
 
 def apply_request(core: Core, entries: Sequence[Entry]) -> Message:
-    """The message to the apply thread, with the report that these entries are applied."""
+    """Build the STORAGE_APPLY message for `entries`, including its response."""
     committed = tuple(entries)
     report = Message(MessageType.STORAGE_APPLY_RESP, to=core.id, from_=LOCAL_APPLY_THREAD, entries=committed)
     return Message(

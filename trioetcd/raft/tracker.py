@@ -1,4 +1,4 @@
-"""The active configuration, the progress of every member in it, and the votes of an election under way."""
+"""Tracks the active configuration, each member's progress, and the votes in the current election."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from trioetcd.raft.types import ConfState
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """The voters and learners (thesis 4.1, 4.3). Joint while there are outgoing voters; learners are in no quorum.
+    """The sets of voters and learners (thesis 4.1, 4.3). Learners never count toward a quorum.
 
-    A voter that is to become a learner while it is an outgoing voter waits in `learners_next`, so that no member is
-    voter and learner at once.
+    The configuration is joint while it has outgoing voters. A demoted outgoing voter stays in `learners_next` until the
+    joint state ends, so no member is both a voter and a learner.
     """
 
     incoming: frozenset[int] = frozenset()
     outgoing: frozenset[int] = frozenset()
     learners: frozenset[int] = frozenset()
     learners_next: frozenset[int] = frozenset()
-    auto_leave: bool = False  # leave the joint state as soon as it is applied, by an entry of the leader's own
+    auto_leave: bool = False  # the leader proposes leaving the joint state as soon as it is applied
 
     @property
     def is_joint(self) -> bool:
@@ -36,7 +36,7 @@ class Configuration:
         return self.incoming | self.outgoing
 
     def conf_state(self) -> ConfState:
-        """This configuration as snapshots store it, members in rising order."""
+        """Return the configuration in its snapshot form, with member IDs sorted."""
         return ConfState(
             voters=tuple(sorted(self.incoming)),
             learners=tuple(sorted(self.learners)),
@@ -61,33 +61,31 @@ def _ids(members: Iterable[int]) -> str:
 
 
 class Tracker:
-    """Progress by member, for every voter and learner of the configuration and nobody else."""
+    """Holds one `Progress` for each voter and learner in the active configuration."""
 
     def __init__(self, *, inflight_messages_max: int, inflight_bytes_max: int) -> None:
         self._inflight_messages_max = inflight_messages_max
         self._inflight_bytes_max = inflight_bytes_max
         self.configuration = Configuration()
-        self.progress: dict[int, Progress] = {}  # in rising order of members: messages go out in this order
-        self.votes: dict[int, bool] = {}  # by who cast it; a voter's first answer counts
+        self.progress: dict[int, Progress] = {}  # sorted by member ID, which makes message order deterministic
+        self.votes: dict[int, bool] = {}  # keyed by voter
 
     def new_inflights(self) -> Inflights:
-        """An empty window with this tracker's limits."""
         return Inflights(messages_max=self._inflight_messages_max, bytes_max=self._inflight_bytes_max)
 
     def switch(self, configuration: Configuration, progress: Mapping[int, Progress]) -> None:
-        """Take another configuration and the progress that belongs to it."""
         self.configuration = configuration
         self.progress = dict(sorted(progress.items()))
 
     def reset_progress(self, next_index: int) -> None:
-        """Forget what was known of every member, as on a change of term."""
+        """Reset every member's progress after a term or role change."""
         for member, old in self.progress.items():
             self.progress[member] = Progress(
                 next_index=next_index, inflights=self.new_inflights(), is_learner=old.is_learner
             )
 
     def committed(self) -> int:
-        """The highest index that the quorum has acknowledged; learners do not count (thesis 3.6.2, 4.3)."""
+        """Return the highest index acknowledged by a quorum of voters (thesis 3.6.2, 4.3)."""
         progress, configuration = self.progress, self.configuration
         incoming = [progress[voter].match for voter in configuration.incoming]
         if not configuration.outgoing:
@@ -95,11 +93,11 @@ class Tracker:
         return joint_committed(incoming, [progress[voter].match for voter in configuration.outgoing])
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """The outcome of these votes under the active configuration."""
+        """Tally `votes` under the active configuration."""
         return joint_vote(self.configuration.incoming, self.configuration.outgoing, votes)
 
     def record_vote(self, member: int, granted: bool) -> VoteResult:  # noqa: FBT001 (the vote is the value here)
-        """Collect one answer; a second one of the same member changes nothing."""
+        """Record a vote and return the tally. Only a member's first vote counts."""
         self.votes.setdefault(member, granted)
         return self.vote_result(self.votes)
 

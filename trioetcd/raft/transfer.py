@@ -1,4 +1,4 @@
-"""Handing leadership to a chosen member (thesis 3.10), and forgetting a leader that is known to be gone."""
+"""Leadership transfer (thesis 3.10), and forgetting a leader that is known to be down."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from trioetcd.raft.types import NO_NODE, Message, MessageType
 
 
 def handle_transfer_leader(core: Core, message: Message) -> None:
-    """A leader is to hand over to the message's sender: at once if that one is level, else when it is.
+    """Transfer leadership to the message's sender as soon as its log has caught up.
 
-    Proposals are dropped until it is done, or until an election timeout has passed.
+    Proposals are dropped until the transfer completes or an election timeout passes.
     """
     target = message.from_
     progress = core.tracker.progress.get(target)
@@ -33,7 +33,7 @@ def handle_transfer_leader(core: Core, message: Message) -> None:
 
 
 def maybe_finish_transfer(core: Core, member: int, progress: Progress) -> None:
-    """The member to hand over to has answered: if it is level now, let it campaign."""
+    """Send TIMEOUT_NOW if `member` is the transfer target and has caught up."""
     if member == core.transferee and progress.match == core.log.last_index():
         _send_timeout_now(core, member)
 
@@ -43,17 +43,17 @@ def _send_timeout_now(core: Core, to: int) -> None:
 
 
 def forward_transfer_leader(core: Core, message: Message) -> None:
-    """A follower passes the wish on to its leader; without one it is dropped."""
+    """Forward a transfer request to the leader, or drop it if there is none."""
     if core.lead != NO_NODE:
         core.send(replace(message, to=core.lead, term=0))
 
 
 def handle_timeout_now(core: Core, _message: Message) -> None:
-    """The leader hands over to this follower: campaign at once, without a pre-vote, for nobody was cut off."""
+    """Campaign immediately at the leader's request. Pre-vote is unnecessary because there is no partition."""
     campaign_if_allowed(core, CampaignKind.TRANSFER)
 
 
 def handle_forget_leader(core: Core, _message: Message) -> None:
-    """A follower forgets its leader and may grant votes at once; not under leases, which rest on its refusal."""
+    """Forget the leader so that votes can be granted immediately, unless reads depend on the leader lease."""
     if core.config.read_only_option is not ReadOnlyOption.LEASE_BASED:
         core.lead = NO_NODE

@@ -1,8 +1,7 @@
-"""The input and output types of the consensus core: entries, messages, states, configurations.
+"""The core's input and output types: entries, messages, states and configurations.
 
-These are plain values. The write-ahead log stores them, the peer streams carry them, and neither needs
-to know the algorithm. Names and numbers are those of the field (`raftpb`), so that a reader of the Raft
-thesis, or of another implementation, is at home.
+They are plain values, so the WAL and the peer transport can handle them without depending on the algorithm. Names and
+numbers follow etcd's `raftpb`.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 NO_NODE: Final = 0
-"""No member: the leader of a group that has none, the vote of a term in which none was given."""
+"""The placeholder member ID for "no leader" and "no vote"."""
 
 LOCAL_APPEND_THREAD: Final = 2**64 - 1
 """The local thread that appends to the log: the target of STORAGE_APPEND when storage writes are asynchronous."""
@@ -21,14 +20,11 @@ LOCAL_APPLY_THREAD: Final = 2**64 - 2
 """The local thread that applies committed entries: the target of STORAGE_APPLY when writes are asynchronous."""
 
 NO_LIMIT: Final = 2**64 - 1
-"""A size limit in bytes that never limits."""
+"""A size limit that means unlimited."""
 
 
 make: Final = tuple.__new__
-"""Makes a named tuple of a tuple with all its fields, as in `make(HardState, (1, 2, 3))`.
-
-`HardState(1, 2, 3)` takes twice the instructions, 2,300 with CPython 3.11: this is for what is made for every write.
-"""
+"""A fast named tuple constructor for hot paths. All fields are required: `make(HardState, (1, 2, 3))`."""
 
 
 class EntryType(IntEnum):
@@ -40,7 +36,7 @@ class EntryType(IntEnum):
 
 
 NORMAL: Final = EntryType.NORMAL
-"""As to find a member of an enumeration takes 700 instructions, and a name of a module 50."""
+"""An alias for hot paths: a module global is much faster to look up than an enum member."""
 
 
 class Entry(NamedTuple):
@@ -53,7 +49,7 @@ class Entry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """State that must be durable before a message that depends on it leaves (thesis figure 3.1, persistent state)."""
+    """State that must be durable before any message that depends on it is sent (thesis figure 3.1)."""
 
     term: int = 0
     vote: int = NO_NODE
@@ -71,18 +67,18 @@ class StateType(IntEnum):
 
 FOLLOWER: Final = StateType.FOLLOWER
 LEADER: Final = StateType.LEADER
-"""For what is asked for every write, as with `NORMAL`."""
+"""Aliases that avoid enum lookups on hot paths."""
 
 
 class SoftState(NamedTuple):
-    """The leader and this member's role: worth logging, but not saved."""
+    """The current leader and this member's role. Not persisted."""
 
     lead: int
     state: StateType
 
 
 class ConfState(NamedTuple):
-    """A configuration as it is stored in a snapshot; outgoing voters are there only in a joint one (thesis 4.3)."""
+    """A configuration as stored in a snapshot. Only a joint configuration has outgoing voters (thesis 4.3)."""
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
@@ -92,7 +88,7 @@ class ConfState(NamedTuple):
 
 
 class SnapshotMetadata(NamedTuple):
-    """The last entry that a snapshot stands for, and the configuration as of that entry."""
+    """The last entry that a snapshot covers, and the configuration at that entry."""
 
     conf_state: ConfState = ConfState()
     index: int = 0  # type: ignore[assignment]  # hides tuple.index, which has no use here
@@ -107,12 +103,11 @@ class Snapshot(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """True if this stands for no snapshot at all."""
         return self.metadata.index == 0
 
 
 class MessageType(IntEnum):
-    """Every message of the protocol, local ones included. Numbers are those on the wire of the field."""
+    """All message types, including local ones. The values match `raftpb.MessageType`."""
 
     HUP = 0
     BEAT = 1
@@ -146,7 +141,7 @@ SNAP: Final = MessageType.SNAP
 HEARTBEAT: Final = MessageType.HEARTBEAT
 HEARTBEAT_RESP: Final = MessageType.HEARTBEAT_RESP
 READ_INDEX: Final = MessageType.READ_INDEX
-"""For what is asked of every message, as with `NORMAL`."""
+"""Aliases that avoid enum lookups on hot paths."""
 
 
 LOCAL_MESSAGES: Final = frozenset(
@@ -167,13 +162,13 @@ LOCAL_MESSAGES: Final = frozenset(
 
 @dataclass(slots=True)
 class Message:
-    """One message between members, or between the core and its local storage threads.
+    """A message between members, or between the core and its local storage threads.
 
-    `context` carries a ReadIndex request's id or the reason of a campaign; `responses` is used only by
-    messages to the local append and apply threads, which deliver them when their work is durable. `may_wait` is a hint
-    for the sender alone: nobody needs the message at once, and a later one of its type, term and receiver replaces it.
+    `context` carries a ReadIndex request ID or the campaign type. `responses` is used only in messages to the storage
+    threads, which deliver them when the work is done. `may_wait` is a local hint that the message is not urgent and is
+    superseded by a later message with the same type, term and recipient.
 
-    Those of each write and read are made with positional arguments: keywords take twice the instructions.
+    Hot paths construct messages with positional arguments, which are faster than keywords.
     """
 
     type: MessageType
@@ -218,7 +213,7 @@ class ConfChangeSingle(NamedTuple):
 
 
 class ConfChange(NamedTuple):
-    """The first version of a configuration change: one step, never joint. `id` and `context` are the proposer's."""
+    """A single-step configuration change. `id` and `context` are opaque to the core."""
 
     type: ConfChangeType
     node_id: int
@@ -227,7 +222,7 @@ class ConfChange(NamedTuple):
 
 
 class ConfChangeV2(NamedTuple):
-    """The second version: any number of steps; more than one goes through a joint configuration."""
+    """A configuration change with any number of steps. Multiple steps use joint consensus."""
 
     changes: tuple[ConfChangeSingle, ...] = ()
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
@@ -235,7 +230,7 @@ class ConfChangeV2(NamedTuple):
 
 
 class ReadState(NamedTuple):
-    """The answer to a ReadIndex request: once `index` is applied here, a read is linearizable (thesis 6.4)."""
+    """The result of a ReadIndex request: a read is linearizable once `index` is applied locally (thesis 6.4)."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     request_context: bytes

@@ -1,12 +1,12 @@
-"""The end of the log that storage does not have yet: entries and a snapshot on their way to it.
+"""The tail of the log that is not yet in stable storage.
 
     storage            unstable.entries
     ... offset-1 | offset ... in_progress-1 | in_progress ... last
-                   being saved                 not handed out yet
+                   being saved                not yet submitted
 
-`offset` may lie before the end of what storage has: then the next save overwrites storage from there on. So the log
-ends with the last entry here, or right before `offset` when there is none. What is handed out to be saved stays
-readable here until it is known to be saved, so that reads never wait for a disk.
+`offset` may be lower than the end of storage, in which case the next save overwrites storage from `offset`. The log
+therefore ends at the last unstable entry, or at `offset - 1` if there is none. Entries remain readable here until their
+save completes, so reads never wait for the disk.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from trioetcd.raft.types import Entry, Snapshot
 
 
 class Unstable:
-    """Entries from `offset` on, and at most one snapshot, which stands for all before `offset`."""
+    """Unsaved entries starting at `offset`, and an optional snapshot covering all earlier entries."""
 
     def __init__(self, *, offset: int) -> None:
         self.offset = offset  # entries[i] has index offset + i
@@ -28,7 +28,7 @@ class Unstable:
         self.snapshot_in_progress = False
 
     def next_entries(self) -> Sequence[Entry]:
-        """The entries that have not been handed out to be saved."""
+        """Return the entries not yet submitted to storage."""
         return self.entries[self.in_progress - self.offset :]
 
     @property
@@ -38,24 +38,24 @@ class Unstable:
 
     @property
     def has_next(self) -> bool:
-        """True if there is anything that has not been handed out to be saved."""
+        """Whether any entries or a snapshot still need to be submitted to storage."""
         if self.snapshot is not None and not self.snapshot_in_progress:
             return True
         return self.in_progress - self.offset < len(self.entries)
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot, if it has not been handed out to be saved."""
+        """Return the snapshot unless it has already been submitted to storage."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Note that all that is here has been handed out to be saved."""
+        """Mark all entries and the snapshot as submitted to storage."""
         self.in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
-        """Drop the entries up to this one, which storage has now. Ignored unless exactly this entry is here.
+        """Drop saved entries up to `index`. Do nothing unless the entry at `index` has the given term.
 
-        Only for an entry that no save still under way can overwrite in storage; see `storage_messages`.
+        The caller must ensure that no in-progress save can overwrite these entries; see `storage_messages`.
         """
         entries = self.entries
         count = index + 1 - self.offset
@@ -67,25 +67,25 @@ class Unstable:
             self.in_progress = index + 1
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Drop the snapshot if it is this one, which storage has now."""
+        """Drop the pending snapshot if it is the one that was saved at `index`."""
         if self.snapshot is not None and self.snapshot.metadata.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot."""
+        """Replace all unstable state with `snapshot`."""
         self.offset = self.in_progress = snapshot.metadata.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
-        """Append entries, which replace all from the first of them on."""
+        """Append entries, replacing any overlapping suffix."""
         first = entries[0].index
         if first > self.offset + len(self.entries):
             raise RaftInvariantError(f"entry {first} leaves a gap after {self.offset + len(self.entries) - 1}")
         if first < self.offset:
-            # What is overwritten is in storage already: everything from `first` on has to be saved anew.
+            # The replaced entries are already in storage, which must be rewritten starting at `first`.
             self.offset = first
             self.entries = list(entries)
         else:
@@ -93,7 +93,7 @@ class Unstable:
         self.in_progress = min(self.in_progress, first)
 
     def slice(self, lo: int, hi: int) -> Sequence[Entry]:
-        """The entries of [lo, hi), all of which must be here."""
+        """Return the entries in [lo, hi), all of which must be unstable."""
         if not self.offset <= lo <= hi <= self.offset + len(self.entries):
             raise RaftInvariantError(
                 f"unstable entries [{lo}, {hi}) lie outside [{self.offset}, {self.offset + len(self.entries)})"

@@ -306,12 +306,12 @@ BUGS: tuple[Bug, ...] = (
     Bug(
         name="read-without-quorum",
         breaks="a leader answers reads without asking whether it still leads",
-        patches=((reads, "_confirm_or_answer", lambda core, read: reads._answer(core, read, core.log.committed)),),
+        patches=((reads, "_confirm_or_respond", lambda core, read: reads._respond(core, read, core.log.committed)),),
     ),
     Bug(
         name="read-before-own-commit",
         breaks="a leader answers reads before it has committed in its term",
-        patches=((HANDLERS[StateType.LEADER], MessageType.READ_INDEX, reads._confirm_or_answer),),
+        patches=((HANDLERS[StateType.LEADER], MessageType.READ_INDEX, reads._confirm_or_respond),),
     ),
     Bug(name="ask-before-save", breaks="requests for votes leave before the term is saved", node=_HastyCandidateNode),
 )
