@@ -247,7 +247,7 @@ def test_nothing_is_made_of_a_damaged_file(file: Path, tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
     result = run("restore", file, "--data-dir", tmp_path / "new")
     assert result.exit_code == 1
-    assert "save it anew" in result.output
+    assert "take a new snapshot" in result.output
     assert not (tmp_path / "new").exists()
 
 

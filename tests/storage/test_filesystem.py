@@ -112,7 +112,7 @@ def test_a_holder_that_was_killed_holds_nothing(tmp_path: Path) -> None:
 def test_a_disk_failure_says_what_to_do() -> None:
     full = DiskFailure(Path("/wal"), "writing", OSError(errno.ENOSPC, "No space left on device"))
     assert str(full) == (
-        "writing /wal failed: No space left on device; nothing more is written, "
+        "writing /wal failed: No space left on device; writes have stopped; "
         "free some space on its disk (`df -h /` shows it), without touching the member's own files, then start the "
         "member again"
     )

@@ -103,7 +103,7 @@ def test_what_is_wrong_is_said(fields: object, says: str) -> None:
 def test_a_proposal_has_a_greatest_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requests, "PROPOSAL_BYTES_MAX", 100)
     proposal = Proposal(1, (RaftRequest(m.PutRequest(key=b"k", value=b"x" * 100)),))
-    with pytest.raises(MalformedProposal, match="is the most there can be"):
+    with pytest.raises(MalformedProposal, match="exceeds the limit of"):
         decode_proposal(encode_proposal(proposal))
 
 

@@ -170,7 +170,7 @@ def test_a_batch_larger_than_a_record_is_split_and_an_entry_too_large_is_refused
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 60, size=100))
-    with pytest.raises(ValueError, match="does not fit the log"):
+    with pytest.raises(ValueError, match="does not fit in a WAL record"):
         log.append(None, [entry(61, size=3000)])
     log.sync()
     _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
@@ -201,7 +201,7 @@ def test_a_start_reads_behind_its_marker_and_older_segments_can_go() -> None:
         _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(start, 1))
         assert contents.entries == entries(start + 1, 249)
         assert contents.metadata == b"member 1"
-    with pytest.raises(WalDamage, match="needs an earlier one"):
+    with pytest.raises(WalDamage, match="needs an earlier segment"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.release_to(180)
     assert log.give_up(1000) == []
@@ -252,7 +252,7 @@ def test_a_marker_that_is_not_there_or_of_another_term_is_refused() -> None:
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 5))
     log.save_snapshot(WalSnapshot(5, 1))
-    with pytest.raises(WalDamage, match="no marker of the snapshot at index 4"):
+    with pytest.raises(WalDamage, match="no marker for the snapshot at index 4"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(4, 1))
     with pytest.raises(WalDamage, match="term 1, not 2"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(5, 2))
@@ -298,18 +298,18 @@ def test_a_gap_in_the_indexes_is_refused() -> None:
     log = created(fs)
     log.append(None, entries(1, 5))
     log.append(None, entries(7, 8))
-    with pytest.raises(WalDamage, match="entry 6 was to follow, here is entry 7"):
+    with pytest.raises(WalDamage, match="expected entry 6, found entry 7"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     fs = MemoryFileSystem()
     created(fs).append(None, [entry(1), entry(3)])
-    with pytest.raises(WalDamage, match="entry 2 was to follow"):
+    with pytest.raises(WalDamage, match="expected entry 2,"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
 def test_a_commit_beyond_the_log_is_refused() -> None:
     fs = MemoryFileSystem()
     created(fs).append(HardState(1, 1, 6), entries(1, 5))
-    with pytest.raises(WalDamage, match="entries up to 6 were committed here, and the log ends with 5"):
+    with pytest.raises(WalDamage, match="entries up to 6 were committed, but the log ends at 5"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
@@ -404,7 +404,7 @@ def test_a_failed_sync_is_final() -> None:
     assert log.status().failure == str(caught.value)
 
 
-@pytest.mark.parametrize(("after", "action", "segment"), [(1, "syncing", 0), (2, "beginning", 1)])
+@pytest.mark.parametrize(("after", "action", "segment"), [(1, "syncing", 0), (2, "creating", 1)])
 def test_a_failure_while_a_segment_is_made_names_the_file(after: int, action: str, segment: int) -> None:
     fs = MemoryFileSystem()
     log = created(fs)
@@ -434,7 +434,7 @@ def test_what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_
 
 
 def test_a_failure_while_a_log_is_made_opened_or_purged_is_one_of_the_disk() -> None:
-    with pytest.raises(DiskFailure, match="beginning"):
+    with pytest.raises(DiskFailure, match="creating"):
         created(MemoryFileSystem(capacity_bytes=SEGMENT - 1))
     fs = filled()
     fs.fail_sync()

@@ -286,7 +286,7 @@ def test_a_flip_of_every_bit_is_refused_or_lies_in_a_tail_that_is_cut_off() -> N
 def test_a_sector_zeroed_under_a_synced_record_is_refused_for_the_testimony_of_a_later_one() -> None:
     fs, path, _, _ = small_log()
     fs.overwrite(path, 256, bytes(100))
-    with pytest.raises(WalDamage, match=r"the record at offset \d+ was written when this one had been synced"):
+    with pytest.raises(WalDamage, match=r"the record at offset \d+ shows that this record had been synced"):
         opened(fs)
 
 

@@ -1,1 +1,1 @@
-"""Durable state: the write-ahead log, snapshots, the engine, and what is kept in it. Synchronous; no trio here."""
+"""Durable state: the WAL, snapshots, the storage engine and the state machine. This package never uses Trio."""

@@ -1,4 +1,4 @@
-"""Alarms, by the member that raised them. While one is raised, apply refuses requests (see `machine.py`)."""
+"""Cluster alarms. The state machine rejects some requests while an alarm is active (see `machine.py`)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TYPES: Final = frozenset((int(m.AlarmType.NOSPACE), int(m.AlarmType.CORRUPT)))
 
 
 class Alarms(Part):
-    """The set of (alarm, member). Changed only by apply."""
+    """The active (alarm type, member ID) pairs. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
@@ -26,12 +26,12 @@ class Alarms(Part):
             self._raised[prefix[-1], unsigned_id(prefix, key)] = None
         self._refresh()
         self.changes = {
-            m.AlarmRequest: self._answer,
+            m.AlarmRequest: self._handle,
             AlarmRaised: self._raise,
-            AlarmEnded: self._end,
+            AlarmEnded: self._clear,
         }
 
-    def _answer(self, request: m.AlarmRequest) -> m.AlarmResponse:
+    def _handle(self, request: m.AlarmRequest) -> m.AlarmResponse:
         if request.action == m.AlarmAction.ACTIVATE:
             return m.AlarmResponse(alarms=self.activate(request.memberID, request.alarm))
         if request.action == m.AlarmAction.DEACTIVATE:
@@ -41,7 +41,7 @@ class Alarms(Part):
     def _raise(self, request: AlarmRaised) -> None:
         self.activate(request.member_id, request.alarm)
 
-    def _end(self, request: AlarmEnded) -> None:
+    def _clear(self, request: AlarmEnded) -> None:
         self.deactivate(request.member_id, request.alarm)
 
     def _refresh(self) -> None:
@@ -51,16 +51,15 @@ class Alarms(Part):
         self.corrupt: bool = m.AlarmType.CORRUPT in types
 
     def get(self, alarm: int = m.AlarmType.NONE) -> list[m.AlarmMember]:
-        """The members that raised `alarm`; with NONE, all alarms."""
+        """Return the active alarms of one type, or all alarms if `alarm` is NONE."""
         wanted = sorted(one for one in self._raised if alarm in (m.AlarmType.NONE, one[0]))
         return [m.AlarmMember(memberID=member_id, alarm=kind) for kind, member_id in wanted]
 
     def is_raised(self, member_id: int, alarm: int) -> bool:
-        """True if that member's alarm is raised."""
         return (alarm, member_id) in self._raised
 
     def activate(self, member_id: int, alarm: int) -> list[m.AlarmMember]:
-        """Raise an alarm, or leave it raised. NONE and unknown numbers raise nothing."""
+        """Activate an alarm if it is not already active. NONE and unknown types are ignored."""
         if alarm not in _TYPES:
             return []
         self._raised[alarm, member_id] = None
@@ -69,7 +68,7 @@ class Alarms(Part):
         return [m.AlarmMember(memberID=member_id, alarm=alarm)]
 
     def deactivate(self, member_id: int, alarm: int) -> list[m.AlarmMember]:
-        """Take an alarm back; nothing if it was not raised."""
+        """Clear an alarm and return it, or return an empty list if it was not active."""
         if (alarm, member_id) not in self._raised:
             return []
         del self._raised[alarm, member_id]
@@ -82,5 +81,4 @@ class Alarms(Part):
         return id_key(ALARM_PREFIX + bytes((alarm,)), member_id)
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
         return [list(one) for one in sorted(self._raised)]

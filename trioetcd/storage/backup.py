@@ -1,10 +1,10 @@
-"""A snapshot in a file of the former format. Today's is a database of etcd (`etcd_files`); these are still restored.
+"""Reads snapshot files in the legacy format. Current snapshots use etcd's database format (see `etcd_files`).
 
-    the engine's stream (engine/transfer.py)   which has checksums and an end of its own
-    zeros up to a multiple of 512 bytes       none in files of earlier versions
-    SHA-256 of it                             32 bytes; missing when what was saved broke off just there
+    engine stream (engine/transfer.py)    has its own checksums and end marker
+    zero padding to a 512-byte boundary   absent in the oldest files
+    SHA-256 of the above                  32 bytes; may be missing if the save was interrupted
 
-Nothing is taken on trust: a file is read to its end (`summarise`) before anything is made of it (`read_stream`).
+Verify a file with `summarise` before restoring it with `read_stream`.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ _READ_BYTES: Final = 1 << 20
 
 
 class BackupDamage(Exception):
-    """The file is not a snapshot as it was saved."""
+    """A snapshot file is corrupt or incomplete."""
 
     def __init__(self, path: Path, reason: str) -> None:
         super().__init__(f"{path} cannot be used: {reason}")
 
 
 class BackupSummary(NamedTuple):
-    """The content of a file.
+    """Statistics for a snapshot file.
 
-    `hash` is of all keys and values, `total_keys` how many of them there are, `revision` the newest; `size_bytes` is
-    the file's, and `stream_bytes` what of it is the engine's stream.
+    `hash` and `total_keys` cover all engine records, and `revision` is the latest revision. `size_bytes` is the file
+    size, and `stream_bytes` excludes the trailing SHA-256.
     """
 
     hash: int
@@ -46,15 +46,15 @@ class BackupSummary(NamedTuple):
 
 
 def is_former(path: Path) -> bool:
-    """True if a file begins as one of this format. Raises OSError."""
+    """Return whether the file starts with the legacy format's magic bytes. Raises OSError."""
     with path.open("rb") as file:
         return file.read(len(STREAM_MAGIC)) == STREAM_MAGIC
 
 
 def summarise(path: Path, *, check_hash: bool = True) -> BackupSummary:
-    """Read a file through and verify it. Raises `BackupDamage` and `OSError`.
+    """Verify an entire snapshot file and return its statistics. Raises `BackupDamage` or `OSError`.
 
-    Without `check_hash` the SHA-256 at the end may be missing or wrong; the stream's own checksums count all the same.
+    If `check_hash` is false, the trailing SHA-256 is ignored, but the stream's own checksums are still verified.
     """
     size_bytes = path.stat().st_size
     counter, digest = _Counter(), sha256()
@@ -65,20 +65,20 @@ def summarise(path: Path, *, check_hash: bool = True) -> BackupSummary:
         with path.open("rb") as file:
             file.seek(max(size_bytes - DIGEST_BYTES, 0))
             trailer = file.read()
-        if not counter.is_whole:
-            counter.take(trailer)  # whole all the same, if it ends here
+        if not counter.is_complete:
+            counter.take(trailer)  # without a SHA-256, these bytes complete the stream
             trailer = b""
     except TransferDamage as damage:
-        raise BackupDamage(path, f"{damage}; save it anew") from damage
-    if not counter.is_whole:
-        raise BackupDamage(path, "it breaks off before its end; save it anew")
+        raise BackupDamage(path, f"{damage}; take a new snapshot") from damage
+    if not counter.is_complete:
+        raise BackupDamage(path, "the file is truncated; take a new snapshot")
     if check_hash:
         _check_digest(path, trailer, digest.digest())
     return BackupSummary(counter.crc, counter.revision, counter.pairs, size_bytes, size_bytes - len(trailer))
 
 
 def read_stream(path: Path, stream_bytes: int) -> Iterator[bytes]:
-    """Iterate over the first bytes of a file, so many of them."""
+    """Yield the first `stream_bytes` bytes of a file in chunks."""
     with path.open("rb") as file:
         left = stream_bytes
         while left > 0 and (data := file.read(min(_READ_BYTES, left))):
@@ -87,7 +87,7 @@ def read_stream(path: Path, stream_bytes: int) -> Iterator[bytes]:
 
 
 def read_pairs(path: Path, stream_bytes: int) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the pairs of the engine, in order."""
+    """Yield the snapshot's engine records in key order."""
     reader = TransferReader()
     for data in read_stream(path, stream_bytes):
         for pairs in reader.feed(data):
@@ -95,14 +95,14 @@ def read_pairs(path: Path, stream_bytes: int) -> Iterator[tuple[bytes, bytes]]:
 
 
 class _Counter:
-    """Reads a stream and counts for the summary."""
+    """Accumulates statistics while parsing a stream."""
 
     def __init__(self) -> None:
         self.crc = self.revision = self.pairs = 0
         self._reader = TransferReader()
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         return self._reader.total is not None
 
     def take(self, data: bytes) -> None:
@@ -117,6 +117,6 @@ class _Counter:
 
 def _check_digest(path: Path, trailer: bytes, digest: bytes) -> None:
     if not trailer:
-        raise BackupDamage(path, "the SHA-256 at its end is missing; save it anew, or give --skip-hash-check")
+        raise BackupDamage(path, "its trailing SHA-256 is missing; take a new snapshot or pass --skip-hash-check")
     if trailer != digest:
-        raise BackupDamage(path, f"its SHA-256 is {digest.hex()}, and it says {trailer.hex()}; save it anew")
+        raise BackupDamage(path, f"its SHA-256 is {digest.hex()}, expected {trailer.hex()}; take a new snapshot")

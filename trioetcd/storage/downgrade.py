@@ -1,7 +1,4 @@
-"""The cluster's intention to go back to the version before: set and ended through the log, alike on all members.
-
-It is a promise that members of that version may join, kept where etcd keeps it, beside the cluster's version.
-"""
+"""The replicated downgrade target. While it is set, members running the target version may join the cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from trioetcd.storage.writes import PendingWrites
 
 
 class Downgrade(Part):
-    """The version that the cluster goes back to, `X.Y.0`, or None. Changed only by apply."""
+    """Holds the target version (`X.Y.0`), or None. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
@@ -28,15 +25,12 @@ class Downgrade(Part):
             self.end()
 
     def begin(self, target: str) -> None:
-        """Note the version to go back to."""
         self.target = target
         self._writes.put(META_DOWNGRADE, target.encode())
 
     def end(self) -> None:
-        """Stay at the version that there is."""
         self.target = None
         self._writes.delete(META_DOWNGRADE)
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
         return [self.target]

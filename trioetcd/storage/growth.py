@@ -1,6 +1,6 @@
-"""Estimates how much a request lets the database grow, for the quota; names what is refused while it is full.
+"""Estimates database growth for the quota, and identifies the requests to reject when the quota is exceeded.
 
-The figures are etcd's (server/etcdserver/quota.go), which counts nested transactions since 3.5.33.
+The estimates match etcd's (server/etcdserver/quota.go), which include nested transactions since 3.5.33.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _GROWING_METHODS: Final = frozenset({"PUT", "POST"})
 
 
 def growth_bytes(op: object) -> int:
-    """Estimate what a request adds to the database; 0 for what adds nothing, and may be done when there is no room."""
+    """Estimate the bytes that a request adds to the database. Requests that add none are exempt from the quota."""
     if isinstance(op, m.PutRequest):
         return PUT_OVERHEAD_BYTES + len(op.key) + len(op.value)
     if isinstance(op, m.TxnRequest):
@@ -51,10 +51,10 @@ def copied_values(op: object) -> int:
 
 
 def is_refused_when_full(op: object) -> bool:
-    """True if apply refuses a request while the alarm NOSPACE stands.
+    """Return whether the state machine rejects a request while the NOSPACE alarm is active.
 
-    All members must refuse the same, also those of earlier versions while a cluster is upgraded, and these do not look
-    into nested transactions. So one that grows the database there alone is refused before it is proposed (`Quota`).
+    All members must agree during a rolling upgrade, and older releases do not inspect nested transactions. `Quota`
+    therefore rejects nested puts before they are proposed.
     """
     if isinstance(op, m.TxnRequest):
         return any(one.request_put is not None for one in (*op.success, *op.failure))

@@ -1,4 +1,4 @@
-"""Requests that members themselves propose, besides those of clients."""
+"""Internal requests, which are proposed by members rather than clients."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.api.schema import enumeration, int64, message, nested, string, uin
 
 @message("trioetcd.storage.MemberAttributes")
 class MemberAttributes:
-    """A member publishes its name and client URLs when it has started."""
+    """Publishes a member's name and client URLs at startup."""
 
     member_id: int = uint64(1)
     name: str = string(2)
@@ -17,14 +17,14 @@ class MemberAttributes:
 
 @message("trioetcd.storage.ClusterVersionSet")
 class ClusterVersionSet:
-    """The leader has decided the cluster's version, `X.Y.0`."""
+    """Sets the cluster version (`X.Y.0`) chosen by the leader."""
 
     version: str = string(1)
 
 
 @message("trioetcd.storage.LeaseExpired")
 class LeaseExpired:
-    """The leader of a term has seen a lease expire. Of no effect in another term: its clock is then not the one."""
+    """Revokes an expired lease. Ignored outside `term`, because only the current leader's clock is authoritative."""
 
     term: int = uint64(1)
     lease_id: int = int64(2)
@@ -32,7 +32,7 @@ class LeaseExpired:
 
 @message("trioetcd.storage.LeasesRemaining")
 class LeasesRemaining:
-    """The time that leases have left, as the leader of a term sees it. Of no effect in another term."""
+    """Checkpoints remaining lease TTLs as measured by the leader of `term`. Ignored in any other term."""
 
     term: int = uint64(1)
     checkpoints: list[m.LeaseCheckpoint] = nested(2, lambda: m.LeaseCheckpoint, repeated=True)
@@ -40,9 +40,9 @@ class LeasesRemaining:
 
 @message("trioetcd.storage.TokenGranted")
 class TokenGranted:
-    """A member has checked a user's password and grants it a token (etcd's InternalAuthenticateRequest).
+    """Issues a token to a user whose password was verified (etcd's InternalAuthenticateRequest).
 
-    `simple_token` is the random part that the member chose; empty if tokens are signed and not kept.
+    `simple_token` is the token's random part. It is empty for signed tokens, which are not stored.
     """
 
     name: str = string(1)
@@ -51,14 +51,14 @@ class TokenGranted:
 
 @message("trioetcd.storage.DowngradeSet")
 class DowngradeSet:
-    """The cluster goes back to the version before, `X.Y.0`; empty: it does not, any more."""
+    """Sets the downgrade target (`X.Y.0`). An empty target cancels the downgrade."""
 
     target: str = string(1)
 
 
 @message("trioetcd.storage.AlarmRaised")
 class AlarmRaised:
-    """A member raises an alarm about itself. No client asked for it, so no permission is checked."""
+    """Activates a member's own alarm, without a permission check."""
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)
@@ -66,14 +66,14 @@ class AlarmRaised:
 
 @message("trioetcd.storage.HistoryExpired")
 class HistoryExpired:
-    """The leader has seen that the history before a revision need not be kept longer (`--auto-compaction-mode`)."""
+    """Compacts the history before `revision`. Proposed by the leader for `--auto-compaction-mode`."""
 
     revision: int = int64(1)
 
 
 @message("trioetcd.storage.AlarmEnded")
 class AlarmEnded:
-    """A member takes back an alarm about itself, as there is no more reason for it."""
+    """Clears a member's own alarm after its cause is resolved."""
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)

@@ -1,10 +1,9 @@
-"""Leases: which are granted, for how long, and which keys are attached.
+"""Replicated lease state: granted leases, their TTLs and their attached keys.
 
-Only the replicated part is here: grants, revocations, attachments. The leader decides by its clock when a lease
-expires, and proposes a revocation through the log.
+Expiry is handled elsewhere: the leader tracks it on its own clock and proposes revocations through the log.
 
-Grants are stored (`schema.LEASE_PREFIX`, value `msgpack([granted TTL, remaining TTL])`, seconds); attachments are not:
-they are the lease fields of the keys, and are gathered in the scan that rebuilds the index.
+Leases are stored under `schema.LEASE_PREFIX` as `msgpack([granted TTL, remaining TTL])`, in seconds. Attachments are
+rebuilt from each key's lease field during the index scan at startup.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ from trioetcd.storage.writes import PendingWrites
 NO_LEASE: Final = 0
 TTL_SECONDS_MAX: Final = 9_000_000_000
 _LISTED_MAX: Final = 1_000
-"""Keys of a lease that are kept in one list; more are in several."""
+"""A lease with more keys than this switches from a list to `SortedKeys`."""
 
 _Attached = bytes | list[bytes] | SortedKeys | None
 
 
 class Lease:
-    """One lease. `remaining_ttl_seconds` is 0 unless a checkpoint says how much of the TTL is left.
+    """A lease. `remaining_ttl_seconds` is 0 until a checkpoint sets it.
 
-    `expires_at` belongs to the leader's clock (`node/lessor.py`), and to no state: there may be millions of leases, and
-    a timer for each took 240 bytes.
+    `expires_at` is not replicated and is used only by the leader (`node/lessor.py`). Storing it here avoids a separate
+    timer object for each of possibly millions of leases.
     """
 
     __slots__ = ("_attached", "expires_at", "id", "remaining_ttl_seconds", "ttl_seconds")
@@ -47,7 +46,7 @@ class Lease:
         self.ttl_seconds = ttl_seconds
         self.remaining_ttl_seconds = remaining_ttl_seconds
         self.expires_at = 0.0
-        self._attached: _Attached = None  # most have one key, which needs no list
+        self._attached: _Attached = None  # most leases have one key, which is stored without a list
 
     @property
     def keys(self) -> Sequence[bytes]:
@@ -78,7 +77,7 @@ class Lease:
                 self._attached = SortedKeys.of_run(attached)
 
     def detach(self, keys: list[bytes]) -> None:
-        """Detach some of the attached keys, which are given in order."""
+        """Detach `keys`, which must be sorted and currently attached."""
         attached = self._attached
         if isinstance(attached, SortedKeys):
             attached.remove_some(keys)
@@ -91,7 +90,7 @@ class Lease:
             self._attached = None
 
     def detach_all(self) -> None:
-        """Detach all keys. What `keys` returned before stays as it is."""
+        """Detach all keys without modifying any sequence previously returned by `keys`."""
         self._attached = None
 
 
@@ -147,10 +146,9 @@ class LeaseTable(Mapping[int, Lease]):
 
 
 class Leases:
-    """All leases. Changed only by apply; `on_granted` and the other callbacks tell the lessor, which has the clock."""
+    """All leases. Modified only by applying log entries. The `on_*` callbacks notify the lessor."""
 
     def __init__(self, *, writes: PendingWrites, leases: LeaseTable, leased: Shards[Lease]) -> None:
-        """Start with the leases of an engine, and the keys that are attached to them."""
         self._writes = writes
         self._leases = leases
         self._lease_of = leased
@@ -159,7 +157,7 @@ class Leases:
         self.on_revoked: Callable[[Lease], None] = _ignore
         self.on_checkpointed: Callable[[Lease], None] = _ignore
         self.without_deleted: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
-        """Leaves out the keys that are deleted, and still attached while a large deletion is pending."""
+        """Filters out deleted keys that are still attached because a large deletion is in progress."""
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -169,31 +167,30 @@ class Leases:
 
     @property
     def all(self) -> LeaseTable:
-        """All leases, for reading only: those found at startup by ID, then the others in the order of grants."""
+        """All leases (read-only). Leases loaded at startup come first, by ID, followed by the rest in grant order."""
         return self._leases
 
     def find(self, lease_id: int) -> Lease | None:
-        """The lease, if there is one."""
         return self._leases.find(lease_id)
 
     def keys_of(self, lease: Lease) -> Sequence[bytes]:
-        """The keys that are attached to a lease, in order, without those that are deleted."""
+        """Return a lease's attached keys in order, excluding deleted keys."""
         return lease.keys if self.without_deleted is None else self.without_deleted(lease.keys)
 
     def check(self, lease_id: int) -> None:
-        """Raise LEASE_NOT_FOUND unless the lease is there, or none is meant."""
+        """Raise LEASE_NOT_FOUND unless the lease exists or `lease_id` is `NO_LEASE`."""
         if lease_id != NO_LEASE and self._leases.find(lease_id) is None:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
 
     def grant(self, lease_id: int, ttl_seconds: int) -> Lease:
-        """Grant a lease; its ID and the (raised) TTL were chosen before the request was proposed."""
+        """Grant a lease. The proposer has already chosen its ID and enforced the minimum TTL."""
         if lease_id == NO_LEASE:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
         if ttl_seconds > TTL_SECONDS_MAX:
             raise ApiError.of(ErrorKind.LEASE_TTL_TOO_LARGE)
         if self._leases.find(lease_id) is not None:
             raise ApiError.of(ErrorKind.LEASE_EXIST)
-        if ttl_seconds == self._last_ttl_seconds:  # the same object: mostly all leases have one TTL, of 32 bytes
+        if ttl_seconds == self._last_ttl_seconds:  # share one int object, saving 32 bytes per lease
             ttl_seconds = self._last_ttl_seconds
         self._last_ttl_seconds = ttl_seconds
         lease = Lease(lease_id, ttl_seconds)
@@ -221,7 +218,7 @@ class Leases:
         self.on_checkpointed = other.on_checkpointed
 
     def checkpoint(self, checkpoints: Iterable[m.LeaseCheckpoint]) -> None:
-        """Record the remaining time of some leases; those that are gone by now are skipped."""
+        """Record remaining TTLs, skipping leases that no longer exist."""
         for one in checkpoints:
             lease = self._leases.find(one.ID)
             if lease is not None:
@@ -230,7 +227,7 @@ class Leases:
                 self.on_checkpointed(lease)
 
     def attach(self, lease_id: int, key: bytes) -> None:
-        """Attach a key to an existing lease; a put with a missing one is refused before."""
+        """Attach a key to a lease, which must exist."""
         lease = self._lease_of[crc32(key) % SHARDS][key] = self._leases[lease_id]
         lease.attach(key)
 
@@ -241,7 +238,7 @@ class Leases:
             lease.detach([key])
 
     def detach_all(self, keys: Iterable[bytes]) -> None:
-        """Detach keys, which are given in order, from their leases, if they have any."""
+        """Detach `keys`, which must be sorted, from any leases they are attached to."""
         lease_of = self._lease_of
         if not any(lease_of):
             return
@@ -258,14 +255,14 @@ class Leases:
         self._writes.put(id_key(LEASE_PREFIX, lease.id), value)
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members, in an order that is too."""
+        """Return the state that must match on all members, in a deterministic order."""
         ordered = sorted(self._leases.values(), key=attrgetter("id"))
         return [[one.id, one.ttl_seconds, one.remaining_ttl_seconds] for one in ordered]
 
 
 def load_leases(engine: Reader) -> Iterator[Lease]:
-    """Iterate over the leases that an engine has, without their keys."""
-    same = 0  # mostly all leases have one TTL, and each number takes 32 bytes
+    """Yield the stored leases, without their attached keys."""
+    same = 0  # equal TTLs share one int object, saving 32 bytes per lease
     for key, raw in engine.range(LEASE_PREFIX, prefix_end(LEASE_PREFIX)):
         ttl, remaining = msgpack.unpackb(raw)
         if ttl != same:
@@ -274,7 +271,7 @@ def load_leases(engine: Reader) -> Iterator[Lease]:
 
 
 def _ignore(_lease: Lease) -> None:
-    """No lessor listens yet."""
+    """Do nothing. This is the default until the lessor registers its callbacks."""
 
 
 def _signed(number: int) -> int:

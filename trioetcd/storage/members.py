@@ -1,13 +1,13 @@
-"""The membership of the cluster: members, removed IDs, and the cluster's version. Stored nowhere else.
+"""The authoritative record of cluster membership: members, removed IDs and the cluster version.
 
-Membership changes through configuration changes alone. The change's context carries what the core does not know:
-the member's name and URLs, and whether a learner is being promoted. Names and client URLs come later, as a request that
-each member makes of itself (`MemberAttributes`).
+Membership is modified only by configuration changes. A change's context carries the details that Raft does not track:
+the member's name and URLs, and whether a learner is being promoted. Each member later publishes its own name and client
+URLs with `MemberAttributes`.
 
-Of the copies that a proposer may have sent of one change, one at most is made: a change names the index of the last one
-that its proposer had applied, and is superseded once there is a newer one.
+A retried change is applied at most once. Each change carries the index of the last change that its proposer had
+applied, and is rejected if a newer change exists.
 
-IDs are etcd's: hashes of peer URLs, so that all members of a new cluster compute the same ones without talking.
+As in etcd, IDs are hashes of peer URLs, so the members of a new cluster compute the same IDs independently.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ from trioetcd.storage.writes import PendingWrites
 
 _LEARNER_LIMIT_DEFAULT: Final = 1
 
-SUPERSEDED: Final = ApiError(Code.ABORTED, "the members have changed since this change of them was proposed")
-"""The refusal of a change that builds on an older membership. Its proposer proposes it anew; no client sees this."""
+SUPERSEDED: Final = ApiError(Code.ABORTED, "cluster membership has changed since this request was proposed")
+"""The error for a change based on stale membership. The proposer retries, so clients never see it."""
 
 
 class Member(NamedTuple):
-    """A member of the cluster. One that has not started yet has no name."""
+    """A cluster member. Its name is empty until it first starts."""
 
     id: int
     name: str = ""
@@ -52,9 +52,9 @@ class Member(NamedTuple):
 
 
 class MemberContext(NamedTuple):
-    """The context of a configuration change: the member it adds or updates, and the proposal that waits for it, or 0.
+    """The context of a configuration change: the affected member and the waiting proposal's ID (0 if none).
 
-    `based_on` is the `Membership.changed_at` of the proposer; None builds on nothing, as the first entries of a log do.
+    `based_on` is the proposer's `Membership.changed_at`, or None for an unconditional change such as a bootstrap entry.
     """
 
     member: Member
@@ -64,11 +64,11 @@ class MemberContext(NamedTuple):
 
 
 class MalformedContext(Exception):
-    """A configuration change whose context cannot be read: another program wrote this log."""
+    """A configuration change's context cannot be decoded, which suggests that another program wrote the log."""
 
 
 def compute_member_id(peer_urls: Iterable[str], cluster_token: str, now_seconds: int | None = None) -> int:
-    """Compute etcd's member ID. A member that is added later has the time (Unix seconds) in it, and an empty token."""
+    """Compute a member ID as etcd does. For a member added at runtime, pass the Unix time and an empty token."""
     text = "".join(sorted(peer_urls)) + cluster_token
     if now_seconds is not None:
         text += str(now_seconds)
@@ -76,7 +76,7 @@ def compute_member_id(peer_urls: Iterable[str], cluster_token: str, now_seconds:
 
 
 def compute_cluster_id(member_ids: Iterable[int]) -> int:
-    """Compute etcd's cluster ID, of the first members' IDs in any order."""
+    """Compute the cluster ID from the initial member IDs, as etcd does."""
     return _hash64(b"".join(one.to_bytes(8, "big") for one in sorted(member_ids)))
 
 
@@ -87,13 +87,12 @@ def _hash64(data: bytes) -> int:
 def encode_member_context(
     member: Member, *, is_promote: bool = False, proposal_id: int = 0, based_on: int | None = None
 ) -> bytes:
-    """The context of a configuration change."""
     packed: bytes = msgpack.packb((proposal_id, is_promote, member, based_on))
     return packed
 
 
 def decode_member_context(data: bytes) -> MemberContext:
-    """Reverse `encode_member_context`; no bytes (a joint configuration is left) give an empty context."""
+    """Decode a change's context. Empty data, used when leaving a joint configuration, gives an empty context."""
     if not data:
         return MemberContext(Member(0))
     try:
@@ -110,18 +109,18 @@ def decode_member_context(data: bytes) -> MemberContext:
 def _member(fields: Sequence[object]) -> Member:
     number, name, peer_urls, client_urls, is_learner = fields
     if not (isinstance(number, int) and isinstance(name, str) and isinstance(is_learner, bool)):
-        raise TypeError(f"a member is (id, name, peer URLs, client URLs, is learner), not {fields!r}")
+        raise TypeError(f"expected (id, name, peer URLs, client URLs, is learner), got {fields!r}")
     return Member(number, name, _urls(peer_urls), _urls(client_urls), is_learner)
 
 
 def _urls(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or not all(isinstance(url, str) for url in value):
-        raise TypeError(f"URLs are a list of strings, not {value!r}")
+        raise TypeError(f"URLs must be a list of strings, not {value!r}")
     return tuple(value)
 
 
 class Membership(Part):
-    """The members. Changed only by apply."""
+    """The cluster's members. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
@@ -135,7 +134,7 @@ class Membership(Part):
         version = engine.get(META_CLUSTER_VERSION)
         self.cluster_version: str | None = None if version is None else version.decode()
         changed_at = engine.get(META_MEMBERS_CHANGED)
-        # Index of the last configuration change that was made, 0 before the first; moved only by `apply`.
+        # Index of the last applied configuration change, or 0 if there is none. Advanced only by `apply`.
         self.changed_at: int = 0 if changed_at is None else msgpack.unpackb(changed_at)
         limit = engine.get(META_LEARNER_LIMIT)
         self.learner_limit: int = _LEARNER_LIMIT_DEFAULT if limit is None else msgpack.unpackb(limit)
@@ -148,29 +147,27 @@ class Membership(Part):
     # -- reads
 
     def members(self) -> tuple[Member, ...]:
-        """All members in the order of their IDs."""
+        """Return all members, sorted by ID."""
         return tuple(member for _, member in sorted(self._members.items()))
 
     def removed(self) -> frozenset[int]:
-        """The IDs that no member will have again."""
+        """Return the IDs of removed members, which are never reused."""
         return frozenset(self._removed)
 
     def get(self, member_id: int) -> Member | None:
-        """The member of this ID."""
         return self._members.get(member_id)
 
     def knows(self, member_id: int) -> bool:
-        """True if this ID belongs to a member."""
+        """Return whether the ID belongs to a current member."""
         return member_id in self._members
 
     def is_removed(self, member_id: int) -> bool:
-        """True if this ID belonged to a member that was removed."""
         return member_id in self._removed
 
     # -- configuration changes
 
     def check(self, change: ConfChange | ConfChangeV2) -> ApiError | None:
-        """Return the reason to refuse a change, or None; asked at apply, and answered alike by all members."""
+        """Return an error if a committed change must be rejected. All members reach the same result."""
         context = decode_member_context(change.context)
         if context.based_on is not None and context.based_on != self.changed_at:
             return SUPERSEDED
@@ -211,7 +208,7 @@ class Membership(Part):
         return sum(one.is_learner for one in self._members.values())
 
     def apply(self, change: ConfChange | ConfChangeV2, *, index: int) -> None:
-        """Make a change that `check` lets pass; `index` is that of its entry."""
+        """Apply a change that passed `check`. `index` is the index of its log entry."""
         context = decode_member_context(change.context)
         self.changed_at = index
         self._writes.put(META_MEMBERS_CHANGED, msgpack.packb(index))
@@ -233,7 +230,7 @@ class Membership(Part):
             self._store(before._replace(peer_urls=context.member.peer_urls))
 
     def replace(self, members: Iterable[Member]) -> None:
-        """Begin anew with other members, as if there had been no others: the state is given to a new cluster."""
+        """Discard all membership state and install `members`, for restoring data into a new cluster."""
         for member_id in self._members:
             self._writes.delete(id_key(MEMBER_PREFIX, member_id))
         for member_id in self._removed:
@@ -246,13 +243,13 @@ class Membership(Part):
             self._store(member)
 
     def set_attributes(self, member_id: int, name: str, client_urls: Sequence[str]) -> None:
-        """A member says its name and where its clients may come; one that was removed meanwhile is ignored."""
+        """Set a member's name and client URLs, unless the member has been removed."""
         before = self._members.get(member_id)
         if before is not None:
             self._store(before._replace(name=name, client_urls=tuple(client_urls)))
 
     def set_cluster_version(self, version: str) -> None:
-        """The version that all members speak, `X.Y.0`."""
+        """Set the version that all members support, as `X.Y.0`."""
         self.cluster_version = version
         self._writes.put(META_CLUSTER_VERSION, version.encode())
 
@@ -265,16 +262,15 @@ class Membership(Part):
         self._writes.put(id_key(MEMBER_PREFIX, member.id), msgpack.packb(member))
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
         return [list(self.members()), sorted(self._removed), self.cluster_version, self.changed_at]
 
 
 def _steps(change: ConfChange | ConfChangeV2) -> list[tuple[ConfChangeType, int]]:
-    """The steps of a change, member by member. A change without steps only leaves a joint configuration."""
+    """Return a change's (type, member ID) steps. A change that leaves a joint configuration has none."""
     if isinstance(change, ConfChange):
         return [(change.type, change.node_id)]
     if len(change.changes) > 1:
         raise MalformedContext(
-            f"a configuration change of {len(change.changes)} members at once: members are changed one at a time here"
+            f"a configuration change affects {len(change.changes)} members; members must be changed one at a time"
         )
     return [(one.type, one.node_id) for one in change.changes]

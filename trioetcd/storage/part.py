@@ -1,4 +1,4 @@
-"""One part of the replicated state."""
+"""The base class for components of the replicated state."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from typing import Any, Self
 
 
 class Part:
-    """State of one kind, in memory and in the engine under prefixes of its own. Changed only by apply.
+    """A component of the replicated state, held in memory and under its own engine prefixes.
 
-    `changes` says what applies its requests, by their type. If a response has a header, the state machine fills it in.
+    It is modified only by applying log entries. `changes` maps request types to handlers. The state machine fills in
+    response headers.
     """
 
     changes: Mapping[type, Callable[[Any], object]]
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
+        """Return the state that must match on all members."""
         raise NotImplementedError
 
     def take_over(self, before: Self) -> None:
-        """Go on in the place of one that a snapshot has replaced: its listeners are now those of this one."""
+        """Adopt the listeners of the instance that a snapshot replaced."""

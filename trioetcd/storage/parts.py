@@ -1,6 +1,6 @@
-"""THE TABLE of the replicated parts beside keys and leases.
+"""The registry of replicated state components other than keys and leases.
 
-`StateMachine` has one attribute for each, by the name in the table. One more part is a row here, its annotation there,
+Each entry becomes a `StateMachine` attribute. To add a component, add an entry here, an annotation on `StateMachine`,
 its prefixes in `schema.py` and its requests in `requests.py`.
 """
 
@@ -21,7 +21,7 @@ from trioetcd.storage.writes import PendingWrites
 
 
 class PartContext(NamedTuple):
-    """Everything parts are made of: the engine that they are read from, where their writes go, and the leases."""
+    """The dependencies needed to construct a `Part`."""
 
     engine: Reader
     writes: PendingWrites

@@ -1,12 +1,12 @@
-"""The data of a log entry: one or more requests, as msgpack.
+"""The payload of a log entry: one or more requests, encoded as msgpack.
 
     proposal = [id, [request, ...]]
     request  = [number of the operation, user name, auth revision, [field, ...]]
 
-Fields stand in the order of the message's declaration, zeros included; a message that is not set is nil. The numbers
-and the order are the format: fields and numbers may be added at the end, never moved. The proposer encodes each request
-once (`encode_request`) and joins the bytes (`join_proposal`). Decoding trusts nothing: lengths are bounded by the
-input, every value's type is checked, and there is no code in it.
+Fields appear in declaration order, including zero values, and an unset message is nil. Operation numbers and field
+order are part of the on-disk format: append new ones, but never reorder them. The proposer encodes each request once
+(`encode_request`) and concatenates the results (`join_proposal`). The decoder treats its input as untrusted: it bounds
+lengths by the input size, checks every type and never executes the data.
 """
 
 from __future__ import annotations
@@ -36,8 +36,10 @@ from trioetcd.storage.internal_ops import (
 from trioetcd.storage.v2.request import V2Request
 
 PROPOSAL_BYTES_MAX: Final = 31_000_000
-"""The most that fits a record of the write-ahead log, less some room for headers. A proposer refuses a larger request;
-requests share an entry only below 1 MiB."""
+"""The capacity of a WAL record, minus a margin for headers.
+
+The proposer rejects larger requests. Requests are batched into one entry only up to 1 MiB.
+"""
 
 _OPERATIONS: Final[dict[int, type]] = {
     1: m.PutRequest,
@@ -73,11 +75,11 @@ _OPERATIONS: Final[dict[int, type]] = {
 _NUMBERS: Final = {cls: number for number, cls in _OPERATIONS.items()}
 
 NEWEST_REQUEST: Final = max(_OPERATIONS)
-"""Members tell each other this number: so a new request gets a higher one."""
+"""Members advertise this number to their peers, so a new request type must use a higher number."""
 
 
 def number_of(op: type) -> int:
-    """The number of a kind of request."""
+    """Return the operation number of a request type."""
     return _NUMBERS[op]
 
 
@@ -94,11 +96,11 @@ _PYTHON_TYPES: Final[dict[WireType, type]] = {
 
 
 class MalformedProposal(Exception):
-    """An entry that this program did not write, or that was damaged where no checksum looked."""
+    """A log entry was written by another program, or has corruption that no checksum detected."""
 
 
 class RaftRequest(NamedTuple):
-    """One request in the log: the operation, its user, and the revision of the auth store when it was checked."""
+    """A request in the log, with its user and the auth revision at which it was authorized."""
 
     op: object
     username: str = ""
@@ -106,7 +108,7 @@ class RaftRequest(NamedTuple):
 
 
 class Proposal(NamedTuple):
-    """The requests of one entry. The proposer finds its waiters by `id`; 0 means that nobody on this member waits."""
+    """The requests in one log entry. `id` identifies the proposer's waiters, or is 0 if this member has none."""
 
     id: int
     requests: tuple[RaftRequest, ...]
@@ -120,24 +122,23 @@ _array_header: Final = msgpack.Packer().pack_array_header
 
 
 def encode_request(request: RaftRequest) -> bytes:
-    """One request's bytes, for `join_proposal`."""
+    """Encode one request for `join_proposal`."""
     op, username, auth_revision = request
     return _encode((_NUMBERS[type(op)], username, auth_revision, _ENCODERS[type(op)](op)))
 
 
 def join_proposal(proposal_id: int, encoded: Sequence[bytes]) -> bytes:
-    """An entry's data from requests that are encoded already."""
-    # Not by msgspec, which over-allocates its result by up to half: entries stay in memory until the next snapshot.
+    """Build a log entry's payload from encoded requests."""
+    # Avoid msgspec here: it over-allocates by up to 50%, and entries stay in memory until the next snapshot.
     return b"".join((_array_header(2), _encode(proposal_id), _array_header(len(encoded)), *encoded))
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
-    """An entry's data."""
     return join_proposal(proposal.id, [*map(encode_request, proposal.requests)])
 
 
 def _encoder_source(cls: type) -> Iterator[str]:
-    """The lines of `run(message) -> fields`."""
+    """Yield the source lines of an encoder function, `run(message) -> fields`."""
     yield "def run(message):"
     yield "    return ("
     for spec in fields_of(cls):
@@ -158,7 +159,7 @@ _ENCODERS: Final = Compiled("log encoder", _encoder_source, {})
 
 
 def proposal_id(data: bytes) -> int:
-    """The ID of an entry's data, without decoding the rest."""
+    """Return a payload's proposal ID without decoding its requests."""
     unpacker = msgpack.Unpacker(max_buffer_size=PROPOSAL_BYTES_MAX)
     unpacker.feed(data[:16])  # the header of the list is 1 byte, the ID at most 9
     try:
@@ -172,9 +173,9 @@ def proposal_id(data: bytes) -> int:
 
 
 def decode_proposal(data: bytes, as_id: int | None = None) -> Proposal:
-    """Reverse `encode_proposal`, perhaps with another ID. Raises `MalformedProposal`, and never anything else."""
+    """Decode a payload, optionally overriding its ID with `as_id`. Raises only `MalformedProposal`."""
     if len(data) > PROPOSAL_BYTES_MAX:
-        raise MalformedProposal(f"an entry of {len(data)} bytes, where {PROPOSAL_BYTES_MAX} is the most there can be")
+        raise MalformedProposal(f"an entry of {len(data)} bytes exceeds the limit of {PROPOSAL_BYTES_MAX}")
     try:
         number, requests = msgpack.unpackb(data, use_list=False)
         if type(number) is not int:
@@ -188,7 +189,7 @@ def _decode_requests(requests: Any) -> tuple[RaftRequest, ...]:
     decoded: list[RaftRequest] = []
     for number, username, auth_revision, fields in requests:
         if type(username) is not str or type(auth_revision) is not int:
-            raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} should be text and number")
+            raise TypeError(f"user name {username!r} and auth revision {auth_revision!r} must be str and int")
         cls = _OPERATIONS.get(number)
         if cls is None:
             raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
@@ -203,7 +204,7 @@ def _wrong(cls: type, name: str, value: object, expected: str) -> TypeError:
 
 
 def _decoder_source(cls: type) -> Iterator[str]:
-    """The lines of `run(fields) -> message`."""
+    """Yield the source lines of a decoder function, `run(fields) -> message`."""
     specs = fields_of(cls)
     yield "def run(fields):"
     yield f"    if len(fields) != {len(specs)}: raise wrong(cls, 'it', fields, '{len(specs)} fields')"
@@ -224,7 +225,7 @@ def _decoder_source(cls: type) -> Iterator[str]:
 
 
 def _value_source(spec: FieldSpec) -> Iterator[str]:
-    """Check `v`, and turn it into one value."""
+    """Yield source lines that type-check and decode the variable `v`."""
     expected = _PYTHON_TYPES[spec.wire_type].__name__
     yield f"if type(v) is not {expected}: raise wrong(cls, {spec.name!r}, v, {spec.wire_type.value!r})"
     if spec.message is not None:

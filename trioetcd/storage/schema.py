@@ -1,6 +1,6 @@
-"""The layout of the engine: one table of key prefixes.
+"""The layout of the engine's keyspace.
 
-    prefix  then                                   value
+    prefix  suffix                                 value
     r       revision: 8 bytes main, 4 bytes sub    a key's version, or its tombstone (mvcc/records.py)
               and tombstone mark (mvcc/revision.py)
     s                                              the position, in data from releases before 0.3.0
@@ -14,9 +14,9 @@
             c                                      msgpack: whether auth is on, the auth revision
     v       n and the number of a node, 8 bytes    msgpack: the node (v2/tree.py)
             e and the index of an event, 8 bytes   msgpack: the event (v2/events.py)
-            s                                      msgpack: the state of the v2 store as a whole (v2/store.py)
+            s                                      msgpack: the v2 store's counters and checksum (v2/store.py)
 
-Numbers are big-endian, so that the engine's order is theirs. IDs are unsigned (a lease's is taken modulo 2**64).
+Integers are big-endian so that keys sort numerically. IDs are unsigned; lease IDs are stored modulo 2**64.
 """
 
 from __future__ import annotations
@@ -52,24 +52,24 @@ META_QUOTA_CREDIT: Final = META_PREFIX + b"quota-credit"  # absent before 0.3.0;
 META_COMPACT_SCHEDULED: Final = META_PREFIX + b"compact-scheduled"  # in the batch of the compaction's entry
 META_COMPACT_FINISHED: Final = META_PREFIX + b"compact-finished"  # with the last slice of removals; <= scheduled
 META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"
-META_DOWNGRADE: Final = META_PREFIX + b"downgrade"  # the version to go back to; not there: none
+META_DOWNGRADE: Final = META_PREFIX + b"downgrade"  # the target version; absent unless downgrading
 META_LEARNER_LIMIT: Final = META_PREFIX + b"learner-limit"
-META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the entry that changed them last
+META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the last configuration change
 
 _ID: Final = Struct(">Q")
 _ID_MASK: Final = 2**64 - 1
 
 
 def id_key(prefix: bytes, number: int) -> bytes:
-    """The key of what a 64-bit ID names; negative IDs (leases may have them) are taken as unsigned."""
+    """Return the engine key for a 64-bit ID. Negative lease IDs are converted to unsigned."""
     return prefix + _ID.pack(number & _ID_MASK)
 
 
 def unsigned_id(prefix: bytes, key: bytes) -> int:
-    """The ID in a key made by `id_key`, as an unsigned number."""
+    """Return the unsigned ID from a key built by `id_key`."""
     return int(_ID.unpack_from(key, len(prefix))[0])
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The first key after all that begin with `prefix` (which must not be all 0xff)."""
+    """Return the exclusive upper bound for keys starting with `prefix`, which must not end in 0xff."""
     return prefix[:-1] + bytes((prefix[-1] + 1,))

@@ -1,8 +1,8 @@
-"""The snapshot files: which states of the engine a start may begin from.
+"""Raft snapshot files, which record the points that recovery can start from.
 
-The state itself is the engine, whose applied index was made durable before the file is written. The file says what
-the log before it said: index, term and configuration. It is written aside, synced, renamed, and its name synced, and
-only then does the write-ahead log get a marker. A file without a marker is of a snapshot that was not finished.
+The state itself is in the engine, which is synced before the file is written. The file holds only the index, term and
+configuration. It is written atomically and durably before a marker is added to the WAL, so a file without a marker
+belongs to an unfinished snapshot.
 
     offset  size  field                          all integers little-endian
          0     8  magic   "tesnap01"
@@ -10,7 +10,7 @@ only then does the write-ahead log get a marker. A file without a marker is of a
         12     4  crc     CRC-32C of the body
         16     n  body    msgpack [index, term, [voters, learners, outgoing voters, next learners, auto leave]]
 
-The name is `%016x-%016x.snap`, term and index, so that names sort as snapshots follow each other.
+Files are named `%016x-%016x.snap` (term and index), so they sort chronologically.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ _BROKEN_SUFFIX: Final = ".broken"
 
 
 class SnapshotFiles:
-    """The snapshot files of one directory, which is made if it is not there. `DiskFailure` is final.
+    """Manages the snapshot files in a directory, creating it if necessary. `DiskFailure` is fatal.
 
-    `save` may run in a thread beside the other methods.
+    `save` may run in a thread concurrently with other methods.
     """
 
     def __init__(self, *, fs: FileSystem, directory: Path) -> None:
@@ -47,7 +47,7 @@ class SnapshotFiles:
         fs.make_directory(directory)
 
     def save(self, metadata: SnapshotMetadata) -> None:
-        """Write the file of a snapshot; it is durable on return, and its marker may go to the write-ahead log."""
+        """Durably write a snapshot file. The caller can then add its marker to the WAL."""
         if self._failure is not None:
             raise self._failure
         body: bytes = pack((metadata.index, metadata.term, metadata.conf_state))
@@ -59,9 +59,9 @@ class SnapshotFiles:
             raise self._failure from error
 
     def load_newest(self, markers: Sequence[WalSnapshot]) -> SnapshotMetadata | None:
-        """The newest snapshot that has a marker in the log and a whole file; None if there is none.
+        """Return the newest snapshot that has both a WAL marker and an intact file, or None.
 
-        A damaged file, and one without a marker, is skipped, and noted for `tidy`. Changes nothing.
+        Corrupt and unmarked files are skipped and left for `tidy` to clean up.
         """
         marked = {(marker.index, marker.term) for marker in markers}
         for name in reversed(self._names()):
@@ -80,10 +80,10 @@ class SnapshotFiles:
         return [self._directory / name for name in self._damaged]
 
     def tidy(self) -> None:
-        """Put aside what `load_newest` skipped, as a start could do without it, and remove half-written files.
+        """Clean up temporary files and the files that `load_newest` skipped.
 
-        What is damaged becomes `.broken`. What has no marker is removed: `purge` keeps the newest files, and would
-        keep it in the place of the one that counts.
+        Corrupt files are renamed to `.broken`. Unmarked files are deleted, because `purge` might otherwise keep them
+        instead of a valid older snapshot.
         """
         for path in self.damaged:
             self._fs.rename(path, path.with_name(path.name + _BROKEN_SUFFIX))
@@ -96,9 +96,9 @@ class SnapshotFiles:
         self._unfinished.clear()
 
     def purge(self, max_files: int, *, newest: WalSnapshot) -> list[str]:
-        """Remove the oldest files until at most `max_files` are left; returns the names.
+        """Delete the oldest files in excess of `max_files` and return their names.
 
-        `newest` is the last snapshot whose marker is durable. Later files do not count yet.
+        `newest` is the latest snapshot with a durable marker. Newer files are ignored.
         """
         names = [name for name in self._names() if name <= _file_name(newest)]
         removed = names[: max(len(names) - max(max_files, 1), 0)]

@@ -1,4 +1,4 @@
-"""`--unsafe-no-fsync`: the operating system's files, which never wait for the disk."""
+"""The file system used with `--unsafe-no-fsync`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.storage.filesystem import OsFile, OsFileSystem
 
 
 class UnsyncedFile(OsFile):
-    """A file whose bytes are durable whenever the system likes."""
+    """A file that skips fsync and relies on the kernel's background writeback."""
 
     __slots__ = ()
 
@@ -17,7 +17,7 @@ class UnsyncedFile(OsFile):
 
 
 class UnsyncedFileSystem(OsFileSystem):
-    """Files that survive the end of the process, and not that of the machine."""
+    """A file system whose writes survive a process crash, but not a kernel crash or power loss."""
 
     file_class = UnsyncedFile
 

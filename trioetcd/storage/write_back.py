@@ -1,7 +1,7 @@
-"""Write-back of the page cache to the disk: Linux's `sync_file_range`, which Python does not have.
+"""Page cache writeback using Linux's `sync_file_range`, which Python does not expose.
 
-It starts the writing of a range's dirty pages, and need not wait for it. (`posix_fadvise` with DONTNEED starts it as
-well, but then tries to drop the pages, and for those that are being written it may wait for every processor.)
+It can start writing dirty pages without waiting. `posix_fadvise` with DONTNEED also starts writeback, but then tries to
+evict the pages, which can require waiting for every CPU.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ _HINT: Final = _find_hint() if sys.platform == "linux" else None
 
 
 def begin_writing(descriptor: int, offset: int, size_bytes: int) -> None:
-    """Let the disk begin with a range of a file, where the system can; elsewhere the next sync does it all.
+    """Start writeback for a range of a file, if the platform supports it.
 
-    Whether it worked does not matter: whatever goes wrong with the writing, the sync that follows tells.
+    The result is ignored because the next fsync reports any write error.
     """
     if _HINT is not None:
         _HINT(descriptor, offset, size_bytes, _WRITE)
 
 
 def write_in_steps(descriptor: int) -> None:
-    """Write a file back step by step, so that a sync of another one waits for a step and not for all. No sync.
+    """Write back a file in small steps, so that an fsync of another file waits for at most one step.
 
-    It follows a file that grows, to leave little to the sync; a log of LevelDB ends with its write buffer.
-    Raises OSError: a failure that was waited for here is not told again by the sync that follows.
+    The caller must still fsync the file. Data appended during the call is included; a LevelDB log is bounded by the
+    write buffer size, so the loop terminates. Raises OSError, because fsync will not report the same error again.
     """
     offset = 0
     while _HINT is not None and (status := os.fstat(descriptor)).st_nlink and offset + STEP_BYTES <= status.st_size:

@@ -1,6 +1,6 @@
-"""The writes of one batch of entries, gathered while they are applied and written to the engine at once.
+"""Buffers the writes from a batch of log entries and commits them to the engine atomically.
 
-Changes of state in the course of a batch put their bytes here; reads in the same batch look here first.
+Reads within the batch check this buffer first.
 """
 
 from __future__ import annotations
@@ -18,19 +18,17 @@ class PendingWrites:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.values: dict[bytes, bytes | None] = {}
-        """The newest writes. A loop over many may store into it, and so spare the calls of `put`."""
-        self._leaving: dict[bytes, bytes | None] = {}  # before those; a large batch is writing them
+        """The latest writes. Hot loops may assign to this dict directly instead of calling `put`."""
+        self._leaving: dict[bytes, bytes | None] = {}  # older writes being committed in a large batch
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Write a value."""
         self.values[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Delete a key."""
         self.values[key] = None
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key once this is written."""
+        """Return a key's value, taking pending writes into account."""
         if key in self.values:
             return self.values[key]
         if self._leaving and key in self._leaving:
@@ -39,29 +37,28 @@ class PendingWrites:
 
     @property
     def pending(self) -> Mapping[bytes, bytes | None]:
-        """The writes that the engine does not have yet."""
         return {**self._leaving, **self.values} if self._leaving else self.values
 
     def __len__(self) -> int:
         return len(self.values)
 
     def leave(self) -> list[tuple[bytes, bytes | None]]:
-        """Return everything, for a large batch; it is read from here until `forget`. Later changes come after it."""
+        """Hand over all pending writes for a large batch. They remain readable here until `forget` is called."""
         self._leaving = self.values
         self.values = {}
         return list(self._leaving.items())
 
     def forget(self) -> None:
-        """The engine has the larger batch."""
+        """Drop the writes returned by `leave`, once the engine has them."""
         self._leaving = {}
 
     def flush(self) -> None:
-        """Write everything in one batch, atomically. A failure is final: the state in memory is ahead of the disk."""
+        """Commit pending writes atomically. A failure is fatal because it leaves memory ahead of the disk."""
         if self.values:
             self._engine.write(self.values.items())
             self.values = {}
 
     def flush_durably(self) -> None:
-        """As `flush`, and sync this batch with all before it."""
+        """Commit pending writes, and sync them along with all earlier batches."""
         self._engine.write(self.values.items(), sync=True)
         self.values = {}

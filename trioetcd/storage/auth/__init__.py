@@ -1,1 +1,1 @@
-"""Users, roles and permissions: the replicated half of auth, and its permission checks."""
+"""Replicated auth state (users, roles and permissions) and permission checks."""

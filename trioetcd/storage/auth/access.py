@@ -1,16 +1,17 @@
-"""Permission checks: one table with a row for every request that is about keys, leases or the cluster's state.
+"""Permission checks, with one rule in `RULES` for each request type.
 
-The same rows are checked before a request is proposed or a read is answered, and again when it is applied, at every
-depth of a transaction, on ranges as the client gave them. A request without a row is refused. A refusal is one of
+The rules run before a write is proposed or a read is served, and again when a write is applied. They cover nested
+transactions and use key ranges exactly as the client sent them. A request type without a rule is rejected. The possible
+errors are:
 
     USER_EMPTY          the request has no user
     AUTH_OLD_REVISION   users or roles have changed since the token was checked: the client authenticates again
-    PERMISSION_DENIED   the user may not, or is gone
-    USER_NOT_FOUND      the user is gone, and it is about administration
+    PERMISSION_DENIED   the user lacks permission or was deleted
+    USER_NOT_FOUND      the user was deleted (admin requests only)
 
-Requests of administration are not refused for an old revision, as in etcd. Where etcd 3.5.1 does not look (nested
-transactions, prev_kv and leases of puts in transactions, leases, compaction, alarms, anything while an alarm stands),
-the rule is that of the releases which closed the hole, or what the rule would be without the alarm.
+As in etcd, admin requests are not rejected for an old auth revision. etcd 3.5.1 omits some checks: nested transactions,
+`prev_kv` and leases on puts in transactions, lease requests, compaction, alarms, and all requests while an alarm is
+active. For those cases the rules follow later etcd releases, and alarms never bypass a check.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from trioetcd.storage.v2.request import V2Request
 
 
 class AuthInfo(NamedTuple):
-    """The user of a request, and the revision of the auth store at which its token was checked."""
+    """The user making a request, and the auth revision at which the token was validated."""
 
     username: str
     revision: int
@@ -39,7 +40,7 @@ class AuthInfo(NamedTuple):
 NOBODY: Final = AuthInfo("", 0)
 
 _POINT: Final = b""
-"""The range end of one key."""
+"""The `range_end` that selects a single key."""
 
 _Side = Callable[[Permitted], KeyRanges]
 _readable: Final[_Side] = attrgetter("readable")
@@ -47,7 +48,7 @@ _writable: Final[_Side] = attrgetter("writable")
 
 
 class Access:
-    """Decides, and changes nothing. `info` is `NOBODY` for a request without a token."""
+    """Checks permissions without modifying state. `info` is `NOBODY` for a request without a token."""
 
     __slots__ = ("_leases", "_state")
 
@@ -57,18 +58,18 @@ class Access:
 
     def check(self, info: AuthInfo, op: object) -> None:
         """Raise `ApiError` unless the caller may make the request."""
-        rule = RULES.get(type(op), _nobody_may)
+        rule = RULES.get(type(op), _deny)
         rule(self, info, op)
 
-    # -- what rules are made of
+    # -- checks used by the rules
 
     def root(self, info: AuthInfo) -> None:
-        """Refuse all but users with the root role."""
+        """Require a user with the root role."""
         if not self._user(info, ErrorKind.USER_NOT_FOUND).is_root:
             raise ApiError.of(ErrorKind.PERMISSION_DENIED)
 
     def user(self, info: AuthInfo) -> None:
-        """Refuse requests without a user, and those of deleted users."""
+        """Require an authenticated user that still exists."""
         self._user(info, ErrorKind.PERMISSION_DENIED)
 
     def _user(self, info: AuthInfo, when_gone: ErrorKind) -> User:
@@ -80,23 +81,23 @@ class Access:
         return user
 
     def read(self, info: AuthInfo, key: bytes, range_end: bytes = _POINT) -> None:
-        """Refuse users that may not read all of a range."""
+        """Require read permission for the entire range."""
         self._within(self._allowed(info, _readable), key, range_end)
 
     def write(self, info: AuthInfo, key: bytes, range_end: bytes = _POINT) -> None:
-        """Refuse users that may not write all of a range."""
+        """Require write permission for the entire range."""
         self._within(self._allowed(info, _writable), key, range_end)
 
     def read_lease(self, info: AuthInfo, lease_id: int) -> None:
-        """Refuse users that may not read every key attached to a lease. A missing lease has no keys."""
+        """Require read permission for every key attached to a lease. A missing lease has no keys."""
         self._lease_within(lease_id, info, _readable)
 
     def write_lease(self, info: AuthInfo, lease_id: int) -> None:
-        """Refuse users that may not write every key attached to a lease, since revoking it deletes them."""
+        """Require write permission for every key attached to a lease, since revoking it deletes them."""
         self._lease_within(lease_id, info, _writable)
 
     def _allowed(self, info: AuthInfo, side: _Side) -> KeyRanges | None:
-        """The keys that one side of the permissions is about; None for all keys."""
+        """Return the user's readable or writable keys, as selected by `side`. None means all keys."""
         if not info.revision:
             raise ApiError.of(ErrorKind.USER_EMPTY)
         if info.revision < self._state.revision:
@@ -121,11 +122,9 @@ class Access:
             raise ApiError.of(ErrorKind.PERMISSION_DENIED)
 
     def all_leases(self) -> Iterable[int]:
-        """The IDs of all leases."""
         return self._leases.all
 
     def has_role(self, info: AuthInfo, role: str) -> bool:
-        """True if the caller has a role."""
         user = self._state.users.get(info.username)
         return user is not None and role in user.roles
 
@@ -153,7 +152,7 @@ def _delete_range(access: Access, info: AuthInfo, request: m.DeleteRangeRequest)
 
 
 def _txn(access: Access, info: AuthInfo, request: m.TxnRequest) -> None:
-    """Check all guards and the operations of both branches, whichever will be taken. Without any, anybody may."""
+    """Check all comparisons and both branches. An empty transaction needs no permission."""
     for guard in request.compare:
         access.read(info, guard.key, guard.range_end)
     for ops in (request.success, request.failure):
@@ -173,7 +172,7 @@ def _txn_op(access: Access, info: AuthInfo, op: m.RequestOp) -> None:
 
 
 def _watch(access: Access, info: AuthInfo, request: m.WatchCreateRequest) -> None:
-    """A watch reads the range as it is asked for; without a key it begins with the first one there can be."""
+    """Require read permission for the watched range. An empty key means the smallest possible key."""
     access.read(info, request.key or b"\0", request.range_end)
 
 
@@ -191,7 +190,7 @@ def _lease_keep_alive(access: Access, info: AuthInfo, request: m.LeaseKeepAliveR
 
 
 def _lease_time_to_live(access: Access, info: AuthInfo, request: m.LeaseTimeToLiveRequest) -> None:
-    """Any user may read the remaining time; the keys need permission to read them."""
+    """Allow any user to read the TTL, but require read permission to list the attached keys."""
     access.user(info)
     if request.keys:
         access.read_lease(info, request.ID)
@@ -203,7 +202,7 @@ def _lease_leases(access: Access, info: AuthInfo, _: m.LeaseLeasesRequest) -> No
         access.read_lease(info, lease_id)
 
 
-# -- the rest
+# -- other requests
 
 
 def _alarm(access: Access, info: AuthInfo, request: m.AlarmRequest) -> None:
@@ -214,13 +213,13 @@ def _alarm(access: Access, info: AuthInfo, request: m.AlarmRequest) -> None:
 
 
 def _user_get(access: Access, info: AuthInfo, request: m.AuthUserGetRequest) -> None:
-    """Users may read their own entry. Without a user that is the empty name, which does not exist (as in etcd)."""
+    """Allow users to read their own account. As in etcd, an anonymous caller matches the nonexistent empty name."""
     if request.name != info.username:
         access.root(info)
 
 
 def _role_get(access: Access, info: AuthInfo, request: m.AuthRoleGetRequest) -> None:
-    """Users may look at the roles they have."""
+    """Allow users to read their own roles."""
     if not access.has_role(info, request.role):
         access.root(info)
 
@@ -230,22 +229,22 @@ def _root(access: Access, info: AuthInfo, _: object) -> None:
 
 
 def _anybody(_access: Access, _info: AuthInfo, _: m.AuthStatusRequest) -> None:
-    """Permit anybody: to ask whether auth is on needs no login, as with etcd from 3.7 on."""
+    """Allow unauthenticated callers to check whether auth is enabled, as etcd 3.7 does."""
 
 
 def _any_user(access: Access, info: AuthInfo, _: object) -> None:
     access.user(info)
 
 
-def _members_own(_access: Access, _info: AuthInfo, _op: object) -> None:
-    """Members trust each other."""
+def _allow_internal(_access: Access, _info: AuthInfo, _op: object) -> None:
+    """Allow internal requests, because members trust each other."""
 
 
-def _decided_before(_access: Access, _info: AuthInfo, _op: object) -> None:
-    """The v2 API has users of its own, who are checked before a request is proposed."""
+def _allow_v2(_access: Access, _info: AuthInfo, _op: object) -> None:
+    """Allow v2 requests, which are checked against the separate v2 users before they are proposed."""
 
 
-def _nobody_may(_access: Access, _info: AuthInfo, _op: object) -> None:
+def _deny(_access: Access, _info: AuthInfo, _op: object) -> None:
     raise ApiError.of(ErrorKind.PERMISSION_DENIED)
 
 
@@ -278,9 +277,9 @@ RULES: Final[dict[type, Callable[[Access, AuthInfo, Any], None]]] = {
     m.AuthRoleDeleteRequest: _root,
     m.AuthRoleGrantPermissionRequest: _root,
     m.AuthRoleRevokePermissionRequest: _root,
-    V2Request: _decided_before,
+    V2Request: _allow_v2,
     **{
-        op: _members_own
+        op: _allow_internal
         for op in vars(internal_ops).values()
         if isinstance(op, type) and op.__module__ == internal_ops.__name__
     },

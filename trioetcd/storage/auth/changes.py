@@ -1,7 +1,7 @@
-"""The changes of users, roles and auth itself, one function each: what refuses them, in etcd's order, and what they do.
+"""Handlers for requests that modify auth state. Each validates its request in the same order as etcd.
 
-`CHANGES` is the table of them. What they return has no header; the state machine adds it. Where etcd drops the tokens
-of a user, or of all, the `TokenKeeper` is told.
+`CHANGES` maps request types to handlers. The state machine adds the response header. The `TokenKeeper` is notified
+wherever etcd invalidates tokens.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.mvcc.go_sort import go_sorted
 
 NO_PASSWORD_USER: Final = (Code.UNKNOWN, "auth: authentication failed, password was given for no password user")
-"""etcd's refusal, without a code; its text is sent as it stands here."""
+"""An etcd error that has no specific gRPC code. The message is sent verbatim."""
 
 
 class TokenKeeper(Protocol):
-    """Keeps this member's tokens; called for the changes that end them."""
+    """Holds this member's tokens and is notified of changes that invalidate them."""
 
     def on_enabled(self) -> None:
-        """Auth is on."""
+        """Called when auth is enabled."""
         ...
 
     def on_disabled(self) -> None:
-        """Auth is off; no token counts any more."""
+        """Called when auth is disabled, which invalidates all tokens."""
         ...
 
     def on_user_changed(self, name: str, /) -> None:
-        """A user was deleted or has another password; its tokens count no more."""
+        """Called when a user's deletion or password change invalidates their tokens."""
         ...
 
 
@@ -58,11 +58,11 @@ def _password_hash(encoded: str) -> bytes:
         raise ApiError(*NO_PASSWORD_USER) from error
 
 
-# -- auth itself
+# -- enabling and disabling auth
 
 
 def _enable(state: AuthState, tokens: TokenKeeper, _: m.AuthEnableRequest) -> m.AuthEnableResponse:
-    """Turn auth on, if there is a root user with the root role; a second time it is of no effect."""
+    """Enable auth if it is disabled. Requires a root user with the root role."""
     if not state.enabled:
         root = state.users.get(ROOT_USER)
         if root is None:
@@ -75,7 +75,7 @@ def _enable(state: AuthState, tokens: TokenKeeper, _: m.AuthEnableRequest) -> m.
 
 
 def _disable(state: AuthState, tokens: TokenKeeper, _: m.AuthDisableRequest) -> m.AuthDisableResponse:
-    """Turn auth off; a second time it is of no effect, not even on the revision."""
+    """Disable auth. If it is already disabled, the auth revision does not change."""
     if state.enabled:
         state.set_enabled(enabled=False)
         state.next_revision()
@@ -111,7 +111,7 @@ def _user_delete(state: AuthState, tokens: TokenKeeper, request: m.AuthUserDelet
 def _user_change_password(
     state: AuthState, tokens: TokenKeeper, request: m.AuthUserChangePasswordRequest
 ) -> m.AuthUserChangePasswordResponse:
-    """Change a password. One who has none keeps none, yet its tokens end and the revision moves."""
+    """Change a password and invalidate the user's tokens. A passwordless user remains passwordless."""
     user = _user(state, request.name)
     password_hash = b"" if user.no_password else _password_hash(request.hashedPassword)
     state.put_user(user._replace(password_hash=password_hash))
@@ -123,7 +123,7 @@ def _user_change_password(
 def _user_grant_role(
     state: AuthState, _: TokenKeeper, request: m.AuthUserGrantRoleRequest
 ) -> m.AuthUserGrantRoleResponse:
-    """Give a user a role. The root role need not have been added; a role that the user has is given again in vain."""
+    """Grant a role unless the user already has it. The root role can be granted without being created."""
     user = _user(state, request.user)
     if request.role != ROOT_ROLE:
         _role(state, request.role)
@@ -166,7 +166,7 @@ def _role_add(state: AuthState, _: TokenKeeper, request: m.AuthRoleAddRequest) -
 
 
 def _role_delete(state: AuthState, _: TokenKeeper, request: m.AuthRoleDeleteRequest) -> m.AuthRoleDeleteResponse:
-    """Delete a role, and take it from all who have it."""
+    """Delete a role and revoke it from all users."""
     if state.enabled and request.role == ROOT_ROLE:
         raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
     _role(state, request.role)
@@ -181,9 +181,9 @@ def _role_delete(state: AuthState, _: TokenKeeper, request: m.AuthRoleDeleteRequ
 def _role_grant_permission(
     state: AuthState, _: TokenKeeper, request: m.AuthRoleGrantPermissionRequest
 ) -> m.AuthRoleGrantPermissionResponse:
-    """Grant a role something on a range.
+    """Grant a role permission on a key range.
 
-    etcd 3.5.1 takes a range that holds no key too (later ones refuse it): it stands in the list and permits nothing.
+    An empty range is accepted, as in etcd 3.5.1 (later releases reject it). It is listed but permits nothing.
     """
     if request.perm is None:
         raise ApiError.of(ErrorKind.PERMISSION_NOT_GIVEN)
@@ -195,10 +195,10 @@ def _role_grant_permission(
 
 
 def _with_grant(grants: tuple[Grant, ...], grant: Grant) -> tuple[Grant, ...]:
-    """The grants with one more, or with one in another's place.
+    """Return `grants` with `grant` added or replacing an existing grant.
 
-    Only the first grant of a key is looked at, and replaced if it is of the same range; what has the same key and
-    stands behind it stays, though it be of that very range. So it is in every etcd, and clients see the list.
+    Like etcd, this considers only the first grant with the same key, and replaces it if the range matches. Duplicates
+    can result, and are kept because clients can see the list.
     """
     first = bisect_left(grants, grant.key, key=_key)
     if grants[first : first + 1] and grants[first][1:] == grant[1:]:
@@ -213,7 +213,7 @@ def _key(grant: Grant) -> bytes:
 def _role_revoke_permission(
     state: AuthState, _: TokenKeeper, request: m.AuthRoleRevokePermissionRequest
 ) -> m.AuthRoleRevokePermissionResponse:
-    """Take back what was granted on a range: that very range, not a part of one."""
+    """Revoke the permissions whose range exactly matches the request."""
     role = _role(state, request.role)
     grants = tuple(one for one in role.grants if one[1:] != (request.key, request.range_end))
     if len(grants) == len(role.grants):

@@ -1,8 +1,8 @@
-r"""The keys that a user may read and write: the union of its roles' permissions, ready for questions.
+r"""The key ranges that a user may read and write, merged from all of the user's roles.
 
-A question is the range as the client gave it: no range end is one key, an end of `\0` is "from key on". A range is
-permitted if the union covers all of it, though several grants had to be put together for that. A range that ends
-before it begins holds no key; etcd permits it if its first key is permitted, and so do we.
+Ranges follow the request convention: an empty range end selects one key, and `\0` selects all keys from `key` onward. A
+range is permitted if the union of the grants covers it. As in etcd, a range that ends before it starts is permitted if
+its start key is permitted.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from trioetcd.storage.mvcc.index import FROM_KEY
 _READS: Final = frozenset((int(m.PermissionType.READ), int(m.PermissionType.READWRITE)))
 _WRITES: Final = frozenset((int(m.PermissionType.WRITE), int(m.PermissionType.READWRITE)))
 
-_Interval = tuple[bytes, bytes | None]  # [start, end), None is no end
+_Interval = tuple[bytes, bytes | None]  # [start, end); an end of None is unbounded
 
 
 class KeyRanges:
-    """A set of keys: disjoint intervals that do not touch, in order."""
+    """A set of keys, stored as sorted intervals that neither overlap nor touch."""
 
     __slots__ = ("_ends", "_starts")
 
@@ -43,7 +43,7 @@ class KeyRanges:
         self._ends.append(end)
 
     def covers(self, key: bytes, range_end: bytes) -> bool:
-        """True if every key of a range, as it stands in a request, is in the set."""
+        """Return whether the set contains every key in a request's range."""
         place = bisect_right(self._starts, key) - 1
         if place < 0:
             return False
@@ -51,11 +51,10 @@ class KeyRanges:
         return end is None or (key < end and range_end != FROM_KEY and range_end <= end)
 
     def covers_span(self, first: bytes, last: bytes) -> bool:
-        """True if every key between two keys is in the set, and they are too."""
+        """Return whether the set contains every key from `first` to `last`, inclusive."""
         return bisect_right(self._starts, first) == bisect_right(self._starts, last) and self.covers(last, b"")
 
     def covers_all(self, keys: Iterable[bytes]) -> bool:
-        """True if each of some keys is in the set."""
         return all(self.covers(key, b"") for key in keys)
 
 
@@ -67,7 +66,7 @@ class Permitted(NamedTuple):
 
 
 def permitted_by(grants: Iterable[Grant]) -> Permitted:
-    """The union of grants. One of an unknown kind, without a key, or of a range that is empty gives nothing."""
+    """Return the union of `grants`, ignoring any with an unknown type, an empty key or an empty range."""
     grants = [grant for grant in grants if holds_keys(grant.key, grant.range_end)]
     return Permitted(
         readable=KeyRanges(_interval(grant) for grant in grants if grant.kind in _READS),
@@ -76,7 +75,7 @@ def permitted_by(grants: Iterable[Grant]) -> Permitted:
 
 
 def holds_keys(key: bytes, range_end: bytes) -> bool:
-    """True if a range that begins at a key has one in it."""
+    """Return whether the range has a start key and is not empty."""
     return bool(key) and (range_end in (b"", FROM_KEY) or key < range_end)
 
 

@@ -1,4 +1,4 @@
-"""The stored records of users and roles. Values are msgpack, fields in the order of the declarations."""
+"""User and role records, stored as msgpack arrays with fields in declaration order."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ ROOT_ROLE = "root"
 
 
 class User(NamedTuple):
-    """A user. `password_hash` is bcrypt's, as it came through the log; empty, no password fits."""
+    """A user account. `password_hash` is a bcrypt hash; an empty hash matches no password."""
 
     name: str
     password_hash: bytes = b""
     no_password: bool = False
-    roles: tuple[str, ...] = ()  # sorted, each once
+    roles: tuple[str, ...] = ()  # sorted and unique
 
     @property
     def is_root(self) -> bool:
-        """True if the user may do everything, whatever its name is."""
+        """Whether the user has the root role, which permits everything."""
         return ROOT_ROLE in self.roles
 
 
 class Grant(NamedTuple):
-    r"""One permission of a role: a `PermissionType` on a key, or on [key, range_end), where an end of `\0` is none."""
+    r"""A `PermissionType` on one key or on [key, range_end). A `range_end` of `\0` is unbounded."""
 
     kind: int
     key: bytes
@@ -35,34 +35,29 @@ class Grant(NamedTuple):
 
 
 class Role(NamedTuple):
-    """A role and its grants, in the order of their keys."""
+    """A role and its grants, sorted by key."""
 
     name: str
     grants: tuple[Grant, ...] = ()
 
 
 def user_key(name: str) -> bytes:
-    """Return the engine's key of a user."""
     return AUTH_USER_PREFIX + name.encode()
 
 
 def role_key(name: str) -> bytes:
-    """Return the engine's key of a role."""
     return AUTH_ROLE_PREFIX + name.encode()
 
 
 def encode_record(record: User | Role) -> bytes:
-    """The value stored for a user or a role."""
     packed: bytes = msgpack.packb(record)
     return packed
 
 
 def decode_user(raw: bytes) -> User:
-    """A user from its stored value."""
     return User(*msgpack.unpackb(raw, use_list=False))
 
 
 def decode_role(raw: bytes) -> Role:
-    """A role from its stored value."""
     name, grants = msgpack.unpackb(raw, use_list=False)
     return Role(name, tuple(Grant(*grant) for grant in grants))

@@ -1,4 +1,4 @@
-"""Users, roles, whether auth is on, and the revision: in memory as in the engine. Rules are elsewhere."""
+"""Storage for users, roles, the enabled flag and the auth revision, mirrored in memory and in the engine."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PRE
 from trioetcd.storage.writes import PendingWrites
 
 FIRST_REVISION: Final = 1
-"""etcd's revision of an auth store in which nothing was ever changed."""
+"""The revision of a new auth store, as in etcd."""
 
 
 class AuthState:
-    """The replicated state of auth. Every change goes through here, so that the engine and the caches follow."""
+    """Replicated auth state. All changes go through this class to keep the engine and caches consistent."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
-        self._permitted: dict[str, Permitted] = {}  # of users as they were asked for; dropped at every change
+        self._permitted: dict[str, Permitted] = {}  # cache by user name, cleared on every change
         self.enabled: bool = False
         self.revision: int = FIRST_REVISION
         raw = engine.get(AUTH_CONFIG)
@@ -45,32 +45,28 @@ class AuthState:
         }
 
     def put_user(self, user: User) -> None:
-        """Add a user, or put it in the place of the one of its name."""
         self.users[user.name] = user
         self._writes.put(user_key(user.name), encode_record(user))
 
     def delete_user(self, name: str) -> None:
-        """Delete a user that is there."""
         del self.users[name]
         self._writes.delete(user_key(name))
 
     def put_role(self, role: Role) -> None:
-        """Add a role, or put it in the place of the one of its name."""
         self.roles[role.name] = role
         self._writes.put(role_key(role.name), encode_record(role))
 
     def delete_role(self, name: str) -> None:
-        """Delete a role that is there."""
         del self.roles[name]
         self._writes.delete(role_key(name))
 
     def set_enabled(self, *, enabled: bool) -> None:
-        """Turn auth on or off; the revision stays."""
+        """Enable or disable auth without changing the auth revision."""
         self.enabled = enabled
         self._store_config()
 
     def next_revision(self) -> None:
-        """Count a change. What was decided before it is decided again."""
+        """Increment the auth revision and invalidate cached permissions."""
         self.revision += 1
         self._permitted.clear()
         self._store_config()
@@ -79,7 +75,7 @@ class AuthState:
         self._writes.put(AUTH_CONFIG, msgpack.packb((self.enabled, self.revision)))
 
     def permitted(self, user: User) -> Permitted:
-        """The keys that a user may read and write by its roles; roles that are gone give nothing."""
+        """Return the keys that a user's roles allow it to read and write. Deleted roles are ignored."""
         found = self._permitted.get(user.name)
         if found is None:
             roles = (self.roles.get(name) for name in user.roles)
@@ -88,5 +84,5 @@ class AuthState:
         return found
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members, in an order that is too."""
+        """Return the state that must match on all members, in a deterministic order."""
         return [self.enabled, self.revision, sorted(self.users.items()), sorted(self.roles.items())]

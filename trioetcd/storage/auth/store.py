@@ -1,7 +1,7 @@
-"""The auth store: the state machine applies changes to it, services read from it, and it tells when tokens end.
+"""The auth store, which the state machine updates and the services read.
 
-Like all replicated state it is a function of the log alone. Passwords arrive hashed and tokens chosen: the proposing
-service has the clock and the random source, and can wait for bcrypt.
+Like all replicated state, it depends only on the Raft log. The proposing service hashes passwords and generates tokens,
+because that requires a clock, randomness and a slow bcrypt call.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from trioetcd.storage.writes import PendingWrites
 
 
 class AuthStore(Part):
-    """Users, roles and permissions. Changed only by apply.
+    """Users, roles and permissions. Modified only by applying log entries.
 
-    `on_enabled`, `on_disabled`, `on_user_changed` and `on_token_granted` tell the one who keeps this member's tokens:
-    the user's are to be dropped when it is deleted or its password is changed, all when auth is turned off.
+    The `on_*` callbacks notify this member's token store. A user's tokens are invalidated when the user is deleted or
+    the password changes, and all tokens are invalidated when auth is disabled.
     """
 
     def __init__(self, *, engine: Reader, writes: PendingWrites, leases: Leases) -> None:
         self._state = AuthState(engine=engine, writes=writes)
         self._access = Access(state=self._state, leases=leases)
-        self.enabled: bool = self._state.enabled  # a copy that is cheap to look at; follows every change
+        self.enabled: bool = self._state.enabled  # cached for fast access; updated by `apply`
         self.changes = dict.fromkeys(CHANGES, self.apply)
         self.on_enabled: Callable[[], None] = _ignore
         self.on_disabled: Callable[[], None] = _ignore
@@ -42,26 +42,26 @@ class AuthStore(Part):
 
     @property
     def revision(self) -> int:
-        """The auth revision: 1 at first, one more with every change of users and roles, and when auth goes off."""
+        """The auth revision, which starts at 1 and increases when users or roles change or auth is disabled."""
         return self._state.revision
 
     # -- apply
 
     def apply(self, request: object) -> Any:
-        """Change users, roles or auth itself; return the response, without its header.
+        """Apply a request listed in `CHANGES` and return its response without a header.
 
-        The request is one of `CHANGES`. Raises `ApiError`, having changed nothing. `hashedPassword` is bcrypt's hash in
-        base64, as etcd has it in its log; a password in the clear is not looked at.
+        On failure, raises `ApiError` and leaves the state unchanged. As in etcd, `hashedPassword` is a base64-encoded
+        bcrypt hash. Plaintext passwords are ignored.
         """
         response = CHANGES[type(request)](self._state, self, request)
         self.enabled = self._state.enabled
         return response
 
     def grant_token(self, request: TokenGranted, index: int) -> m.AuthenticateResponse:
-        """Assign a simple token to a user whose password the proposer has checked; return it, without a header.
+        """Issue a simple token to a user whose password the proposer has verified.
 
-        The token is what was chosen, with the index of the entry behind a dot. Where none was chosen (tokens that need
-        not be kept), nobody is told of one. Raises AUTH_NOT_ENABLED, AUTH_FAILED.
+        The token is `<random part>.<entry index>`. Signed tokens have no random part and are not stored. The response
+        has no header. Raises AUTH_NOT_ENABLED or AUTH_FAILED.
         """
         if not self.enabled:
             raise ApiError.of(ErrorKind.AUTH_NOT_ENABLED)
@@ -75,39 +75,35 @@ class AuthStore(Part):
         return m.AuthenticateResponse(token=token)
 
     def check_request(self, request: RaftRequest) -> None:
-        """Raise `ApiError` unless a request of the log may be applied. To be asked while auth is on.
+        """Raise `ApiError` if a committed request is not permitted. Call only while auth is enabled.
 
-        What a member asks for itself is of a type of its own (`internal_ops`), and not a user's.
+        Internal requests (`internal_ops`) have no user and are always permitted.
         """
         self._access.check(AuthInfo(request.username, request.auth_revision), request.op)
 
-    # -- who may
+    # -- permission checks
 
     def check_op(self, info: AuthInfo | None, op: object) -> None:
-        """Raise `ApiError` unless a request (also one for a read) is permitted; while auth is off, all are.
-
-        The rules, and what each refusal means, stand in `access.py`.
-        """
+        """Raise `ApiError` if auth is enabled and the rules in `access.py` reject the request."""
         if self.enabled:
             self._access.check(info or NOBODY, op)
 
     def check_root(self, info: AuthInfo | None) -> None:
-        """Raise `ApiError` unless the caller has the root role; while auth is off, everybody has."""
+        """Raise `ApiError` if auth is enabled and the caller lacks the root role."""
         if self.enabled:
             self._access.root(info or NOBODY)
 
     def check_user(self, info: AuthInfo | None) -> None:
-        """Raise `ApiError` unless the caller is an existing user; while auth is off, everybody is."""
+        """Raise `ApiError` if auth is enabled and the caller is not an existing user."""
         if self.enabled:
             self._access.user(info or NOBODY)
 
     # -- reads
 
     def password_hash(self, name: str) -> bytes:
-        """The bcrypt hash of a user's password; empty is one that no password fits.
+        """Return the bcrypt hash of a user's password. An empty hash matches no password.
 
-        Raises AUTH_NOT_ENABLED, AUTH_FAILED for a user that is not there, and `NO_PASSWORD_USER` for one that has no
-        password, in etcd's order.
+        Raises AUTH_NOT_ENABLED, AUTH_FAILED (unknown user) or `NO_PASSWORD_USER`, checked in the same order as etcd.
         """
         if not self.enabled:
             raise ApiError.of(ErrorKind.AUTH_NOT_ENABLED)
@@ -119,24 +115,22 @@ class AuthStore(Part):
         return user.password_hash
 
     def status(self) -> m.AuthStatusResponse:
-        """True if auth is on, and its revision."""
         return m.AuthStatusResponse(enabled=self.enabled, authRevision=self.revision)
 
     def user_get(self, name: str) -> m.AuthUserGetResponse:
-        """A user's roles, sorted. Raises USER_NOT_FOUND."""
+        """Return a user's roles in sorted order. Raises USER_NOT_FOUND."""
         user = self._state.users.get(name)
         if user is None:
             raise ApiError.of(ErrorKind.USER_NOT_FOUND)
         return m.AuthUserGetResponse(roles=list(user.roles))
 
     def user_list(self) -> m.AuthUserListResponse:
-        """All users, sorted."""
         return m.AuthUserListResponse(users=sorted(self._state.users))
 
     def role_get(self, name: str) -> m.AuthRoleGetResponse:
-        """The permissions of a role, in the order of keys. Raises ROLE_NOT_FOUND.
+        """Return a role's permissions, sorted by key. Raises ROLE_NOT_FOUND.
 
-        The root role is there only if it was added. It may do everything, whatever it was granted.
+        The root role is found only if it was explicitly added, and always reports full access.
         """
         role = self._state.roles.get(name)
         if role is None:
@@ -146,13 +140,13 @@ class AuthStore(Part):
         return m.AuthRoleGetResponse(perm=[m.Permission(*grant) for grant in role.grants])
 
     def role_list(self) -> m.AuthRoleListResponse:
-        """All roles, sorted. The root role is among them only if it was added."""
+        """Return the sorted role names. The root role is included only if it was explicitly added."""
         return m.AuthRoleListResponse(roles=sorted(self._state.roles))
 
-    # -- beside apply
+    # -- snapshots and consistency checks
 
     def take_over(self, before: AuthStore) -> None:
-        """Go on in the place of a store that a snapshot has replaced: its listeners are ours, and hear what changed."""
+        """Adopt the callbacks of the store that a snapshot replaced, and notify them of any differences."""
         self.on_enabled, self.on_disabled = before.on_enabled, before.on_disabled
         self.on_user_changed, self.on_token_granted = before.on_user_changed, before.on_token_granted
         for user in before.users():
@@ -162,7 +156,6 @@ class AuthStore(Part):
             (self.on_enabled if self.enabled else self.on_disabled)()
 
     def users(self) -> Iterable[User]:
-        """The users, in no order."""
         return self._state.users.values()
 
     def _has_password_of(self, user: User) -> bool:
@@ -170,9 +163,8 @@ class AuthStore(Part):
         return ours is not None and ours.password_hash == user.password_hash
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
         return self._state.digest_parts()
 
 
 def _ignore(*_: object) -> None:
-    """No keeper of tokens listens yet."""
+    """Do nothing. This is the default until a token store registers its callbacks."""

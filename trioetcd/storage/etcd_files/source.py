@@ -93,8 +93,7 @@ def _check_hash(path: Path) -> None:
     if size_bytes % _SECTOR_BYTES != DIGEST_BYTES:
         raise BoltDamage(
             path,
-            "it has no SHA-256 at its end, as a snapshot has: save it anew, or give --skip-hash-check if it is a "
-            "copy of the database",
+            "it has no SHA-256 trailer; take a new snapshot, or pass --skip-hash-check if it is a copy of the database",
         )
     digest = sha256()
     with path.open("rb") as file:
@@ -104,4 +103,4 @@ def _check_hash(path: Path) -> None:
             left -= len(data)
         announced = file.read(DIGEST_BYTES)
     if announced != digest.digest():
-        raise BoltDamage(path, f"its SHA-256 is {digest.hexdigest()}, and it says {announced.hex()}; save it anew")
+        raise BoltDamage(path, f"its SHA-256 is {digest.hexdigest()}, expected {announced.hex()}; take a new snapshot")

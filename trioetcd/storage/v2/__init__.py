@@ -1,1 +1,1 @@
-"""The store of etcd's v2 API: a tree of directories and files, beside the keys of v3 and apart from them."""
+"""The store for etcd's v2 API: a tree of directories and files, separate from the v3 keyspace."""

@@ -1,4 +1,4 @@
-"""The errors of the v2 API: etcd's numbers and words."""
+"""v2 API errors, with etcd's codes and messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class V2ErrorKind(Enum):
-    """Number, message, HTTP status."""
+    """Each value is an (error code, message, HTTP status) tuple."""
 
     KEY_NOT_FOUND = (100, "Key not found", 404)
     TEST_FAILED = (101, "Compare failed", 412)
@@ -28,7 +28,7 @@ class V2ErrorKind(Enum):
 
 
 class V2Error(Exception):
-    """A refusal of the v2 API. `cause` may be a path of the store; `index` is the store's, 0 before it was asked."""
+    """A v2 API error. `cause` is often a store path. `index` is the store index, or 0 if the store was not reached."""
 
     def __init__(self, kind: V2ErrorKind, cause: bytes, index: int = 0) -> None:
         super().__init__(kind, cause, index)

@@ -1,4 +1,4 @@
-"""Events of the v2 store: what each change answers with, what watchers are told, and the last 1,000 of them."""
+"""v2 store events, used in responses and watch notifications, and the history of recent events."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.writes import PendingWrites
 
 HISTORY_MAX: Final = 1000
-"""The number of changes, of all keys together, that can be waited for after they were made (etcd's)."""
+"""The number of past events, across all keys, that a watch can start from. Same as in etcd."""
 
 _SECOND: Final = 1_000_000_000
 _ENDS: Final = frozenset({"delete", "expire"})
 
 
 class NodeInfo(NamedTuple):
-    """A node as an event tells of it. `value` is None for a directory, and for what is no more."""
+    """A node as reported in an event. `value` is None for directories and deleted nodes."""
 
     key: bytes
     is_dir: bool
@@ -33,7 +33,7 @@ class NodeInfo(NamedTuple):
 
 
 class Event(NamedTuple):
-    """One change. A refresh is no event for watchers."""
+    """A change to the v2 store. Watchers are not notified of TTL refreshes."""
 
     action: str
     node: NodeInfo
@@ -42,18 +42,18 @@ class Event(NamedTuple):
 
     @property
     def index(self) -> int:  # type: ignore[override]  # hides tuple.index, which has no use here
-        """The store's index that the change made."""
+        """The store index of this change."""
         return self.node.modified
 
     @property
     def is_creation(self) -> bool:
-        """True if there was nothing before."""
+        """Whether this change created the node."""
         return self.action == "create" or (self.action == "set" and self.previous is None)
 
     def concerns(self, path: bytes, *, recursive: bool) -> bool:
-        """True if one who waits at `path` is told when this is found in the history. The rule is etcd's.
+        """Return whether this past event matches a watch on `path`.
 
-        It looks at names alone: the removal of `/a` concerns `/ab`, and hidden keys are told of too.
+        Like etcd, this compares only string prefixes: removing `/a` matches `/ab`, and hidden keys also match.
         """
         key = self.node.key
         if key == path or (recursive and key.startswith(path.rstrip(b"/") + b"/")):
@@ -63,12 +63,12 @@ class Event(NamedTuple):
 
 
 def ttl_seconds(expires: int, now: int) -> int:
-    """The time left, rounded up to whole seconds; 0 without an end. What has expired has less than none."""
+    """Return the remaining TTL in seconds, rounded up. It is 0 without an expiry time, and negative when overdue."""
     return -((now - expires) // _SECOND) if expires else 0
 
 
 class History:
-    """The newest events; each index has one."""
+    """The most recent events, one per store index."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
@@ -76,7 +76,7 @@ class History:
         self._events = deque((_unpack(raw) for _, raw in pairs), HISTORY_MAX)
 
     def add(self, event: Event) -> bytes:
-        """Take the next event; its bytes."""
+        """Append an event and return its encoded form."""
         packed: bytes = msgpack.packb(event)
         if len(self._events) == HISTORY_MAX:
             self._writes.delete(id_key(V2_EVENT_PREFIX, self._events[0].index))
@@ -85,9 +85,9 @@ class History:
         return packed
 
     def find(self, path: bytes, *, recursive: bool, since: int, newest: int) -> Event | None:
-        """The first event from index `since` on that concerns a path. `newest` is the store's index.
+        """Return the first event at or after index `since` that matches `path`.
 
-        Raises EVENT_INDEX_CLEARED if events from there on are no longer known.
+        `newest` is the current store index. Raises EVENT_INDEX_CLEARED if `since` is older than the history.
         """
         oldest = max(1, newest - HISTORY_MAX + 1)
         if since < oldest:

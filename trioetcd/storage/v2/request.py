@@ -1,7 +1,7 @@
-"""The request of the v2 API as the log has it: etcd's `Request`, with its field numbers and its paths.
+"""The log representation of a v2 request, with the field numbers and paths of etcd's `Request`.
 
-Keys are below `/1`, users and roles of the v2 API below `/2`. Below `/0` etcd keeps its members; here those are in
-`storage/members.py`, and nothing is written there.
+Keys are stored under `/1`, and v2 users and roles under `/2`. etcd stores members under `/0`, which is unused here (see
+`storage/members.py`).
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ AUTH_PATH: Final = b"/2"
 
 @message("etcdserverpb.Request")
 class V2Request:
-    """A change of the v2 store. Times are in nanoseconds since 1970, 0 being none.
+    """A write to the v2 store. Times are Unix nanoseconds, and 0 means unset.
 
-    `method` is PUT, POST, DELETE or SYNC, which removes what has expired by `time`. `time` is the proposer's clock:
-    apply has none of its own, and the time that keys have left is told as of then.
+    `method` is PUT, POST, DELETE or SYNC. SYNC removes nodes that have expired by `time`. The state machine has no
+    clock, so the proposer sets `time` and remaining TTLs are computed from it.
     """
 
     method: str = string(2)

@@ -1,7 +1,7 @@
-"""The v2 store: what each request of the v2 API does. The order of checks, and each refusal, are etcd's (v2store).
+"""The v2 store's operations. Errors and validation order match etcd's v2store.
 
-Every change has the next index and is one event. The first three indexes are those at which etcd notes the first member
-of a cluster; so a client's first change has 4, as there.
+Each change increments the store index and produces one event. etcd uses the first three indexes to register a cluster's
+first member, so the first client change has index 4 here too.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from trioetcd.storage.writes import PendingWrites
 
 _FIRST_INDEX: Final = 3
 
-_COLLECTED_A_REQUEST: Final = 1_000
-_EXPIRED_A_REQUEST: Final = 1_000
-"""Nodes that one SYNC removes at most, so that none delays other requests for long; the next one goes on."""
+_COLLECTED_PER_REQUEST: Final = 1_000
+_EXPIRED_PER_REQUEST: Final = 1_000
+"""The maximum number of nodes that one SYNC removes, to avoid delaying other requests."""
 
 _OLDEST_EXPIRY: Final = 946_684_800_000_000_000
-"""The year 2000: a new node that should have expired before does not expire (etcd's minExpireTime)."""
+"""A new node with an expiry time before the year 2000 never expires (etcd's minExpireTime)."""
 
 _READ_ONLY: Final = frozenset({b"", *(b"/" + name for name in NAMESPACES)})
 
@@ -44,17 +44,18 @@ class NodeLocation(NamedTuple):
 
 
 class V2Store(Part):
-    """Directories, files, events and those who wait for them. The first three are changed by apply alone.
+    """The v2 tree, its event history and its watchers.
 
-    `counts` are the successes and failures since the start, by etcd's names.
+    The tree and history are modified only by applying log entries. `counts` holds success and failure counts since
+    startup, under etcd's statistic names.
     """
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
         raw = engine.get(V2_STATE)
         state: tuple[int, int | None, int] = (_FIRST_INDEX, None, 0) if raw is None else msgpack.unpackb(raw)
-        self.index, next_number = state[:2]  # of the last change
-        self._checksum = state[2]  # of all events, to compare members by
+        self.index, next_number = state[:2]  # index of the latest change
+        self._checksum = state[2]  # covers all events; used to compare members
         self.tree = Tree(engine=engine, writes=writes, next_number=next_number)
         self._history = History(engine=engine, writes=writes)
         self._watchers = Watchers()
@@ -64,15 +65,15 @@ class V2Store(Part):
 
     @property
     def is_begun(self) -> bool:
-        """True if there has been a change."""
+        """Whether the store has ever been modified."""
         return self.index > _FIRST_INDEX
 
     # -- apply
 
     def apply(self, request: V2Request) -> Event | V2Error | None:
-        """Make a change; return its event, or the refusal. None for a SYNC."""
+        """Apply a request and return its event or error. Return None for SYNC."""
         self._now = request.time
-        self.tree.collect(_COLLECTED_A_REQUEST)
+        self.tree.collect(_COLLECTED_PER_REQUEST)
         if request.method == "SYNC":
             self._expire(request.time)
             return None
@@ -86,7 +87,7 @@ class V2Store(Part):
         return event
 
     def _change_of(self, request: V2Request) -> tuple[str, Callable[[], Event]]:
-        """The operation of a request, by etcd's name in the statistics, and the function that does it."""
+        """Return the operation's name in etcd's statistics, and a function that performs it."""
         compares = request.prev_index > 0 or bool(request.prev_value)
         if request.method == "DELETE":
             if compares:
@@ -111,16 +112,16 @@ class V2Store(Part):
                 raise
             before = None
         value = before.value if request.refresh and isinstance(before, File) else request.value
-        return self._make("set", path, request, value=value, replace=True)
+        return self._create_node("set", path, request, value=value, replace=True)
 
     def _create(self, request: V2Request, *, unique: bool) -> Event:
         path = clean(request.path)
         if unique:
             path += b"/%020d" % (self.index + 1)
-        return self._make("create", path, request, value=request.value, replace=False)
+        return self._create_node("create", path, request, value=request.value, replace=False)
 
-    def _make(self, action: str, path: bytes, request: V2Request, *, value: bytes, replace: bool) -> Event:
-        """Make a file or a directory, and the directories above it."""
+    def _create_node(self, action: str, path: bytes, request: V2Request, *, value: bytes, replace: bool) -> Event:
+        """Create a file or directory, along with any missing parents."""
         self._check_writable(path)
         index = self.index + 1
         above, _, name = path.rpartition(b"/")
@@ -138,10 +139,10 @@ class V2Store(Part):
             self.tree.add_directory(parent, name, index, expires)
         else:
             self.tree.put_file(parent, name, index, index, expires, value)
-        return self._end(Event(action, self._info(path, as_node(parent.children[name])), previous, request.refresh))
+        return self._publish(Event(action, self._info(path, as_node(parent.children[name])), previous, request.refresh))
 
     def _directory(self, path: bytes, index: int) -> Directory:
-        """The directory of a path, made as far as it is not there."""
+        """Return the directory at `path`, creating it and its parents if necessary."""
         directory = self.tree.root
         for name in path.split(b"/")[1:]:
             child = directory.children.get(name)
@@ -159,7 +160,7 @@ class V2Store(Part):
         if not isinstance(place.node, File):
             if request.value:
                 raise self._refuse(V2ErrorKind.NOT_FILE, path)
-            # etcd 3 wraps this refusal on its way, so that it reaches the client as another one.
+            # etcd 3 wraps this error, so clients receive it with a different code.
             raise V2Error(V2ErrorKind.RAFT_INTERNAL, b"nodePath %b : Not a file ()" % path)
         return self._write("update", path, place, place.node, request)
 
@@ -170,14 +171,14 @@ class V2Store(Part):
         return self._write("compareAndSwap", path, place, file, request)
 
     def _write(self, action: str, path: bytes, place: NodeLocation, before: File, request: V2Request) -> Event:
-        """Write to a file that stays the same one."""
+        """Update an existing file, preserving its creation index."""
         value = before.value if request.refresh else request.value
         self.tree.put_file(place.parent, place.name, before.created, self.index + 1, request.expiration, value)
         after = self._info(path, as_node(place.parent.children[place.name]))
-        return self._end(Event(action, after, self._info(path, before), request.refresh))
+        return self._publish(Event(action, after, self._info(path, before), request.refresh))
 
     def _compared(self, path: bytes, request: V2Request) -> tuple[NodeLocation, File]:
-        """The file of a path, if it is as the request says."""
+        """Return the file at `path`, or raise `V2Error` if it fails the request's comparisons."""
         place = self._find(path)
         file = place.node
         if not isinstance(file, File):
@@ -209,7 +210,7 @@ class V2Store(Part):
 
     def _expire(self, now: int) -> None:
         for number, (parent, name) in enumerate(self.tree.expired(now)):
-            if number == _EXPIRED_A_REQUEST:
+            if number == _EXPIRED_PER_REQUEST:
                 return
             place = NodeLocation(parent, name, as_node(parent.children[name]))
             self._remove("expire", parent.path + b"/" + name, place)
@@ -222,29 +223,29 @@ class V2Store(Part):
         gone = [one for one in self._watchers.below(path) if self._exists(one)]
         self.tree.remove(place.parent, place.name)
         self._watchers.tell_of_removal(event, gone)
-        return self._end(event)
+        return self._publish(event)
 
-    def _end(self, event: Event) -> Event:
-        """Count a change that was made, and tell of it."""
-        self._note(event)
+    def _publish(self, event: Event) -> Event:
+        """Record an event and notify watchers."""
+        self._record(event)
         if not event.is_refresh:
             self._watchers.tell(event)
         return event
 
-    def _note(self, event: Event) -> None:
+    def _record(self, event: Event) -> None:
         self.index = event.index
         self._checksum = google_crc32c.extend(self._checksum, self._history.add(event))
         self._writes.put(V2_STATE, msgpack.packb((self.index, self.tree.next_number, self._checksum)))
 
     def go_on_from(self, events: Iterable[Event]) -> None:
-        """Take over the history of a store whose nodes were put into the tree. The next change has the next index."""
+        """Import the event history of a store whose nodes are already in the tree, and resume from its last index."""
         for event in events:
-            self._note(event)
+            self._record(event)
 
     # -- reads
 
     def find(self, path: bytes) -> Node:
-        """The node of a path. Raises KEY_NOT_FOUND with the first part of it that is not there, NOT_DIR."""
+        """Return the node at `path`. Raises NOT_DIR, or KEY_NOT_FOUND naming the first missing component."""
         return self._find(clean(path)).node
 
     def _find(self, path: bytes) -> NodeLocation:
@@ -279,13 +280,13 @@ class V2Store(Part):
     def _refuse(self, kind: V2ErrorKind, cause: bytes) -> V2Error:
         return V2Error(kind, cause, self.index)
 
-    # -- beside apply
+    # -- watches and maintenance
 
     def watch(self, path: bytes, *, recursive: bool, stream: bool, since: int, wake: Callable[[], None]) -> Watcher:
-        """Wait for changes from index `since` on, 0 being the next one. Raises EVENT_INDEX_CLEARED.
+        """Watch for changes starting at index `since` (0 for the next change). Raises EVENT_INDEX_CLEARED.
 
-        One that is found in the history is in the watcher's events at once, and no other will follow, as in etcd: also
-        a stream has to be asked for anew.
+        If the history has a matching event, the watcher receives that event immediately and no others. As in etcd, this
+        applies even to streaming watches.
         """
         path = clean(path)
         watcher = Watcher(path, recursive=recursive, stream=stream, since=since or self.index + 1, wake=wake)
@@ -297,29 +298,27 @@ class V2Store(Part):
         return watcher
 
     def end_watch(self, watcher: Watcher) -> None:
-        """The client waits no longer."""
         self._watchers.drop(watcher)
 
     @property
     def watchers(self) -> int:
-        """Number of clients that wait."""
+        """The number of active watchers."""
         return self._watchers.count
 
     def is_due(self, now: int) -> bool:
-        """True if a SYNC has something to do."""
+        """Return whether a SYNC would expire nodes or delete unreachable records."""
         expiry = self.tree.next_expiry
         return self.tree.has_garbage or (expiry is not None and expiry <= now)
 
     def take_over(self, before: V2Store) -> None:
-        """Go on in the place of a store that a snapshot has replaced."""
+        """Adopt the statistics of the store that a snapshot replaced, and cancel its watchers."""
         self.counts = before.counts
         before._watchers.end_all()
 
     def digest_parts(self) -> list[object]:
-        """The state that must be equal on all members."""
         return [self.index, self._checksum] if self.is_begun else []
 
 
 def clean(path: bytes) -> bytes:
-    """A path with one slash before each part, and none behind the last; the root's is empty."""
+    """Normalize a path to one slash before each component and no trailing slash. The root path is empty."""
     return b"".join(b"/" + part for part in path.split(b"/") if part)

@@ -1,12 +1,12 @@
-"""The tree of directories and files, in memory and in the engine.
+"""The v2 tree of directories and files, mirrored in memory and in the engine.
 
     vn, number: 8 bytes --> msgpack: number of the directory, name, created, modified, expires, value (nil: a directory)
 
-Records are found by number, not by path. So a directory is removed by its own record, whatever is in it: the records
-below it can no longer be reached, and are deleted some at a time (`collect`), also after a restart.
+Records are keyed by node number rather than path, so removing a directory deletes only one record. Its descendants
+become unreachable and `collect` deletes them incrementally, resuming after a restart.
 
-A `TreeView` goes on to show the tree as it was while others change it. Files are never changed, only replaced; so a
-view needs to keep no more than which children were replaced meanwhile.
+A `TreeView` is a point-in-time view of the tree. Files are immutable, so a view only needs to remember the children
+that were replaced after it was created.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from trioetcd.storage.schema import V2_NODE_PREFIX, id_key, prefix_end, unsigned
 from trioetcd.storage.writes import PendingWrites
 
 NAMESPACES: Final = (b"0", b"1")
-"""The directories that are always there, and cannot be changed themselves."""
+"""Read-only directories that always exist."""
 
 _NODE_OVERHEAD_BYTES: Final = 32
 _FIRST_NUMBER: Final = 1 + len(NAMESPACES)
 
 
 class File(NamedTuple):
-    """A file. Times are in nanoseconds since 1970; one that does not expire has 0."""
+    """A leaf node. `expires` is in Unix nanoseconds, or 0 if the file never expires."""
 
     number: int
     created: int
@@ -39,11 +39,11 @@ class File(NamedTuple):
 
 
 Stored = tuple[int, int, int, int, bytes]
-"""A `File` as a plain tuple: the garbage collector passes over those, not over objects of a class."""
+"""A `File` as a plain tuple, which the garbage collector can untrack, unlike a class instance."""
 
 
 class Directory:
-    """A directory. Nothing about it changes but its children."""
+    """A directory node. Requests can change only its children."""
 
     __slots__ = ("children", "created", "expires", "name", "number", "parent")
 
@@ -57,7 +57,7 @@ class Directory:
 
     @property
     def path(self) -> bytes:
-        """The path from the root; the root's own is empty."""
+        """The absolute path, which is empty for the root."""
         names = []
         directory: Directory | None = self
         while directory is not None:
@@ -70,7 +70,7 @@ Node = Directory | File
 
 
 def as_node(child: Directory | Stored) -> Node:
-    """A child as it is talked about."""
+    """Convert a stored child to a `Directory` or `File`."""
     return child if isinstance(child, Directory) else File(*child)
 
 
@@ -79,7 +79,7 @@ def _size_of(name: bytes, child: Directory | Stored) -> int:
 
 
 class TreeView:
-    """The children of directories as they were when the view was made. To be closed."""
+    """A point-in-time view of the tree. Must be closed after use."""
 
     def __init__(self, views: set[TreeView]) -> None:
         self._views = views
@@ -87,32 +87,31 @@ class TreeView:
         views.add(self)
 
     def names(self, directory: Directory) -> list[bytes]:
-        """The names of the children, in the order of their coming."""
+        """Return the names of a directory's children in insertion order."""
         replaced = self._replaced.get(directory.number, {})
         gone = [name for name, child in replaced.items() if child is not None and name not in directory.children]
         return [*directory.children, *gone] if gone else list(directory.children)
 
     def child(self, directory: Directory, name: bytes) -> Directory | Stored | None:
-        """The child of one of the names; None for one that has come since."""
+        """Return a child listed by `names`, or None if it was added after the view was created."""
         replaced = self._replaced.get(directory.number)
         return directory.children[name] if replaced is None or name not in replaced else replaced[name]
 
     def keep(self, directory: Directory, name: bytes, child: Directory | Stored | None) -> None:
-        """A child is replaced or removed, or comes where there was none."""
+        """Save the previous value of a child that is being added, replaced or removed."""
         self._replaced.setdefault(directory.number, {}).setdefault(name, child)
 
     def close(self) -> None:
-        """Follow the changes no longer."""
         self._views.discard(self)
 
 
 class Tree:
-    """All nodes. `next_number` is kept by the owner, with what else it writes."""
+    """All v2 nodes. The owner is responsible for persisting `next_number`."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites, next_number: int | None) -> None:
         self._writes = writes
         self.next_number = next_number or _FIRST_NUMBER
-        self.size_bytes = 0  # of all stored nodes, for the quota
+        self.size_bytes = 0  # total size of stored nodes, for the quota
         self._views: set[TreeView] = set()
         self._expiries: SortedDict = SortedDict()  # (expires, number) -> (directory, name)
         self.root = Directory(0, None, b"", 0)
@@ -122,7 +121,7 @@ class Tree:
         self._load(engine)
 
     def _load(self, engine: Reader) -> None:
-        """A directory is older than what is in it, so its number is lower."""
+        """Load nodes in numeric order, which visits each directory before its children."""
         directories = {one.number: one for one in self.root.children.values() if isinstance(one, Directory)}
         directories[0] = self.root
         for key, raw in engine.range(V2_NODE_PREFIX, prefix_end(V2_NODE_PREFIX)):
@@ -142,7 +141,6 @@ class Tree:
                 self._expiries[expires, number] = (parent, name)
 
     def view(self) -> TreeView:
-        """The tree as it is now."""
         return TreeView(self._views)
 
     # -- changes
@@ -150,7 +148,7 @@ class Tree:
     def put_file(
         self, directory: Directory, name: bytes, created: int, modified: int, expires: int, value: bytes
     ) -> None:
-        """Write a file, in the place of another if there is one."""
+        """Create or replace a file."""
         before = directory.children.get(name)
         if before is None:
             number = self._take_number()
@@ -165,7 +163,7 @@ class Tree:
         self._write(number, directory, name, created, modified, expires, value)
 
     def add_directory(self, parent: Directory, name: bytes, created: int, expires: int = 0) -> Directory:
-        """Make a directory where there is nothing, or a file, whose place it takes."""
+        """Create a directory, replacing any file with the same name."""
         if name in parent.children:
             self.remove(parent, name)
         directory = Directory(self._take_number(), parent, name, created, expires)
@@ -176,7 +174,7 @@ class Tree:
         return directory
 
     def remove(self, directory: Directory, name: bytes) -> None:
-        """Remove a file, or a directory with all that is in it."""
+        """Remove a file, or a directory and its contents."""
         child = directory.children.pop(name)
         for view in self._views:
             view.keep(directory, name, child)
@@ -196,7 +194,7 @@ class Tree:
         self._writes.delete(id_key(V2_NODE_PREFIX, number))
 
     def collect(self, records_max: int) -> None:
-        """Delete records of removed directories, so many at most."""
+        """Delete up to `records_max` records that belonged to removed directories."""
         while self._garbage and records_max:
             directory = self._garbage[-1]
             if not directory.children:
@@ -210,7 +208,7 @@ class Tree:
 
     @property
     def has_garbage(self) -> bool:
-        """True if `collect` has something to do."""
+        """Whether `collect` has records to delete."""
         return any(one.children for one in self._garbage)
 
     def _take_number(self) -> int:
@@ -241,14 +239,14 @@ class Tree:
     # -- expiry
 
     def expired(self, now: int) -> Iterator[tuple[Directory, bytes]]:
-        """Iterate over what has expired, the oldest first. Each is to be removed before the next is asked for."""
+        """Yield expired nodes, oldest first. The caller must remove each node before advancing."""
         while self._expiries:
             (expires, number), (directory, name) = self._expiries.peekitem(0)
             if expires > now:
                 return
             if self._is_attached(directory):
                 yield directory, name
-            else:  # its directory was removed, and its record will be
+            else:  # an ancestor was removed, so `collect` will delete this record
                 del self._expiries[expires, number]
 
     def _is_attached(self, directory: Directory) -> bool:
@@ -258,5 +256,5 @@ class Tree:
 
     @property
     def next_expiry(self) -> int | None:
-        """Time at which the next node expires, if one does."""
+        """The earliest expiry time, or None if no node has a TTL."""
         return self._expiries.peekitem(0)[0][0] if self._expiries else None

@@ -1,7 +1,7 @@
-"""Clients that wait for changes of the v2 store.
+"""Watchers of the v2 store.
 
-An event goes to those who wait at its path, or recursively above it. The removal of a directory also goes to those who
-wait at anything that was in it.
+An event is delivered to watchers of its path and to recursive watchers of its ancestors. Removing a directory also
+notifies the watchers of its descendants.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from sortedcontainers import SortedDict
 from trioetcd.storage.v2.events import Event
 
 WAITING_EVENTS_MAX: Final = 10_000
-"""Unread events after which a stream ends. etcd ends it at 100, but applies one request at a time."""
+"""A stream is closed beyond this many unread events. etcd allows 100, but does not apply requests in batches."""
 
 
 class Watcher:
-    """One waiting client. `wake` is called when there are events in `events`, or `is_over` is set.
+    """A client's watch. `wake` is called when an event is queued or `is_over` is set.
 
-    Without `stream` it is told of one event.
+    Unless `stream` is true, the watcher receives only one event.
     """
 
     __slots__ = ("events", "is_over", "path", "recursive", "since", "stream", "wake")
@@ -37,19 +37,17 @@ class Watcher:
 
 
 class Watchers:
-    """The waiting clients, by the path at which they wait."""
+    """Active watchers, indexed by path."""
 
     def __init__(self) -> None:
         self._at: SortedDict = SortedDict()  # path -> watchers, as the keys of a dict
         self.count = 0
 
     def add(self, watcher: Watcher) -> None:
-        """Tell a watcher from now on."""
         self._at.setdefault(watcher.path, {})[watcher] = None
         self.count += 1
 
     def drop(self, watcher: Watcher) -> None:
-        """Tell it no more."""
         waiting = self._at.get(watcher.path)
         if waiting is not None and watcher in waiting:
             del waiting[watcher]
@@ -58,26 +56,26 @@ class Watchers:
                 del self._at[watcher.path]
 
     def below(self, path: bytes) -> list[bytes]:
-        """The paths below `path`, and itself, at which somebody waits."""
+        """Return the watched paths at or below `path`."""
         return [*([path] if path in self._at else ()), *self._at.irange(path + b"/", path + b"0", (True, False))]
 
     def tell(self, event: Event) -> None:
-        """Tell those who wait at the event's path, or recursively above it."""
+        """Notify watchers of the event's path and recursive watchers of its ancestors."""
         if not self._at:
             return
         key = event.node.key
         end = key.find(b"/", 1)
         while end > 0:
-            self._tell_at(key[:end], event, removed=False)
+            self._notify_at(key[:end], event, removed=False)
             end = key.find(b"/", end + 1)
-        self._tell_at(key, event, removed=False)
+        self._notify_at(key, event, removed=False)
 
     def tell_of_removal(self, event: Event, paths: Iterable[bytes]) -> None:
-        """Tell those who wait at paths that are no more."""
+        """Notify the watchers of removed paths."""
         for path in paths:
-            self._tell_at(path, event, removed=True)
+            self._notify_at(path, event, removed=True)
 
-    def _tell_at(self, path: bytes, event: Event, *, removed: bool) -> None:
+    def _notify_at(self, path: bytes, event: Event, *, removed: bool) -> None:
         waiting = self._at.get(path)
         if waiting is None:
             return
@@ -86,9 +84,9 @@ class Watchers:
             return
         for watcher in list(waiting):
             if (watcher.recursive or is_own or removed) and event.index >= watcher.since:
-                self._give(watcher, event)
+                self._deliver(watcher, event)
 
-    def _give(self, watcher: Watcher, event: Event) -> None:
+    def _deliver(self, watcher: Watcher, event: Event) -> None:
         if len(watcher.events) == WAITING_EVENTS_MAX:
             watcher.is_over = True
         else:
@@ -98,7 +96,7 @@ class Watchers:
         watcher.wake()
 
     def end_all(self) -> None:
-        """End every wait: a snapshot has replaced the store, and what led to it is not known here."""
+        """Cancel all watchers after a snapshot replaces the store, because they may have missed events."""
         for waiting in self._at.values():
             for watcher in waiting:
                 watcher.is_over = True
@@ -107,5 +105,5 @@ class Watchers:
 
 
 def _is_hidden(path: bytes, key: bytes) -> bool:
-    """True if a part of the key below `path` begins with an underscore."""
+    """Return whether any component of `key` below `path` starts with an underscore."""
     return len(path) <= len(key) and b"/_" in b"/" + key[len(path) :].lstrip(b"/")

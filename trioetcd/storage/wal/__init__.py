@@ -1,7 +1,7 @@
-"""The write-ahead log: synced records survive a crash, others may not.
+"""The write-ahead log (WAL). Only synced records are guaranteed to survive a crash.
 
-`log` writes it, `reading` reads it back. `record` has the bytes of a record, `segment` the files; `tail` tells a crash
-from damage where a log ends in a broken record.
+`log` writes the WAL and `reading` replays it. `record` defines the record format and `segment` the files. `tail`
+decides whether an invalid final record is a torn write or corruption.
 """
 
 from __future__ import annotations

@@ -1,20 +1,19 @@
-"""The write-ahead log: synced records survive a crash, others may not.
+"""The WAL writer.
 
-The log is a chain of segment files in one directory. `append` writes entries and the hard state as one record with one
-write; `sync` makes them durable; only then may anything be acknowledged. When a segment is full the next one begins in
-memory, and the next `sync` makes it: written aside, synced, renamed and its name synced. So every segment but the last
-is whole and durable, a crash can only leave a torn tail in the last one, and whoever syncs in a thread has the work of
-a new segment there too. The first record of a segment repeats what older ones said (metadata, hard state), so they can
-be removed once a snapshot stands for their entries.
+The WAL is a sequence of segment files in one directory. `append` writes entries and the hard state as one record with a
+single write, and `sync` makes them durable. Nothing may be acknowledged before `sync` returns.
 
-A segment's room is reserved when it is made, but ext4 and xfs note at the first write to each reserved block that it
-holds something now, and a sync waits for their journal besides the bytes. So a record that reaches blocks not written
-yet takes zeros along, up to the next boundary of 64 KiB, and those that follow it find blocks in use. Zeros over zeros
-change nothing that a reader sees, after a crash as before.
+When a segment is full, the next segment is buffered in memory until `sync` creates it: write a temporary file, fsync,
+rename, fsync the directory. Every segment except the last is therefore complete and durable, and only the last can have
+a torn tail. This also keeps segment creation in the thread that calls `sync`. Each segment's first record repeats the
+metadata and hard state, so older segments can be removed once a snapshot covers their entries.
 
-A write or sync that fails is final (`DiskFailure`): every later call raises the same. The methods block, and must not
-overlap: a caller that runs `sync` in a thread waits for it before the next call. What purges the log (`give_up`, and
-`remove` in a thread) may run beside all of them.
+Segments are preallocated, but on ext4 and XFS the first write to a preallocated block still updates metadata, which
+makes fsync wait for the journal. A record that reaches unwritten blocks is therefore padded with zeros to the next 64
+KiB boundary, so that later records land in initialized blocks. Readers see zeros there either way.
+
+A failed write or fsync is fatal: every later call raises the same `DiskFailure`. The methods block and must not run
+concurrently, except for `give_up` and `remove`, which purge old segments.
 """
 
 from __future__ import annotations
@@ -45,14 +44,13 @@ from trioetcd.storage.wal.segment import (
 )
 
 _EMPTY: Final = HardState()
-_MARGIN_BYTES: Final = 4096  # of a segment, for its first record and a frame
-# Microseconds a sync on ext4, of records of 5, 20, 40, 60 kB: in reserved blocks 237, 263, 291, 345; with zeros ahead
-# 156, 214, 243, 339; in a file of zeros 154, 159, 186, 217. Larger records lose by it, and 128 KiB cost the p99.
+_MARGIN_BYTES: Final = 4096  # maximum size of a segment's header record
+# Measured on ext4: zero padding speeds up fsync only for records below this size, and 128 KiB worsens p99 latency.
 _AHEAD_BYTES: Final = 64 << 10
 
 
 class WalStatus(NamedTuple):
-    """Position of the log. Offsets are in bytes within the newest segment; synced <= written."""
+    """The current WAL position. Offsets are bytes into the newest segment, and synced <= written."""
 
     segments: tuple[str, ...]
     last_index: int
@@ -62,14 +60,14 @@ class WalStatus(NamedTuple):
 
 
 class _NewSegment(NamedTuple):
-    """A segment that is not on the disk yet."""
+    """A segment that is still buffered in memory."""
 
     name: SegmentName
     data: bytearray
 
 
 class WriteAheadLog:
-    """The log of one member. Use `create` or `open`; the directory must be held by this process alone."""
+    """A member's WAL. Use `create` or `open` while holding the lock on the data directory."""
 
     def __init__(
         self,
@@ -91,12 +89,12 @@ class WriteAheadLog:
         self._hard_state = hard_state
         self._last_index = last_index
         self._failure: DiskFailure | None = None
-        self._released = -1  # The segments before this sequence number may be purged,
-        self._releasing = -1  # and those before this one once the newest marker is synced.
+        self._released = -1  # segments before this sequence number may be purged
+        self._releasing = -1  # becomes `_released` once the newest marker is synced
         self.marker = self._newest_marker = marker
-        """The newest snapshot whose marker is durable: a start begins with it."""
-        # The newest segment. durable <= position; all bytes before durable are synced. From position to ahead, if there
-        # is anything between them, zeros were written. While it is `_new`, the file is still that of the one before.
+        """The newest snapshot with a durable marker. Recovery starts from this snapshot."""
+        # State of the newest segment. Bytes before `_durable` are synced, and `_durable <= _position`. Bytes from
+        # `_position` to `_ahead` are zero padding. While `_new` is set, `_file` is still the previous segment.
         self._new: _NewSegment | None = None
         self._file: File | None = None
         self._position = 0
@@ -109,14 +107,12 @@ class WriteAheadLog:
     def create(
         cls, *, fs: FileSystem, directory: Path, metadata: bytes, segment_bytes: int = SEGMENT_BYTES
     ) -> WriteAheadLog:
-        """Begin a log in a directory that has none; all of it is durable on return.
+        """Create a new WAL, which is durable on return.
 
-        A crash before that leaves no segment, so `exists` is False and the log is created anew.
+        A crash during creation leaves no segment, so `exists` returns False and the next startup tries again.
         """
         if cls.exists(fs, directory):
-            raise FileExistsError(
-                f"there is a write-ahead log in {directory} already: open it, or use another directory"
-            )
+            raise FileExistsError(f"a write-ahead log already exists in {directory}; open it or use another directory")
         log = cls(
             fs=fs,
             directory=directory,
@@ -131,18 +127,18 @@ class WriteAheadLog:
             fs.make_directory(directory)
             _remove_temporary(fs, directory)
         except OSError as error:
-            raise log._fail("making", error) from error
+            raise log._fail("creating", error) from error
         log._begin_segment(SegmentName(0, 0))
         log._write(RecordType.MARKER, pack((WalSnapshot(), None)))
-        log._make_segment()
+        log._create_segment()
         return log
 
     @classmethod
     def open(cls, *, fs: FileSystem, directory: Path, start: WalSnapshot) -> tuple[WriteAheadLog, WalContents]:
-        """Read the log behind the marker `start` and go on writing it.
+        """Replay the WAL from the snapshot marker `start` and open it for appending.
 
-        A torn tail is cut off (`WalContents.torn` tells). Everything read is durable on return. `WalDamage` if the log
-        is not what was written, or has no such marker; nothing was changed then.
+        A torn tail is discarded and reported in `WalContents.torn`. The returned contents are durable. Raises
+        `WalDamage`, without modifying any file, if the WAL is corrupt or lacks the marker.
         """
         contents, reader, names = read_log(fs, directory, start)
         log = cls(
@@ -157,21 +153,22 @@ class WriteAheadLog:
         )
         try:
             _remove_temporary(fs, directory)
-            log._go_on(reader)
+            log._resume(reader)
         except OSError as error:
             raise log._fail("preparing", error) from error
         return log, contents
 
     @staticmethod
     def exists(fs: FileSystem, directory: Path) -> bool:
-        """True if a log was created here; `WalDamage` if segments are missing in its middle."""
+        """Return whether the directory contains a WAL. Raises `WalDamage` if a segment is missing."""
         return bool(list_segments(fs, directory))
 
     def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Write entries, and the hard state if it changed, as one record. Durable after `sync`.
+        """Write entries and an optional new hard state as one record, which is durable after `sync`.
 
-        An entry replaces what the log had from its index on. More than half a segment becomes several records, the
-        hard state in the last of them. `ValueError` for a single entry beyond that; `DiskFailure` is final.
+        An entry replaces all existing entries at or after its index. A batch larger than half a segment is split into
+        several records, with the hard state in the last. Raises `ValueError` if a single entry is that large, and
+        `DiskFailure` if the write fails.
         """
         body: bytes = pack((hard_state, entries))
         if len(body) > self._segment_bytes // 2:
@@ -184,7 +181,7 @@ class WriteAheadLog:
             self._hard_state = hard_state
 
     def sync(self) -> None:
-        """Make all that was appended durable. A failure is final: what is on the disk is not known any more."""
+        """Make all appended records durable. A failure is fatal because it leaves the on-disk state unknown."""
         if self._failure is not None:
             raise self._failure
         try:
@@ -192,21 +189,21 @@ class WriteAheadLog:
         except OSError as error:
             raise self._fail("syncing", error, self._names[-1 if self._new is None else -2]) from error
         if self._new is not None:
-            self._make_segment()
+            self._create_segment()
         self._durable = self._position
         self.marker, self._released = self._newest_marker, self._releasing
 
     def save_snapshot(self, snapshot: WalSnapshot, *, hard_state: HardState | None = None) -> None:
-        """Do what `append_marker` does, and sync it."""
+        """Append a snapshot marker and sync it."""
         self.append_marker(snapshot, hard_state=hard_state)
         self.sync()
 
     def append_marker(self, snapshot: WalSnapshot, *, hard_state: HardState | None = None) -> None:
-        """Write the marker of a snapshot whose file is durable. Durable after `sync`; until then the one before counts.
+        """Append the marker for a snapshot whose file is already durable. The marker takes effect after `sync`.
 
-        What a snapshot stands for is committed, and a marker counts only if the log says so; on the other side a commit
-        beyond the log's end is refused. So the two are one record: one that came from the leader takes its hard state
-        along, and for any other the newest hard state is raised to the marker if it lags behind.
+        Recovery ignores a marker above the commit index and rejects a commit index beyond the end of the log, so the
+        marker and the hard state must share one record. Pass `hard_state` for a snapshot received from the leader.
+        Otherwise, the stored commit index is raised to the snapshot's index if necessary.
         """
         if hard_state is None and self._hard_state.commit < snapshot.index:
             hard_state = self._hard_state._replace(commit=snapshot.index)
@@ -217,7 +214,7 @@ class WriteAheadLog:
             self._hard_state = hard_state
 
     def release_to(self, index: int) -> None:
-        """Release what is before the snapshot at `index`, once its marker is synced: no start needs it again."""
+        """Allow segments before the snapshot at `index` to be purged once its marker is synced."""
         needed = segments_from(self._names.copy(), index)  # `give_up` may run in another thread
         if needed:
             self._releasing = max(self._releasing, needed[0].sequence)
@@ -225,9 +222,9 @@ class WriteAheadLog:
             self._released = self._releasing
 
     def give_up(self, max_files: int) -> list[str]:
-        """Take the oldest released segments out of the log until at most `max_files` are left: their names.
+        """Stop tracking the oldest released segments in excess of `max_files`, and return their names.
 
-        They are still there; `remove` is for them, and after a crash before that a later purge finds them again.
+        The caller deletes the files with `remove`. If the member crashes first, a later purge finds them again.
         """
         excess = max(len(self._names) - max(max_files, 1), 0)
         given_up = [name for name in self._names[:excess] if name.sequence < self._released]
@@ -235,7 +232,7 @@ class WriteAheadLog:
         return [str(name) for name in given_up]
 
     def remove(self, names: Sequence[str]) -> None:
-        """Remove segments that were given up, durably. The one method that may run in a thread beside the others."""
+        """Durably delete segments returned by `give_up`. May run in a thread concurrently with other methods."""
         try:
             for name in names:  # Oldest first, so that a crash leaves no gap.
                 self._fs.unlink(self._directory / name)
@@ -244,13 +241,12 @@ class WriteAheadLog:
             raise self._fail("purging", error) from error
 
     def close(self) -> None:
-        """Close the files without a sync; what was not synced may be lost."""
+        """Close the WAL without syncing. Unsynced records may be lost."""
         if self._file is not None:
             self._file.close()
             self._file = None
 
     def status(self) -> WalStatus:
-        """Return the position of the log."""
         return WalStatus(
             segments=tuple(map(str, self._names)),
             last_index=self._last_index,
@@ -273,7 +269,7 @@ class WriteAheadLog:
     def _append_halves(self, hard_state: HardState | None, entries: Sequence[Entry], size: int) -> None:
         if len(entries) < 2:
             limit = self._segment_bytes // 2
-            raise ValueError(f"an entry of {size} bytes does not fit the log, whose records have at most {limit}")
+            raise ValueError(f"an entry of {size} bytes does not fit in a WAL record (the limit is {limit} bytes)")
         middle = len(entries) // 2
         self.append(None, entries[:middle])
         self.append(hard_state, entries[middle:])
@@ -284,7 +280,7 @@ class WriteAheadLog:
         frame, crc = encode_record(kind, body, self._crc, self._durable, self._seed)
         if self._position + len(frame) > self._segment_bytes:
             if self._new is not None:
-                self.sync()  # so there is one at most in memory
+                self.sync()  # buffer at most one segment in memory
             self._begin_segment(SegmentName(self._names[-1].sequence + 1, self._last_index + 1))
             frame, crc = encode_record(kind, body, self._crc, self._durable, self._seed)
         end = self._position + len(frame)
@@ -310,33 +306,33 @@ class WriteAheadLog:
         head = SegmentHead(self._segment_bytes, name.sequence, name.first_index, self._metadata, self._hard_state)
         body = encode_segment_head(head)
         if len(body) > min(_MARGIN_BYTES, self._segment_bytes // 4):
-            raise ValueError(f"metadata of {len(self._metadata)} bytes does not fit the head of a segment")
+            raise ValueError(f"metadata of {len(self._metadata)} bytes does not fit in a WAL segment header")
         data, crc = encode_record(RecordType.SEGMENT, body, previous=self._crc, durable=0, seed=0)
         self._new = _NewSegment(name, bytearray(data))
         self._position, self._durable, self._ahead = len(data), 0, 0
         self._crc = self._seed = crc
         self._names.append(name)
 
-    def _make_segment(self) -> None:
-        """Put the new segment on the disk, durably."""
+    def _create_segment(self) -> None:
+        """Durably write the buffered segment to disk."""
         assert self._new is not None
         name, data = self._new
         try:
-            file = self._write_aside(name, bytes(data))
+            file = self._write_atomically(name, bytes(data))
         except OSError as error:
-            raise self._fail("beginning", error) from error
+            raise self._fail("creating", error) from error
         self.close()
         self._file, self._new, self._durable = file, None, len(data)
 
-    def _write_aside(self, name: SegmentName, data: bytes) -> File:
+    def _write_atomically(self, name: SegmentName, data: bytes) -> File:
         target = self._directory / str(name)
-        aside = self._directory / (target.name + TEMPORARY_SUFFIX)
-        file = self._fs.create(aside)
+        temporary = self._directory / (target.name + TEMPORARY_SUFFIX)
+        file = self._fs.create(temporary)
         try:
             file.preallocate(self._segment_bytes)
             file.write(0, data)
             file.sync()
-            self._fs.rename(aside, target)
+            self._fs.rename(temporary, target)
             self._fs.sync_directory(self._directory)
             if name.sequence:
                 write_newest(self._fs, self._directory, name.sequence)
@@ -345,11 +341,11 @@ class WriteAheadLog:
             raise
         return file
 
-    def _go_on(self, reader: SegmentReader) -> None:
+    def _resume(self, reader: SegmentReader) -> None:
         file = self._fs.open(reader.path)
         self._file, self._position, self._crc, self._seed = file, reader.end, reader.crc, reader.seed
-        # After a failed sync the page cache may hold, as clean, what never reached the disk; reading it back proves
-        # nothing. So what no record testifies to have been synced is written once more, the torn tail as zeros.
+        # After a failed fsync, the page cache can hold clean pages that never reached the disk, so a successful read
+        # does not prove durability. Rewrite everything not known to be synced, and zero out the torn tail.
         torn_bytes = reader.torn.size_bytes if reader.torn is not None else 0
         file.write(reader.durable, reader.data[reader.durable : reader.end] + bytes(torn_bytes))
         file.sync()

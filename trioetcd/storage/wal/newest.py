@@ -1,11 +1,12 @@
-"""A note of the newest segment: a log whose last segment is gone reads as one that ended before it.
+"""A file that records the newest segment number, so that losing the last segment is detected.
 
     offset  size  field                          integers little-endian
          0     8  number  of a segment that was made durable before this was written
          8     4  crc     CRC-32C of the number
 
-It is written after every new segment but the first, whose loss the engine shows. Segments after the noted one are no
-error: a crash came before the note was written, or an earlier version, which writes none, continued the log.
+The file is updated after each new segment except the first, whose loss is detected by comparison with the engine.
+Segments newer than the recorded number are valid: the member may have crashed before the update, or an older release
+that does not write this file may have extended the WAL.
 """
 
 from __future__ import annotations
@@ -23,16 +24,16 @@ _NOTE_BYTES: Final = _NUMBER.size + 4
 
 
 def write_newest(fs: FileSystem, directory: Path, number: int) -> None:
-    """Note a segment, durably."""
+    """Durably record `number` as the newest segment."""
     body = _NUMBER.pack(number)
     replace_file(fs, directory / NAME, body + crc32c(0, body).to_bytes(4, "little"))
 
 
 def read_newest(fs: FileSystem, directory: Path) -> int:
-    """The number that was noted, 0 if there is none. A damaged note says nothing: the log itself may be whole."""
+    """Return the recorded segment number, or 0 if the file is missing or corrupt (the WAL may still be intact)."""
     if not fs.exists(directory / NAME):
         return 0
     data = read_file(fs, directory / NAME, _NOTE_BYTES)
     body = data[: _NUMBER.size]
-    is_whole = len(data) == _NOTE_BYTES and crc32c(0, body).to_bytes(4, "little") == data[_NUMBER.size :]
-    return int(_NUMBER.unpack(body)[0]) if is_whole else 0
+    is_intact = len(data) == _NOTE_BYTES and crc32c(0, body).to_bytes(4, "little") == data[_NUMBER.size :]
+    return int(_NUMBER.unpack(body)[0]) if is_intact else 0

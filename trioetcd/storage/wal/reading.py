@@ -1,4 +1,4 @@
-"""Reads a whole log back: the entries after a snapshot, and the snapshot markers."""
+"""WAL replay: reading snapshot markers and the entries that follow a snapshot."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trioetcd.storage.wal.segment import (
 
 
 class WalContents(NamedTuple):
-    """The content of a log: entries without gaps after the snapshot it was read from, and the newest hard state."""
+    """The result of replaying the WAL: the contiguous entries after a snapshot, and the latest hard state."""
 
     metadata: bytes
     hard_state: HardState
@@ -38,12 +38,12 @@ class WalContents(NamedTuple):
 def read_log(
     fs: FileSystem, directory: Path, start: WalSnapshot
 ) -> tuple[WalContents, SegmentReader, list[SegmentName]]:
-    """Read the log behind `start`. Also returns the last segment as read, and the names of all. Changes nothing."""
+    """Read the WAL after `start`. Return its contents, the last segment's reader and all segment names."""
     names = list_segments(fs, directory)
     needed = segments_from(names, start.index)
     if not needed:
         what = f"the log begins with {names[0]}" if names else "there is no segment"
-        raise WalDamage(directory, 0, f"{what}; the snapshot at index {start.index} needs an earlier one")
+        raise WalDamage(directory, 0, f"{what}; the snapshot at index {start.index} needs an earlier segment")
     replay = _Replay(start)
     for reader in read_segments(fs, directory, needed):
         replay.take_segment(reader)
@@ -52,9 +52,9 @@ def read_log(
 
 
 def read_markers(fs: FileSystem, directory: Path) -> list[WalSnapshot]:
-    """The snapshot markers that a start may rely on, oldest first: those at or below the last hard state's commit.
+    """Return the committed snapshot markers, oldest first.
 
-    A marker above it was written, and then the crash came before the hard state that goes with it.
+    A marker above the commit index is skipped: the member crashed before saving the matching hard state.
     """
     markers: list[WalSnapshot] = []
     commit = 0
@@ -71,34 +71,33 @@ def read_markers(fs: FileSystem, directory: Path) -> list[WalSnapshot]:
 
 
 class _Replay:
-    """The log behind one snapshot, as it builds up record by record.
+    """Rebuilds the log that follows a snapshot, one record at a time.
 
-    A saved entry replaces the one of its index and ends the log there, also where it lies before the snapshot. What it
-    cut off is kept: when earlier versions started from a snapshot in front of such entries, they took them for the end
-    of the log, and may have gone on behind them. A record that needs them tells that it was so.
+    A saved entry replaces the entry at its index and truncates the log there, even if it precedes the snapshot.
+    Truncated entries are kept in memory because older releases could mistake them for the end of the log and append
+    after them. They are restored only if a later record depends on them.
     """
 
     def __init__(self, start: WalSnapshot) -> None:
         self._start = start
         self._found = False
         self._metadata: bytes | None = None
-        self._kept: list[Entry] = []  # from the start's own entry on, without gaps
-        self._count = 0  # of these, the ones that are in the log
-        self._later: dict[int, WalSnapshot] = {}  # markers behind the start, by index
+        self._kept: list[Entry] = []  # contiguous, starting at the snapshot's index
+        self._count = 0  # number of entries in `_kept` that are not truncated
+        self._later: dict[int, WalSnapshot] = {}  # markers after the starting snapshot, by index
         self.hard_state = HardState()
         if not start.index:
             self._begin_at(start)
 
     @property
     def entries(self) -> list[Entry]:
-        """The entries behind the start."""
+        """The entries after the starting snapshot."""
         return self._kept[1 : self._count]
 
     def take_segment(self, reader: SegmentReader) -> None:
-        """Read one segment to its end."""
         head = reader.head
         if self._metadata not in (None, head.metadata):
-            raise WalDamage(reader.path, 0, "its metadata is not that of the segment before it: it is another log's")
+            raise WalDamage(reader.path, 0, "the segment's metadata shows that it belongs to another log")
         self._metadata = head.metadata
         self.hard_state = head.hard_state
         for record in reader:
@@ -108,21 +107,21 @@ class _Replay:
                 self._take_marker(reader, record)
 
     def check_complete(self, reader: SegmentReader) -> None:
-        """Hold the end of the log against what a start relies on."""
+        """Raise `WalDamage` if the starting marker or any committed entry is missing."""
         start, commit = self._start, self.hard_state.commit
         if not self._found:
             raise WalDamage(
-                reader.path, reader.end, f"no marker of the snapshot at index {start.index}, term {start.term}"
+                reader.path, reader.end, f"no marker for the snapshot at index {start.index}, term {start.term}"
             )
         if commit >= start.index + self._count:
-            self._count = len(self._kept)  # an earlier version committed what it should have left cut off
+            self._count = len(self._kept)  # an older release committed entries that it should have truncated
         last = start.index + self._count - 1
         if commit > last:
-            what = f"entries up to {commit} were committed here, and the log ends with {last}"
+            what = f"entries up to {commit} were committed, but the log ends at {last}"
             raise WalDamage(reader.path, reader.end, what)
         for index, marker in self._later.items():
             if index <= commit and self._kept[index - start.index].term != marker.term:
-                what = f"the log before entry {index} was replaced by a snapshot, and cannot be read without that"
+                what = f"the log before entry {index} was replaced by a snapshot and cannot be read without it"
                 raise WalDamage(reader.path, reader.end, what)
 
     def _take_save(self, reader: SegmentReader, record: Record) -> None:
@@ -155,8 +154,8 @@ class _Replay:
             raise WalDamage(reader.path, record.offset, what)
         self._found = True
         if not self._count or self._kept[0].term != marker.term:
-            # The snapshot came from a leader and replaced the log: what older entries followed is of no term that
-            # the snapshot knows, and a vote that counted them would be given to the wrong candidate.
+            # This snapshot came from a leader and replaced the log. Any older entries after it belong to a conflicting
+            # history, and keeping them could make this member vote for the wrong candidate.
             self._begin_at(marker)
 
     def _begin_at(self, marker: WalSnapshot) -> None:
@@ -164,4 +163,4 @@ class _Replay:
         self._count = 1
 
     def _refuse_gap(self, reader: SegmentReader, record: Record, expected: int, found: int) -> None:
-        raise WalDamage(reader.path, record.offset, f"entry {expected} was to follow, here is entry {found}")
+        raise WalDamage(reader.path, record.offset, f"expected entry {expected}, found entry {found}")

@@ -1,4 +1,4 @@
-"""The files of the write-ahead log: their names, and reading one from its first record to its last."""
+"""Naming, listing and reading WAL segment files."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 class SegmentName(NamedTuple):
-    """`%016x-%016x.wal`: the place in the order of segments, and the index of the first entry that follows."""
+    """A segment's file name, `%016x-%016x.wal`: its sequence number and the index of its first entry."""
 
     sequence: int
     first_index: int
@@ -38,7 +38,7 @@ class SegmentName(NamedTuple):
 
 
 class TornTail(NamedTuple):
-    """Bytes that were cut off at an open: a write that a crash had interrupted before it was synced."""
+    """An unsynced write that was interrupted by a crash and discarded during recovery."""
 
     file: Path
     offset: int
@@ -46,7 +46,7 @@ class TornTail(NamedTuple):
 
 
 def list_segments(fs: FileSystem, directory: Path) -> list[SegmentName]:
-    """The segments in order; `WalDamage` if one is missing, but for the oldest. Other files are passed over."""
+    """Return the segment names in order. Raises `WalDamage` if there is a gap or the newest segment is missing."""
     matches = (_NAME.fullmatch(name) for name in fs.list_directory(directory))
     names = [SegmentName(int(match[1], 16), int(match[2], 16)) for match in matches if match]
     for before, after in pairwise(names):
@@ -60,9 +60,9 @@ def list_segments(fs: FileSystem, directory: Path) -> list[SegmentName]:
 
 
 def segments_from(names: list[SegmentName], index: int) -> list[SegmentName]:
-    """The segments that hold the snapshot marker of `index` and all entries after it; none if they are gone.
+    """Return the segments needed to replay from the snapshot at `index`, or an empty list if they were purged.
 
-    A marker is written after its entry, so it is not before the last segment whose first index is `index` or less.
+    A marker is written after its entry, so it cannot precede the last segment with `first_index <= index`.
     """
     starts = [position for position, name in enumerate(names) if name.first_index <= index]
     return names[starts[-1] :] if starts else []
@@ -73,10 +73,11 @@ _ZEROS: Final = bytes(_CHUNK_BYTES)
 
 
 class SegmentReader:
-    """Iterates over the records of one segment, the first of which is its head.
+    """Iterates over the records that follow a segment's header record.
 
-    Afterwards `end`, `crc` and `durable` say where and how the log goes on. A last segment may end in a `torn` tail;
-    any other fault is `WalDamage`. `previous` is the chain's value before this segment, None if that was released.
+    After iteration, `end`, `crc` and `durable` hold the state needed to resume appending. The last segment may have a
+    `torn` tail; any other invalid record raises `WalDamage`. `previous` is the final CRC of the previous segment, or
+    None if that segment was not read.
     """
 
     def __init__(
@@ -93,10 +94,12 @@ class SegmentReader:
             raise WalDamage(path, 0, fault.what) from fault
         self.head = self.decode(record, decode_segment_head)
         if self._size_bytes < self.head.size_bytes:
-            what = f"the file has {self._size_bytes} bytes and was made with {self.head.size_bytes}: it was truncated"
+            what = (
+                f"the file has {self._size_bytes} bytes but was created with {self.head.size_bytes}: it was truncated"
+            )
             raise WalDamage(path, self._size_bytes, what)
         if (self.head.sequence, self.head.first_index) != name:
-            raise WalDamage(path, 0, f"its first record says that it is {SegmentName(*self.head[1:3])}: it was renamed")
+            raise WalDamage(path, 0, f"its header identifies it as {SegmentName(*self.head[1:3])}: it was renamed")
         self.seed = record.crc
         self.crc = record.crc
         self.end = record.end
@@ -111,23 +114,23 @@ class SegmentReader:
                 self._end_at(fault)
                 return
             if record.type is RecordType.SEGMENT:
-                raise WalDamage(self.path, record.offset, "a segment's first record stands within it")
+                raise WalDamage(self.path, record.offset, "unexpected SEGMENT record in the middle of the segment")
             self.end, self.crc, self.durable = record.end, record.crc, record.durable
             yield record
         if written_end(self.data) > self.end:
-            self._end_at(RecordInvalid("the log ends here, and there are bytes behind its end"))
+            self._end_at(RecordInvalid("unexpected data after the end of the log"))
 
     def decode(self, record: Record, decoder: Callable[[bytes], T]) -> T:
-        """Decode a record's body. Its checksum held, so a body that does not decode was written by something else."""
+        """Decode a record's body. The checksum has matched, so a failure means that another program wrote it."""
         try:
             return decoder(record.body)
         except (ValueError, TypeError) as error:
             raise WalDamage(
-                self.path, record.offset, f"a whole {record.type.name} record cannot be read: {error}"
+                self.path, record.offset, f"a {record.type.name} record with a valid checksum cannot be read: {error}"
             ) from error
 
     def _read_written(self) -> None:
-        """Read the segment but for the zeros at its end, which a new one mostly consists of; a start reads it twice."""
+        """Read the segment, skipping most trailing zeros to speed up startup."""
         file = self._fs.open(self.path)
         try:
             size = self._size_bytes = file.size()
@@ -139,7 +142,7 @@ class SegmentReader:
             file.close()
 
     def _decode_record(self, offset: int, *, seed: int, previous: int | None) -> Record:
-        """The record at an offset. A broken one is judged by all of the file, as it may lie in the zeros at its end."""
+        """Decode the record at `offset`, retrying with the skipped trailing zeros in case it extends into them."""
         try:
             return decode_record(self.data, offset, seed=seed, previous=previous)
         except RecordInvalid:
@@ -151,14 +154,14 @@ class SegmentReader:
     def _read_head(self) -> Record:
         record = self._decode_record(0, seed=0, previous=self._previous)
         if record.type is not RecordType.SEGMENT:
-            raise WalDamage(self.path, 0, f"a segment begins with a SEGMENT record, this one with {record.type.name}")
+            raise WalDamage(self.path, 0, f"expected a SEGMENT record first, found {record.type.name}")
         return record
 
     def _more(self) -> bool:
         return self.end + HEADER_BYTES < len(self.data) and self.data[self.end : self.end + 4] != _NOTHING
 
     def _end_at(self, fault: RecordInvalid) -> None:
-        # A segment is synced before the next one is made, so only the last one can have been cut short by a crash.
+        # Each segment is synced before the next is created, so only the last segment can have a torn tail.
         what = what_damaged(self.data, self.end, fault, seed=self.seed) if self._is_last else fault.what
         if what is not None:
             raise WalDamage(self.path, self.end, what)
@@ -166,7 +169,7 @@ class SegmentReader:
 
 
 def read_segments(fs: FileSystem, directory: Path, names: list[SegmentName]) -> Iterator[SegmentReader]:
-    """Iterate over segments that follow each other; each is read to its end before the next is asked for."""
+    """Yield a reader for each consecutive segment. The caller must exhaust each reader before advancing."""
     previous: int | None = None
     for name in names:
         reader = SegmentReader(fs, directory, name, previous=previous, is_last=name is names[-1])

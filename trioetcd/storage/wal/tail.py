@@ -1,17 +1,17 @@
-"""Tells a crash from damage where a log ends in a broken record.
+"""Distinguishes a torn write from corruption when the WAL ends in an invalid record.
 
-A crash leaves sectors of 512 bytes that were written whole or not at all, in any order, and in a preallocated file
-a sector that was not written still holds what it held: zeros behind the end of the log. A write may also stop at any
-byte. So a crash can explain a broken record only if
+In a crash, each 512-byte sector is written completely or not at all, in any order, and unwritten sectors of a
+preallocated file read as zeros. A write may also stop at any byte. An invalid record can therefore be a torn write only
+if
 
-- a sector that it lies in is zero, as far as it does not lie before the record, or
-- the file is zero from somewhere within the record to its very end,
+- one of its sectors is all zeros (ignoring bytes before the record), or
+- the file is all zeros from some point within the record,
 
-and if nothing behind it proves that it had been synced (`durable` in `record.py`). What a crash can explain was
-never acknowledged and is cut off; everything else is damage, and the log refuses.
+and no later record proves that it had been synced (see `durable` in `record.py`). A torn write was never acknowledged
+and is discarded. Anything else is corruption, and the WAL cannot be opened.
 
-One case stays open to doubt: rot in the very last synced record, if that record also has a whole sector of zeros
-for data. No other record speaks for it, and it is taken for a crash.
+One case is ambiguous: corruption in the last synced record is treated as a torn write if that record's data also
+contains a full sector of zeros.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _ZEROS: Final = bytes(64 << 10)
 
 
 def written_end(data: bytes) -> int:
-    """The offset behind the last byte that is not zero."""
+    """Return the offset just past the last nonzero byte."""
     end = len(data)
     while end:
         chunk = data[max(end - len(_ZEROS), 0) : end]
@@ -37,20 +37,20 @@ def written_end(data: bytes) -> int:
 
 
 def what_damaged(data: bytes, offset: int, fault: RecordInvalid, *, seed: int) -> str | None:
-    """Say why the fault at `offset` is damage; None if a crash explains it and the log may be cut there."""
+    """Describe the corruption at `offset`, or return None if it may be a torn write that is safe to discard."""
     end_of_data = written_end(data)
     witness = _find_witness(data, offset, end_of_data, seed)
     if witness is not None:
-        return f"{fault.what}, and the record at offset {witness} was written when this one had been synced"
-    # Behind the body stands the end mark, which is never zero; a header alone tells nothing of what follows it.
+        return f"{fault.what}, and the record at offset {witness} shows that this record had been synced"
+    # A complete record has a nonzero end mark after its body. If the header is invalid, the body's extent is unknown.
     last = offset + HEADER_BYTES - 1 if fault.body_end is None else fault.body_end
     if end_of_data <= last or has_empty_sector(data, offset, last + 1):
         return None
-    return f"{fault.what}, and no crash leaves such bytes"
+    return f"{fault.what}, which cannot be the result of a crash"
 
 
 def has_empty_sector(data: bytes, start: int, end: int) -> bool:
-    """True if a sector that a part of some data lies in is zero, as far as it does not lie before that part."""
+    """Return whether any sector overlapping `data[start:end]` is all zeros, ignoring bytes before `start`."""
     while start < end:
         sector_end = min(start - start % SECTOR_BYTES + SECTOR_BYTES, len(data))
         if not any(data[start:sector_end]):
