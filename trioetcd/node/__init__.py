@@ -1,1 +1,1 @@
-"""The member: everything between the consensus core and the front ends. Trio begins here."""
+"""The member runtime: the Trio tasks and services between the Raft core and the client front ends."""

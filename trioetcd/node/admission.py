@@ -1,10 +1,10 @@
-"""Admission: the checks that every client call passes before its service sees it, in this order.
+"""Admission checks that run before every client call, in this order.
 
-1. The state of the member: a learner serves little, and a call that asks for a leader (`hasleader`) needs one.
-2. The rule of the RPC (`auth.rules`), while auth is on. While it is off that costs one look.
+1. Member state: a learner serves only a few RPCs, and a call with `hasleader` metadata requires a leader.
+2. The RPC's authorization rule (`auth.rules`), if authentication is enabled.
 
-Front ends get the methods of services here and nowhere else (`Services.method`), so no service can forget to ask. What
-the member does for itself (health, peers, the calls that locks and elections are made of) asks the services directly.
+Front ends obtain service methods only through `Services`, so the checks cannot be skipped. Internal callers, such as
+health checks, peers, locks and elections, call the services directly.
 """
 
 from __future__ import annotations
@@ -26,12 +26,14 @@ from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Waiter
 
 Method = Callable[..., Any]
-"""A method of a service. For a unary RPC it is a coroutine function of request and context; for one that streams
-answers an async generator function of the same; `Watch` opens its sessions with the context alone, as a context
-manager."""
+"""A service method.
+
+Unary RPCs are coroutine functions and server-streaming RPCs are async generator functions, both taking a request and a
+context. `Watch` takes only a context and returns an async context manager for the session.
+"""
 
 _CHECKED_FIRST: Final[dict[str, Callable[[Any], object]]] = {"/etcdserverpb.Cluster/MemberAdd": peer_urls_of}
-"""Checks of the request itself that come before the caller's; all other errors are shown to permitted callers only."""
+"""Request validation that runs before authorization. All other errors are revealed only to authorized callers."""
 
 
 def _learner_serves(request: object) -> bool:
@@ -45,7 +47,7 @@ def _learner_serves(request: object) -> bool:
 
 
 class Admission:
-    """Wraps the methods of services in the checks that all calls have in common."""
+    """Wraps service methods in the admission checks."""
 
     def __init__(
         self,
@@ -70,9 +72,9 @@ class Admission:
         return self._unary(rpc, rule, method)
 
     def protect_steps(self, rpc: Rpc, steps: TwoSteps) -> TwoSteps:
-        """Put the checks before the two steps of a method. `WouldBlock` leaves a call to the method of `protect`.
+        """Wrap an inline call in the checks. `WouldBlock` makes the caller fall back to the async method.
 
-        A read is decided by its second step, in the turn in which it is answered.
+        Reads are authorized in their second step, atomically with building the response.
         """
         rule, begin = RULES.get(rpc.grpc_path), steps.begin
         is_decided_before = rule not in (Rule.READ, Rule.APPLY)
@@ -80,7 +82,7 @@ class Admission:
 
         def begin_admitted(request: object, context: CallContext, waiter: Waiter) -> bool:
             if membership.is_learner or (context.require_leader and not leadership.has_leader):
-                raise WouldBlock("whether this call is admitted takes more than a glance")
+                raise WouldBlock("admission cannot be checked inline")
             if authenticator.machine.auth.enabled:
                 if not authenticator.is_known(context):
                     raise WouldBlock("the entry that grants the token is not applied here yet")
@@ -117,9 +119,9 @@ class Admission:
         async def admitted(request: object, context: CallContext) -> AsyncGenerator[object, None]:
             await self._check_member(request, context)
             await self._check_caller(rule, request, context)
-            async with aclosing(method(request, context)) as answers:
-                async for answer in answers:
-                    yield answer
+            async with aclosing(method(request, context)) as responses:
+                async for response in responses:
+                    yield response
 
         return admitted
 
@@ -154,7 +156,7 @@ class Admission:
         self._check_rule(rule, request, context)
 
     def _check_rule(self, rule: Rule | None, request: object, context: CallContext) -> None:
-        """Apply the parts of a rule that are decided before the service sees the call."""
+        """Enforce the rules that can be checked before calling the service."""
         authenticator = self._authenticator
         if rule is Rule.USER:
             authenticator.check_user(context)

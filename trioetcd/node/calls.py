@@ -1,10 +1,8 @@
-"""A call as services and front ends see it: its context, and the two synchronous steps of a unary call.
+"""The call context, and the two-step form of a unary call.
 
-The most frequent calls wait at one point at most: for a batch to be applied, or for a ReadIndex round. The first step
-runs before that wait, the second after it, called by the code that has the result; so such a call needs no task. A
-front end that runs the first step inline, in the turn in which the request arrived, saves two steps of the scheduler
-and a dozen awaiting frames: 5 of the 28 microseconds of a range, 15 of the 55 of a put. `whole` is the same two steps
-as a coroutine function.
+The most frequent calls wait at most once, for a batch to be applied or for a ReadIndex round. Splitting such a call
+into synchronous steps before and after the wait lets a front end run it inline, without a task. This avoids two event
+loop iterations and a deep await chain. `whole` runs the same two steps as a coroutine.
 """
 
 from __future__ import annotations
@@ -20,14 +18,17 @@ from trioetcd.node.parking import Parked, Waiter
 
 
 class CallContext(NamedTuple):
-    """`token` is the raw authentication token; `require_leader` is the `hasleader` metadata; `remote` is for logs.
+    """Per-call metadata.
 
-    `user` is set by services only, in calls that wait for long: the user found by the token when the call started.
-    `certificate_user` is the name in the client's certificate (`--client-cert-auth`), the user of a call without a
-    token. Front ends set it for gRPC only, as etcd does; `http_certificate_user` is that of a client over HTTP/1.1, and
-    counts for the v2 API alone.
-    `traceparent` is the trace that the call is a part of; it is looked for only where traces are recorded.
-    `encoding` is that of the wire which answers: the second step of a range may give versions that are encoded already.
+    Attributes:
+        token: The raw authentication token.
+        require_leader: Whether the call has `hasleader` metadata.
+        remote: The client's address, for logging.
+        user: The user resolved at the start of a long-running call. Set only by services.
+        certificate_user: The client certificate's name, used if there is no token. gRPC only, as in etcd.
+        encoding: The response's wire encoding, which lets a range return pre-encoded key-values.
+        traceparent: The W3C trace context. Set only when tracing is enabled.
+        http_certificate_user: The certificate name of an HTTP/1.1 client. Used only by the v2 API.
     """
 
     token: str | None = None
@@ -40,11 +41,11 @@ class CallContext(NamedTuple):
     http_certificate_user: str | None = None
 
     def with_metadata(self, metadata: CallContext) -> CallContext:
-        """This context of a connection, with `token` and `require_leader` of a call; a third of `_replace`'s cost."""
+        """Return a copy with the `token` and `require_leader` of `metadata`. Faster than `_replace`."""
         return tuple.__new__(CallContext, metadata[:2] + self[2:])
 
     def __repr__(self) -> str:
-        """Without the token, which opens what its user may do."""
+        """Omit the token, which is a credential."""
         has_token = self.token is not None
         return f"CallContext(token={has_token}, require_leader={self.require_leader}, remote={self.remote!r})"
 
@@ -56,21 +57,22 @@ Response = TypeVar("Response")
 
 
 class WouldBlock(Exception):
-    """The call cannot start inline at the moment: use the coroutine function instead. Nothing was done yet."""
+    """The call cannot run inline and has had no effect. Use the async method instead."""
 
 
 class Later(NamedTuple):
-    """Returned when making the response takes more than one turn: a task awaits `make()`, which returns it."""
+    """A response that is too large to build inline. A task must await `make()` to get it."""
 
     make: Callable[[], Awaitable[Any]]
 
 
 class TwoSteps(NamedTuple):
-    """The two steps of an RPC.
+    """The two synchronous steps of an RPC.
 
-    `begin` takes request, context and a waiter. It returns True if the waiter will get a result later, and False if
-    `finish` may be called at once, with None. It raises `ApiError` for a refusal, and `WouldBlock`. `finish` takes
-    request, context and result, and returns the response or `Later`, or raises `ApiError`.
+    `begin(request, context, waiter)` returns True if the waiter will receive a result later, or False if `finish` can
+    be called immediately with None. It may raise `ApiError` or `WouldBlock`.
+
+    `finish(request, context, result)` returns the response or `Later`, or raises `ApiError`.
     """
 
     begin: Callable[[Any, CallContext, Waiter], bool]
@@ -83,7 +85,7 @@ async def whole(
     request: Request,
     context: CallContext,
 ) -> Response:
-    """Run both steps, and the wait between them. Cancelling it abandons the call; a write may still be applied."""
+    """Run both steps, waiting in between. A write may still be applied after cancellation."""
     parked = Parked()
     result = await parked.wait() if begin(request, context, parked) else None
     response = finish(request, context, result)
@@ -94,7 +96,7 @@ async def whole(
 
 
 def peer_urls_of(request: m.MemberAddRequest) -> tuple[str, ...]:
-    """The URLs of the member that joins, as they will be told; raises MEMBER_BAD_URLS."""
+    """Return the new member's normalized peer URLs, or raise MEMBER_BAD_URLS."""
     try:
         return normalise_peer_urls(request.peerURLs)
     except BadPeerUrls as error:

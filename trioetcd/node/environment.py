@@ -1,7 +1,7 @@
-"""The member's dependencies on the outside, passed in as objects: disk, network, clocks, randomness, threads.
+"""A member's injected dependencies: disk, network, clocks, randomness and threads.
 
-With the production ones the member runs on a machine; with those of `trioetcd.testing` the same code runs in one
-process, on a clock and a disk that a test controls.
+`trioetcd.testing` provides simulated implementations, so tests run the production code with a controlled clock and
+disk.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Network(Protocol):
     """Opens listeners."""
 
     async def listen(self, urls: Sequence[Url]) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
-        """Listen at every URL; raises `OSError` when an address is taken."""
+        """Listen on every URL. Raises `OSError` if an address is in use."""
         ...
 
 
@@ -39,7 +39,7 @@ class Dialer(Protocol):
     """Opens connections to other members."""
 
     async def dial(self, url: str) -> trio.abc.Stream:
-        """Connect; raises `OSError`, and waits no longer than its caller."""
+        """Connect to `url`, or raise `OSError`. The caller applies the timeout."""
         ...
 
 
@@ -48,19 +48,19 @@ def _notify_nobody(state: str) -> None:
 
 
 def _is_never() -> bool:
-    """Default: processor time is not rationed."""
+    """Default: CPU time is not limited."""
     return False
 
 
 async def _resolve_nothing(host: str) -> frozenset[str]:
-    """Resolve no host, so that hosts are compared by their names alone."""
+    """Default: skip DNS resolution, so hosts are compared by name."""
     await trio.lowlevel.checkpoint()
     return frozenset({host})
 
 
 @dataclass(frozen=True, kw_only=True)
 class Environment:
-    """The outside of one member."""
+    """The external resources that a member uses."""
 
     filesystem: FileSystem
     engine_folder: EngineFolder
@@ -68,33 +68,33 @@ class Environment:
     dialer: Dialer
     random: Random
     secrets: Random
-    """Unpredictable randomness, for tokens and the salts of password hashes."""
+    """Cryptographically secure randomness for tokens and password salts."""
     wall_seconds: Callable[[], float]
-    """The time of day: for request IDs, the clocks of peers, the end of signed tokens; never for replicated state."""
+    """Returns Unix time, for request IDs, clock drift and token expiry. Never used when applying entries."""
     stopwatch: Callable[[], float]
-    """A fine clock to measure durations with; may be called in any thread."""
+    """A high-resolution, thread-safe clock for measuring durations."""
     run_blocking: RunBlocking
     read_file: Callable[[Path], bytes]
-    """Reads a small file of the operator's, such as a key; raises `OSError`."""
+    """Reads a small configuration file, such as a key. May raise `OSError`."""
     log: Logger
     notify: Callable[[str], None] = _notify_nobody
     """Sends `READY=1` and `STOPPING=1` to the supervisor of the process, as in sd_notify(3)."""
     resolve: Callable[[str], Awaitable[frozenset[str]]] = _resolve_nothing
-    """Resolves a host to its addresses; raises `OSError` where there are none."""
+    """Resolves a host name to its addresses, or raises `OSError`."""
     write_audit: Callable[[bytes], None] | None = None
-    """Writes a line of the audit log; raises `OSError`. None: there is no such log."""
+    """Writes one audit log line and may raise `OSError`. None disables the audit log."""
     peer_network: Network | None = None
-    """Opens listeners for other members; None is `network`."""
+    """Opens peer listeners. Defaults to `network`."""
     sample_stacks: SampleStacks | None = None
-    """Profiles this process; None where that cannot be."""
+    """Profiles this process. None if profiling is unavailable."""
     command_line: tuple[str, ...] = ()
     contains_defects: bool = False
-    """An unexpected exception in serving a connection ends that alone, and not the member, which a test wants."""
+    """If true, an unexpected exception closes only the affected connection. Tests leave it false to expose bugs."""
     is_processor_scarce: Callable[[], bool] = _is_never
-    """True if processor time is rationed, so that polling in place of sleeping costs somebody; asked once a second."""
+    """Returns whether CPU time is limited, which makes busy polling costly. Called once per second."""
     open_wal_thread: Callable[[], AbstractContextManager[RunBlocking]] | None = None
     """Reserves a thread for WAL writes. If None, they use `run_blocking`."""
     wal_segment_bytes: int = SEGMENT_BYTES
-    """The size of a segment of a new log."""
+    """The segment size for a new WAL."""
     slice_size: SliceSize = SLICE_SIZE
-    """The part of a large request that is done at a time."""
+    """How much of a large request to process before yielding to the event loop."""

@@ -1,7 +1,7 @@
-"""Keeps track of the requests that all members can apply.
+"""Checks that every member supports a request type before it is proposed.
 
-A member ends when it meets a request that it does not know, for it can no longer have the state of the others. So while
-a cluster is upgraded, what earlier versions do not know is refused until the last member is of a version that does.
+A member stops if it cannot apply an entry, because its state would diverge. During a rolling upgrade, new request types
+are therefore rejected until all members support them.
 """
 
 from __future__ import annotations
@@ -16,14 +16,11 @@ from trioetcd.node.protocols import Transport
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import number_of
 
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 
 
 class KnownRequests:
-    """Asks the transport what the others know.
-
-    A member that is not heard of within the time counts as one that does not.
-    """
+    """Checks the request types that peers advertise. A peer not reached within the timeout fails the check."""
 
     def __init__(
         self, *, machine: StateMachine, leadership: Leadership, transport: Transport, timeout_seconds: float
@@ -34,7 +31,7 @@ class KnownRequests:
         self._timeout_seconds = timeout_seconds
 
     async def check(self, op: type) -> None:
-        """Return if every member knows requests of this type. Raises `ApiError`, which names one that does not."""
+        """Raise an `ApiError` naming the first member that may not support request type `op`."""
         number = number_of(op)
         deadline = trio.current_time() + self._timeout_seconds
         while True:
@@ -46,13 +43,13 @@ class KnownRequests:
             peer = peers.get(behind.id)
             in_time = trio.current_time() < deadline
             if peer is not None and peer.newest_request and (peer.active or not in_time):
-                # A connection that is down may come back from a newer version, as it does in an upgrade.
-                reason = "is of an earlier version, which does not know this request: upgrade it first"
+                # Wait for a disconnected peer, because it may be restarting with a newer version.
+                reason = "runs an earlier version that does not support this request: upgrade it first"
             elif in_time:
-                await trio.sleep(_LOOK_SECONDS)
+                await trio.sleep(_POLL_SECONDS)
                 continue
             else:
-                reason = "was not reached since this one started, so it may not know this request"
+                reason = "has been unreachable since this member started and may not support this request"
             raise ApiError(
                 Code.UNAVAILABLE, f"etcdserver: member {behind.name or '(not started)'} ({behind.id:x}) {reason}"
             )

@@ -1,4 +1,4 @@
-"""Calls that only the leader can answer: answered here if this member leads, else forwarded to the leader."""
+"""Runs leader-only calls locally on the leader, and forwards them from other members."""
 
 from __future__ import annotations
 
@@ -17,24 +17,25 @@ from trioetcd.node.protocols import ForwardFailed
 T = TypeVar("T")
 
 RETRY_SECONDS: Final = 0.05
-"""The pause between two attempts to reach a leader (etcd's)."""
+"""Delay between attempts to reach the leader, as in etcd."""
 
 
 class NotPrimary(Exception):
-    """This member does not lead, or is not sure that it does."""
+    """This member is not the leader, or could not confirm its leadership."""
 
 
 class LeaderCalls:
-    """Asks the current leader, and the next one if that fails, until one answers."""
+    """Routes a call to the current leader, retrying across leader changes."""
 
     def __init__(self, *, leadership: Leadership, timeout_seconds: float) -> None:
         self._leadership = leadership
         self._timeout_seconds = timeout_seconds
 
     async def ask(self, here: Callable[[], Awaitable[T]], there: Callable[[int], Awaitable[T]]) -> T:
-        """The leader's answer: `here` raises `NotPrimary`, `there`, given the leader's ID, `ForwardFailed` to go on.
+        """Return `here()` if this member is the leader, and `there(leader_id)` otherwise.
 
-        Raises `ApiError` when nobody has answered within the request timeout, and what the two raise otherwise.
+        `NotPrimary` and `ForwardFailed` cause a retry, and other exceptions propagate. Raises `ApiError` when the
+        request timeout expires.
         """
         with trio.move_on_after(self._timeout_seconds):
             while True:
@@ -43,23 +44,23 @@ class LeaderCalls:
                     if self._leadership.is_leader:
                         return await here()
                     if self._leadership.has_leader:
-                        return await _while_it_leads(changed, there(self._leadership.lead))
+                        return await _unless_leader_changes(changed, there(self._leadership.lead))
                 with trio.move_on_after(RETRY_SECONDS if self._leadership.has_leader else self._timeout_seconds):
                     await changed.wait()
         raise ApiError.of(ErrorKind.TIMEOUT if self._leadership.has_leader else ErrorKind.NO_LEADER)
 
 
-async def _while_it_leads(changed: trio.Event, answer: Awaitable[T]) -> T:
-    """The answer of a leader, which may be an `ApiError`; raises `ForwardFailed` when it failed, or leads no more."""
+async def _unless_leader_changes(changed: trio.Event, response: Awaitable[T]) -> T:
+    """Await a forwarded call. Raise `ForwardFailed` if forwarding fails or the leader changes first."""
     outcomes: list[Outcome[T]] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(cancel_at, changed, nursery.cancel_scope)
         with suppress(ForwardFailed):
             try:
-                outcomes.append(Value(await answer))
-            except ApiError as refusal:  # kept, so that it leaves the nursery as it is, in no group
+                outcomes.append(Value(await response))
+            except ApiError as refusal:  # re-raised outside the nursery to avoid an ExceptionGroup
                 outcomes.append(Error(refusal))
         nursery.cancel_scope.cancel()
     if not outcomes:
-        raise ForwardFailed("it did not answer while it led")
+        raise ForwardFailed("the leader changed or did not respond")
     return outcomes[0].unwrap()

@@ -1,4 +1,4 @@
-"""The membership as the running member acts on it: which peers to talk to, and whether this member is still one."""
+"""The running member's view of its peers and its own role in the cluster."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from trioetcd.storage.machine import StateMachine
 
 
 class MembershipView:
-    """Follows the membership that the state machine keeps, and lets the transport follow too.
+    """Tracks the state machine's membership and keeps the transport in sync with it.
 
     Attributes:
-        is_learner: whether this member is a learner.
-        is_only_voter: whether no other member votes.
-        removed: set once this member was removed.
+        is_learner: Whether this member is a learner.
+        is_only_voter: Whether this member is the only voter.
+        removed: An event that is set when this member is removed.
     """
 
     is_learner: bool
@@ -40,7 +40,7 @@ class MembershipView:
         self._note_own()
 
     def changed(self) -> None:
-        """Make the connections match the membership; notice when this member was removed from it."""
+        """Update the peer connections after a membership change, and detect this member's removal."""
         membership = self._machine.members
         self._note_own()
         self._transport.reconcile(self._peers(), membership.removed())
@@ -48,9 +48,9 @@ class MembershipView:
             self.removed.set()
 
     def _peers(self) -> Sequence[PeerInfo]:
-        """The other members; before the log has named all of the first ones, those known from the start.
+        """Return the other members, using the initial peer list until the applied membership has caught up.
 
-        To a member that joins, the log tells of times before it: until it is named itself, its own knowledge is newer.
+        A joining member replays old configurations. Its initial list is more recent until it applies its own addition.
         """
         membership, known = self._machine.members, self._initial_peers
         members = membership.members()
@@ -65,7 +65,7 @@ class MembershipView:
         return any(peer.id == member_id for peer in self._peers())
 
     def _note_own(self) -> None:
-        """Note whether this member votes, and alone: every request asks, so it is not looked up each time."""
+        """Cache this member's role, which every request checks."""
         own = self._machine.members.get(self._member_id)
         self.is_learner = self._joins_as_learner if own is None else own.is_learner
         conf_state = self._machine.applied.conf_state

@@ -1,8 +1,4 @@
-"""Two cheap ways for a task to wait: one reschedule, no channel.
-
-A value through a memory channel costs 6.5 microseconds and two wake-ups; a parked task costs one. At 20,000 requests
-a second that is the difference, so the hot paths use these and nothing else does.
-"""
+"""Lightweight wait primitives for hot paths. Each costs one task wake-up, whereas a memory channel costs two."""
 
 from __future__ import annotations
 
@@ -18,22 +14,22 @@ class Signal:
     __slots__ = ("_waiting", "is_set")
 
     def __init__(self) -> None:
-        self.is_set = False  # a wait would return at once if it were; changed by the methods alone
+        self.is_set = False  # read-only outside this class
         self._waiting: trio.lowlevel.Task | None = None
 
     def set(self) -> None:
-        """Wake the waiting task, or let its next wait return at once."""
+        """Wake the waiting task, or make the next `wait` return immediately."""
         self.is_set = True
         if self._waiting is not None:
             trio.lowlevel.reschedule(self._waiting)
             self._waiting = None
 
     async def wait(self) -> None:
-        """Return once the signal is set, and clear it. One task at a time; a checkpoint; cancellation loses nothing."""
+        """Wait for the signal and clear it. Only one task may wait. Always a checkpoint, and safe to cancel."""
         if self.is_set:
             await trio.lowlevel.checkpoint()
         else:
-            assert self._waiting is None, "a Signal has one waiting task"
+            assert self._waiting is None, "only one task may wait on a Signal"
             self._waiting = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._abort)
         self.is_set = False
@@ -48,24 +44,24 @@ class Waiter(Protocol):
 
     @property
     def is_waiting(self) -> bool:
-        """True if the value is still wanted."""
+        """Whether the caller is still waiting for a result."""
         ...
 
     def wake(self, value: object) -> None:
-        """Hand the value over, if it is still wanted."""
+        """Deliver the result if the caller is still waiting."""
         ...
 
     def fail(self, error: Exception) -> None:
-        """Hand over an error in its place."""
+        """Deliver an error if the caller is still waiting."""
         ...
 
     def note_slow(self, seconds: float) -> None:
-        """Hear, before the value comes, that it took so long; called only when that was too long."""
+        """Record that the wait exceeded the slow request threshold. Called before the result is delivered."""
         ...
 
 
 class Parked:
-    """One task that waits for one value, which is handed over at most once, perhaps before the wait. A `Waiter`."""
+    """A `Waiter` that blocks a task. The result is delivered at most once, and may arrive before `wait` is called."""
 
     __slots__ = ("_early", "_task", "is_waiting")
 
@@ -83,15 +79,13 @@ class Parked:
         return await trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def wake(self, value: object) -> None:
-        """Hand the value over, unless the task no longer waits."""
         self._end(outcome.Value(value))
 
     def fail(self, error: Exception) -> None:
-        """Raise `error` in the task, unless it no longer waits."""
         self._end(outcome.Error(error))
 
     def note_slow(self, seconds: float) -> None:
-        """Do nothing: who has a task is timed there."""
+        """Do nothing, because calls that run in a task are timed by that task."""
 
     def _end(self, result: outcome.Outcome[object]) -> None:
         if not self.is_waiting:

@@ -1,4 +1,4 @@
-"""Interfaces of the peer side that the node depends on: the transport, and calls to other members."""
+"""Interfaces through which the node uses the peer transport and calls other members."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from trioetcd.storage.members import Member
 
 
 class PeerInfo(NamedTuple):
-    """Another member, as far as the network is concerned."""
+    """Another member's ID and peer URLs."""
 
     id: int
     urls: tuple[str, ...]
 
 
 class PeerStatus(NamedTuple):
-    """The state of the connection with one peer; times are on Trio's clock, in seconds.
+    """The state of the connection to one peer. Times are in seconds on Trio's clock.
 
-    `newest_request` is the highest number of a request in the log that the peer knows; 0 before it was heard of.
+    `newest_request` is the highest request type number that the peer supports, or 0 before first contact.
     """
 
     id: int
@@ -35,49 +35,45 @@ class PeerStatus(NamedTuple):
 
 
 class TransportStatus(NamedTuple):
-    """The connections with all peers."""
-
     peers: tuple[PeerStatus, ...]
 
 
 class Transport(Protocol):
-    """Sends messages to the other members. Messages may be lost; the core copes with that."""
+    """Sends messages to the other members. Delivery is best effort, which Raft tolerates."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue messages for their peers. Never blocks; what does not fit is dropped and reported unreachable."""
+        """Queue messages without blocking. If a queue is full, drop them and report the peer as unreachable."""
 
     def reconcile(self, peers: Sequence[PeerInfo], removed: Collection[int]) -> None:
-        """Make the connections match the membership: add, re-address, drop."""
+        """Add, update and remove peers to match the membership."""
 
-    def status(self) -> TransportStatus:
-        """Return the state of the connections."""
-        ...
+    def status(self) -> TransportStatus: ...
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Serve the connections until cancelled."""
 
 
 class ForwardFailed(Exception):
-    """The leader was not reached, or does not lead (any more): ask the next one."""
+    """The target was unreachable or is no longer the leader. The caller should retry."""
 
 
 class LeaseForwarder(Protocol):
-    """Asks the leader about the time of leases. Every method raises `ForwardFailed`."""
+    """Forwards lease requests to the leader. Every method may raise `ForwardFailed`."""
 
     async def keep_alive(self, member_id: int, lease_id: int) -> int:
-        """Renew a lease; its TTL in seconds, 0 when there is no such lease."""
+        """Renew a lease and return its TTL in seconds, or 0 if it does not exist."""
         ...
 
     async def time_to_live(self, member_id: int, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:
-        """The remaining time of a lease; TTL -1 when there is none. The header is the leader's, or missing."""
+        """Return a lease's remaining time, with TTL -1 if it does not exist. The header may be missing."""
         ...
 
 
 class PromotionForwarder(Protocol):
-    """Asks the leader to promote a learner."""
+    """Forwards learner promotions to the leader."""
 
     async def promote(self, leader_id: int, member_id: int) -> tuple[Member, ...]:
-        """Let the leader make a learner a voter; the members as they are then. Raises `ApiError`, `ForwardFailed`."""
+        """Promote a learner and return the new member list. May raise `ApiError` or `ForwardFailed`."""
         ...
 
 
@@ -90,8 +86,8 @@ class PeerHash(NamedTuple):
 
 
 class HashSource(Protocol):
-    """Asks other members for the hashes of their keys."""
+    """Fetches key-value hashes from other members."""
 
     async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash | None:
-        """The hash of the member behind these peer URLs; None when it does not tell."""
+        """Return the hash at `revision` from the member at `urls`, or None if it is unavailable."""
         ...

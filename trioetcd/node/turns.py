@@ -1,7 +1,7 @@
-"""Runs large requests in slices: one slice a turn of the scheduler, so that all other tasks run in between.
+"""Runs large requests in slices so that they do not block the event loop.
 
-A large request is a generator that does one slice a step (`storage/mvcc/slices.py`). However many of them run, only one
-step runs in a turn, in the order in which they ask. So another client waits for one slice at most.
+A large request is a generator that processes one slice per step (`storage/mvcc/slices.py`). A fair lock allows only one
+step per event loop iteration across all such requests, so other clients wait for at most one slice.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import trio
 
 T = TypeVar("T")
 
-_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("the turns of large requests")
+_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
 
 
 def _turn() -> trio.Lock:
@@ -26,19 +26,19 @@ def _turn() -> trio.Lock:
 
 
 async def next_slice(pieces: Iterator[T]) -> T | None:
-    """The next piece of something large, made in a turn of its own; None at the end."""
+    """Return the next item, computed in its own event loop iteration, or None when exhausted."""
     async with _turn():
         return next(pieces, None)
 
 
 async def run_in_turn(step: Callable[[], None]) -> None:
-    """Take a single step that is as long as a slice."""
+    """Run one slice-sized function in its own event loop iteration."""
     async with _turn():
         step()
 
 
 async def run_slices(steps: Generator[Any, None, T]) -> T:
-    """Take one step after the other, each in a turn of its own; what the generator returns. It is closed on the way."""
+    """Run a generator one step per event loop iteration and return its result. Always closes the generator."""
     with closing(steps):
         while True:
             async with _turn():

@@ -1,1 +1,1 @@
-"""Member to member: framing, streams, the pipeline, snapshots, probing, and the peer listener."""
+"""Peer communication: framing, streams, the pipeline, snapshots, probing and the peer listener."""

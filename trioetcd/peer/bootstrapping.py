@@ -1,7 +1,8 @@
-"""Checks before a first start, with the other members: the cluster exists, matches, and has not seen this one running.
+"""Checks against the other members before a member's first start.
 
-A new cluster is refused to a member that the others have seen running, since it has lost its data; a member that joins
-takes the cluster's ID, its own ID and the members from the first that answers (`node.startup.joining` has the checks).
+A member that the cluster has already seen running has lost its data and may not bootstrap again. A joining member gets
+the cluster ID, its own ID and the member list from the first peer with a matching configuration (see
+`node.startup.joining`).
 """
 
 from __future__ import annotations
@@ -25,24 +26,24 @@ from trioetcd.storage.members import compute_cluster_id
 
 
 async def look_at_cluster(config: MemberConfig, environment: Environment) -> Joining | None:
-    """Before a first start: the cluster to join, if one is there to be joined. Raises `StartRefused`."""
+    """Return the cluster to join on a first start, or None to bootstrap or restart. May raise `StartRefused`."""
     if has_log(config, environment):
         return None
     await check_initial_cluster(config, resolve=environment.resolve, log=environment.log)
     if config.initial_cluster_state == "new":
-        return await _look_for_earlier_bootstrap(config, environment)
+        return await _check_earlier_bootstrap(config, environment)
     return await _find_cluster(config, environment)
 
 
 async def _find_cluster(config: MemberConfig, environment: Environment) -> Joining:
-    """The cluster to join, from the first of its members whose answer fits.
+    """Return the cluster to join, as reported by the first peer whose member list matches.
 
-    One that is behind does not stand in the way: it may hear of this member only when that has started.
+    Lagging peers are skipped, because they may learn about this member only after it starts.
     """
     urls = peer_urls_to_ask(config)
     refusal = StartRefused(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
-        f"({', '.join(urls) or 'none but its own'}); see that --initial-cluster names a member that runs"
+        f"({', '.join(urls) or 'no other members listed'}); check that --initial-cluster lists a running member"
     )
     for url in urls:
         cluster = await fetch_cluster(environment.dialer, [url], each_seconds=JOIN_SECONDS)
@@ -62,7 +63,7 @@ def _refuse_etcd(cluster: RemoteCluster, url: str) -> None:
 
 
 async def _match(config: MemberConfig, environment: Environment, cluster: RemoteCluster) -> Joining:
-    """Compare by text first: names may not be known yet, and need not be."""
+    """Match peer URLs as text first, because host names may not be resolvable yet."""
     cluster_id, members = cluster.cluster_id, cluster.members
     try:
         return match_cluster(config, cluster_id=cluster_id, members=members)
@@ -75,9 +76,9 @@ async def _match(config: MemberConfig, environment: Environment, cluster: Remote
 
 
 async def ask_for_members(config: MemberConfig, environment: Environment, recovered: Recovered) -> Recovered:
-    """Ask the others for the list of members; if none answers, the member waits until one connects to it.
+    """Fetch the member list from peers. If none responds, the member waits for an incoming connection.
 
-    This is for a member that was removed meanwhile: nobody connects to it, but those it connects to tell it.
+    No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
     """
     cluster = await fetch_cluster(environment.dialer, peer_urls_to_ask(config), each_seconds=BOOTSTRAP_SECONDS)
     if cluster is None or cluster.cluster_id != recovered.cluster_id:
@@ -85,11 +86,11 @@ async def ask_for_members(config: MemberConfig, environment: Environment, recove
     return recovered.with_members(cluster.members)
 
 
-async def _look_for_earlier_bootstrap(config: MemberConfig, environment: Environment) -> Joining | None:
-    """A member without a log that its cluster has seen running has lost its data, and must not vote as if new.
+async def _check_earlier_bootstrap(config: MemberConfig, environment: Environment) -> Joining | None:
+    """Prevent a member that has lost its data from bootstrapping, and voting, as if it were new.
 
-    Once it was replaced by one at its own address, that one is what starts here: with the same flags, as those of a
-    unit file or a pod are not changed for it.
+    If a replacement member was added at the same address, join as that member. This lets a systemd unit or a pod keep
+    its original flags.
     """
     members = initial_members(config)
     own = own_member(config, members)
@@ -101,11 +102,11 @@ async def _look_for_earlier_bootstrap(config: MemberConfig, environment: Environ
         refuse_added(config, cluster.members)
         return None
     if not any(one.client_urls for one in cluster.members):
-        return None  # it is just starting, and may not have read of all its first members yet
+        return None  # the peer is still starting and may not have applied the initial membership
     _refuse_etcd(cluster, urls[0])
     known = next((one for one in cluster.members if one.id == own.id), None)
     if known is None:
-        environment.log.info("this member was replaced; it joins its cluster anew", former_id=f"{own.id:x}")
+        environment.log.info("this member was replaced; rejoining the cluster", former_id=f"{own.id:x}")
         return find_successor(config, own, cluster_id=cluster.cluster_id, members=cluster.members)
     if known.client_urls:
         raise lost(config, known)

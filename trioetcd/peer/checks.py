@@ -1,7 +1,7 @@
-"""The rules that each request of another member has to pass, in etcd's order and words.
+"""Validation of peer requests, using etcd's order of checks and error messages.
 
-A rule looks at the request and at what this member knows, and answers with a refusal or lets it pass. Versions come
-first, then the cluster, so that members of another generation or another cluster learn nothing else.
+Each rule returns a `Refusal` or None. Version and cluster ID are checked first, so incompatible or foreign members
+learn nothing else.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from trioetcd.peer.headers import PeerHeaders, PeerIdentity, read_version
 
 
 class Refusal(NamedTuple):
-    """The refusal of a request. `reason` names the rule, `detail` the values that broke it, for the log."""
+    """A rejected request. `reason` is sent to the peer, and `detail` is logged."""
 
     status: int
     reason: str
@@ -21,15 +21,11 @@ class Refusal(NamedTuple):
 
 
 class Membership(Protocol):
-    """The membership, as far as the rules need it."""
+    """The membership queries that the rules need."""
 
-    def is_removed(self, member_id: int) -> bool:
-        """True if this id belonged to a member that was removed."""
-        ...
+    def is_removed(self, member_id: int) -> bool: ...
 
-    def knows(self, member_id: int) -> bool:
-        """True if this id belongs to a member."""
-        ...
+    def knows(self, member_id: int) -> bool: ...
 
 
 INCOMPATIBLE_VERSION: Final = "incompatible version"
@@ -43,67 +39,67 @@ Rule = Callable[[PeerHeaders, PeerIdentity, Membership], Refusal | None]
 
 
 def check_version(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusal | None:
-    """Each side must be at least what the other still works with."""
+    """Require each side to meet the other's minimum version."""
     if request.version < read_version(local.min_cluster_version, "own minimal version"):
         return Refusal(
-            412, INCOMPATIBLE_VERSION, f"it has {request.version_text}, {local.min_cluster_version} is needed"
+            412, INCOMPATIBLE_VERSION, f"peer version {request.version_text} is below {local.min_cluster_version}"
         )
     if read_version(local.version, "own version") < request.min_cluster_version:
         needed = ".".join(map(str, request.min_cluster_version))
-        return Refusal(412, INCOMPATIBLE_VERSION, f"it needs {needed}, this member has {local.version}")
+        return Refusal(412, INCOMPATIBLE_VERSION, f"the peer requires {needed}, this member has {local.version}")
     return None
 
 
 def check_cluster(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusal | None:
-    """Members of two clusters never speak to each other, however their URLs were mixed up."""
+    """Reject requests from other clusters."""
     if request.cluster_id != local.cluster_id:
         return Refusal(
             412,
             CLUSTER_MISMATCH,
-            f"it is of cluster {request.cluster_id:x}, not {local.cluster_id:x}: one of the two has another "
-            "cluster's data directory, or its peer URL; `trioetcd member list` at each tells which",
+            f"the peer is in cluster {request.cluster_id:x}, not {local.cluster_id:x}: one of the two has another "
+            "cluster's data directory or peer URL; run `trioetcd member list` against each to find out which",
         )
     return None
 
 
 def check_cluster_given(request: PeerHeaders, local: PeerIdentity, members: Membership) -> Refusal | None:
-    """Requests about leases may leave out the cluster's ID (etcd's members do); if it is there it must match."""
+    """Check the cluster ID if present. etcd omits it from lease requests."""
     return check_cluster(request, local, members) if request.cluster_id else None
 
 
 def check_to_given(request: PeerHeaders, local: PeerIdentity, members: Membership) -> Refusal | None:
-    """A stream request must name the member it is for."""
+    """Require an X-Raft-To header that names this member."""
     if request.to is None:
-        return Refusal(412, TO_MISMATCH, "it does not say whom it is for (X-Raft-To)")
+        return Refusal(412, TO_MISMATCH, "the X-Raft-To header is missing")
     return check_to(request, local, members)
 
 
 def check_to(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusal | None:
-    """An address may belong to another member by now, which must not take the first one's messages."""
+    """Reject requests intended for another member, such as a previous owner of this address."""
     if request.to is not None and request.to != local.member_id:
-        return Refusal(412, TO_MISMATCH, f"it is for member {request.to:x}, this is {local.member_id:x}")
+        return Refusal(412, TO_MISMATCH, f"addressed to member {request.to:x}, but this is {local.member_id:x}")
     return None
 
 
 def check_stream_sender(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:
-    """Only members have streams; a removed member is always told so (410 Gone)."""
+    """Accept streams only from current members. Removed members receive 410 Gone."""
     if members.is_removed(request.from_):
-        return Refusal(410, REMOVED_SENDER, "it was removed from the cluster")
+        return Refusal(410, REMOVED_SENDER, "the sender was removed from the cluster")
     if not members.knows(request.from_):
-        return Refusal(404, UNKNOWN_SENDER, "no member has this id")
+        return Refusal(404, UNKNOWN_SENDER, "the sender is not a member")
     return None
 
 
 def check_message_sender(request: PeerHeaders, _: PeerIdentity, members: Membership) -> Refusal | None:
-    """Messages come from members, or from one that says where it is reached.
+    """Accept messages from members, and from unknown senders that advertise peer URLs.
 
-    A member that is behind does not know who was added since; were it to refuse the new one's messages while that
-    leads, it could never catch up. The id of the cluster, checked before, says that the sender belongs to it.
+    A lagging member may not know the current leader yet, and could never catch up if it rejected its messages. The
+    cluster ID check has already established that the sender belongs to this cluster.
     """
     if members.is_removed(request.from_):
-        return Refusal(403, REMOVED_PIPELINE_SENDER, "it was removed from the cluster")
+        return Refusal(403, REMOVED_PIPELINE_SENDER, "the sender was removed from the cluster")
     if request.from_ == 0 or not (members.knows(request.from_) or request.peer_urls):
-        return Refusal(404, UNKNOWN_SENDER, "no member has this id, and it names no peer URLs")
+        return Refusal(404, UNKNOWN_SENDER, "the sender is not a member and advertised no peer URLs")
     return None
 
 
@@ -116,7 +112,7 @@ LEASE_RULES: Final[tuple[Rule, ...]] = (check_cluster_given, check_to)
 def refusal_of(
     rules: tuple[Rule, ...], request: PeerHeaders, *, local: PeerIdentity, members: Membership
 ) -> Refusal | None:
-    """The first rule's refusal, or None: the request may be served."""
+    """Return the refusal from the first rule that fails, or None if all pass."""
     for rule in rules:
         if (refusal := rule(request, local, members)) is not None:
             return refusal

@@ -1,4 +1,4 @@
-"""Times of the wall clock on the wire, in the form of RFC 3339 with nanoseconds."""
+"""RFC 3339 timestamps for peer probes."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def format_time(seconds: float) -> str:
-    """Seconds since 1970 as `2026-11-21T08:58:18.011000Z`."""
+    """Format a Unix timestamp, for example as `2026-11-21T08:58:18.011000Z`."""
     return (_EPOCH + timedelta(seconds=seconds)).isoformat().replace("+00:00", "Z")
 
 
 def parse_time(text: str) -> float:
-    """Seconds since 1970; raises ValueError. Digits below the microsecond are dropped."""
+    """Parse an RFC 3339 time into a Unix timestamp with microsecond precision, or raise `ValueError`."""
     head, dot, rest = text.partition(".")
     digits = len(rest) - len(rest.lstrip("0123456789"))
     if dot:

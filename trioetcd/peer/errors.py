@@ -1,4 +1,4 @@
-"""Failures between members. All of them are expected, caught where they happen, and followed by a retry."""
+"""Peer communication errors. All are expected in normal operation and are handled by retrying."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from trioetcd.http11 import HttpError
 from trioetcd.peer.checks import CLUSTER_MISMATCH, REMOVED_PIPELINE_SENDER, REMOVED_SENDER
 
 NETWORK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, HttpError)
-"""Errors of an exchange with a peer over HTTP."""
+"""Exceptions that an HTTP request to a peer can raise."""
 
 
 _OF_ANOTHER_CLUSTER = (
-    "; that member is of another cluster. If this one is new and should get into it, start it with `trioetcd join` and "
-    "a new --data-dir; else one of the two has another cluster's data directory, or its peer URL"
+    "; that member belongs to another cluster. To add this member to it, run `trioetcd join` with "
+    "a new --data-dir; otherwise, one of the two is using the wrong data directory or peer URL"
 )
 
 
 class PeerFailure(Exception):
-    """A peer was not reached, fell silent, or broke the protocol; the text says which."""
+    """A peer was unreachable, timed out or violated the protocol."""
 
 
 class PeerGone(PeerFailure):
-    """All addresses of a peer refuse connections: its process is gone."""
+    """Every address of a peer refuses connections, which means that its process has exited."""
 
 
 class PeerRefused(PeerFailure):
-    """A peer answered, and refused: `status` and the reason that it gave."""
+    """A peer rejected a request with an HTTP `status` and `reason`."""
 
     def __init__(self, status: int, reason: str) -> None:
         self.status = status
@@ -36,11 +36,11 @@ class PeerRefused(PeerFailure):
 
     @property
     def says_removed(self) -> bool:
-        """True if the peer says that this member was removed from the cluster, as streams and the pipeline say it."""
+        """Whether the peer reported that this member has been removed from the cluster."""
         expected = {410: REMOVED_SENDER, 403: REMOVED_PIPELINE_SENDER}.get(self.status)
         return expected is not None and expected in self.reason
 
 
 def describe(error: BaseException) -> str:
-    """An error for a log line: its text, or its kind when it has none."""
+    """Return the error's message for logging, or its type name if the message is empty."""
     return str(error) or type(error).__name__

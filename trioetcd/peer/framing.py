@@ -1,14 +1,14 @@
-"""The encoding of messages between members.
+"""The wire format of Raft messages between members.
 
-A frame is one msgpack array; a WebSocket message or a pipeline's body is one frame:
+A frame is one msgpack array. Each WebSocket message or pipeline request body contains one frame:
 
-    frame    [version = 1, [message, ...]]                    no message at all: the link's heartbeat
+    frame    [version = 1, [message, ...]]                    an empty list is a link heartbeat
     message  [type, to, from, term, log_term, index, commit, vote, reject, reject_hint, context, entries, snapshot]
     entries  [[term, index, type, data], ...]
     snapshot nil, or [[[voters, learners, voters_outgoing, learners_next, auto_leave], index, term], data]
 
-Fields are positional. Decoding is strict: another version, a missing, extra or mistyped field, a negative number, a
-local message type or a trailing byte makes the whole frame a `DamagedFrame`.
+Fields are positional. Decoding raises `DamagedFrame` for an unknown version, a missing, extra or mistyped field, a
+negative number, a local message type or trailing bytes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from trioetcd.raft.types import (
 FRAME_VERSION: Final = 1
 
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The largest frame, on either side. A message is about 1 MiB of entries, or one entry of `--max-request-bytes`."""
+"""Maximum frame size. A message holds about 1 MiB of entries, or one entry of up to `--max-request-bytes`."""
 
 FRAME_BYTES_TARGET: Final = 1024 * 1024
 """Messages are gathered into a frame until it is about this large."""
@@ -46,7 +46,7 @@ _MESSAGE_OVERHEAD_BYTES: Final = 64
 _ENTRY_OVERHEAD_BYTES: Final = 24
 
 LOCAL_TYPES: Final = LOCAL_MESSAGES | {MessageType.FORGET_LEADER}
-"""Messages that no member sends to another; one that arrives is a fault or an attack."""
+"""Message types that must never arrive from a peer."""
 
 _Uint = Annotated[int, msgspec.Meta(ge=0)]  # msgpack has no integers beyond 64 bits
 _Ids = Annotated[tuple[_Uint, ...], msgspec.Meta(max_length=ARRAY_LENGTH_MAX)]
@@ -66,11 +66,11 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, _Messages]).decode
 
 
 class DamagedFrame(Exception):
-    """The received bytes are not a frame of this version. None of them may be used."""
+    """A frame could not be decoded. All of its contents must be discarded."""
 
 
 def message_size(message: Message) -> int:
-    """About how many bytes a message takes in a frame; never less than half of it."""
+    """Estimate a message's encoded size. The estimate is at least half the actual size."""
     size = _MESSAGE_OVERHEAD_BYTES + len(message.context)
     for entry in message.entries:
         size += len(entry.data) + _ENTRY_OVERHEAD_BYTES
@@ -80,7 +80,7 @@ def message_size(message: Message) -> int:
 
 
 def encode_frame(messages: Sequence[Message]) -> bytes:
-    """One frame of these messages, in their order. `responses`, which are local, do not travel."""
+    """Encode messages as one frame, omitting the local-only `responses` field."""
     return _encode((FRAME_VERSION, list(map(_fields_of, messages))))
 
 
@@ -88,7 +88,7 @@ HEARTBEAT_FRAME: Final = encode_frame(())
 
 
 def decode_frame(data: bytes) -> list[Message]:
-    """The messages of one frame; raises `DamagedFrame`, saying what was expected and what came."""
+    """Decode the messages in one frame, or raise `DamagedFrame`."""
     size = len(data)
     if size > FRAME_BYTES_MAX:
         raise DamagedFrame(f"a frame of {size} bytes is larger than the {FRAME_BYTES_MAX} bytes that are allowed")

@@ -1,4 +1,4 @@
-"""A stream that neither blocks for ever nor ends unnoticed."""
+"""A stream wrapper that adds I/O timeouts and a disconnect callback."""
 
 from __future__ import annotations
 
@@ -8,18 +8,17 @@ from collections.abc import Callable
 import trio
 
 SEND_SLICE_BYTES = 256 * 1024
-"""The size of a slice that is sent under one deadline, so that a large frame on a slow line is late only when the line
-stands still."""
+"""The send timeout applies per slice of this size, so a large frame on a slow link times out only if it stalls."""
 
 
 class GuardedStream(trio.abc.HalfCloseableStream):
-    """A stream on which silence is a failure: `receive_seconds` without a byte, or `send_seconds` without a slice sent.
+    """A stream that fails if a receive takes `receive_seconds` or sending a slice takes `send_seconds`.
 
-    It then raises `trio.BrokenResourceError`, as if the network had said so, and `failure` tells why. `on_end`, when
-    it is set, is called once no more can be received: at the end, at a failure, or when the stream is closed.
+    A timeout raises `trio.BrokenResourceError` and stores the reason in `failure`. If set, `on_end` is called on EOF,
+    on a receive failure or on close.
 
-    `send_through` is where sent bytes go, when it is another stream than the one that is received from: the socket
-    below a stream that replays. A socket that takes all at once is asked without a scope and without a checkpoint.
+    `send_through` directs writes to a different stream, such as the socket underneath a replaying stream. A send that
+    the socket accepts immediately is not a checkpoint.
     """
 
     def __init__(
@@ -38,10 +37,9 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         self._send_seconds = send_seconds
         self._send_stream = send_through or stream
         self._send_nowait: Callable[[bytes | memoryview], int] | None = getattr(self._send_stream, "send_nowait", None)
-        self._sending = trio.Lock()  # held by the task that waits to send its rest
+        self._sending = trio.Lock()  # held while a task finishes a partial send
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """As of any stream, within the deadline."""
         data = b""
         try:
             data = await self._receive(max_bytes)
@@ -62,17 +60,17 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         with trio.move_on_after(self.receive_seconds) as scope:
             return bytes(await self.below.receive_some(max_bytes))
         assert scope.cancelled_caught
-        self._fail(f"nothing came for {self.receive_seconds:g} s")
+        self._fail(f"no data received for {self.receive_seconds:g} s")
         raise trio.BrokenResourceError(self.failure)
 
     def send_nowait(self, data: bytes | memoryview) -> int:
-        """Hand over as much as fits, and return how much: nothing while another task sends, or if it must wait."""
+        """Send without blocking and return the number of bytes sent, which is 0 while another task is sending."""
         if self._send_nowait is None or self._sending.locked():
             return 0
         return self._send_nowait(data)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """As of any stream, within the deadline for each slice; several tasks may send, each the whole of its own."""
+        """Send all data, with a timeout per slice. Concurrent calls do not interleave."""
         view = memoryview(data)
         view = view[self.send_nowait(view[:SEND_SLICE_BYTES]) :]
         if not view:
@@ -89,18 +87,17 @@ class GuardedStream(trio.abc.HalfCloseableStream):
             raise trio.BrokenResourceError(self.failure)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """As of any stream."""
         await self.below.wait_send_all_might_not_block()
 
     async def send_eof(self) -> None:
-        """Tell the other side that nothing more comes, where the stream below can."""
+        """Half-close the underlying stream if it supports that."""
         if isinstance(self.below, trio.abc.HalfCloseableStream):
             await self.below.send_eof()
         else:
             await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
-        """Close at once: no handshake is waited for, so that a dead peer cannot hold up a shutdown."""
+        """Close without a shutdown handshake, so that a dead peer cannot delay it."""
         self._ended()
         await trio.aclose_forcefully(self.below)
 

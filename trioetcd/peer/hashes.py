@@ -15,14 +15,14 @@ from trioetcd.peer.errors import NETWORK_ERRORS
 from trioetcd.peer.requests import get
 
 FETCH_SECONDS: Final = 10.0
-"""The time for each URL; a hash of a million keys takes seconds."""
+"""Timeout per URL. Hashing a million keys takes several seconds."""
 
 
 class HashFetcher:
-    """Asks other members over connections of its own: also before the transport runs.
+    """Fetches hashes over dedicated connections, so it works before the transport starts.
 
-    An answer from another cluster does not count: while a cluster is replaced at its addresses, the old one's members
-    still answer at some, and their keys are rightly others.
+    Responses from other clusters are ignored. While a cluster is being replaced in place, old members with different
+    data may still be listening at some addresses.
     """
 
     def __init__(self, *, dialer: Dialer, cluster_id: int) -> None:
@@ -30,7 +30,7 @@ class HashFetcher:
         self._cluster_id = cluster_id
 
     async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash | None:
-        """The hash of the member behind these peer URLs as of a revision; None when it does not tell."""
+        """Return the hash at `revision` from the member at `urls`, or None if it is unavailable."""
         for url in urls:
             with trio.move_on_after(FETCH_SECONDS):
                 try:
@@ -47,10 +47,10 @@ class HashFetcher:
 
 
 def decode_hash(body: bytes) -> PeerHash | None:
-    """Decode an answer; None if it is malformed."""
+    """Decode a response body, or return None if it is malformed."""
     try:
-        answer: Any = orjson.loads(body)
-        fields = (answer["hash"], answer["header"]["revision"], answer["compact_revision"])
+        response: Any = orjson.loads(body)
+        fields = (response["hash"], response["header"]["revision"], response["compact_revision"])
     except (ValueError, TypeError, KeyError):
         return None
     return PeerHash(*fields) if all(type(field) is int for field in fields) else None

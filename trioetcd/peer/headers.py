@@ -1,16 +1,14 @@
-"""The header fields by which members know each other, written and read.
+"""The HTTP headers that identify members to each other.
 
-| field                 | value                                                                    |
-|-----------------------|--------------------------------------------------------------------------|
-| X-Server-From         | id of the sender, hexadecimal                                            |
-| X-Raft-To             | id of the member that is meant, hexadecimal                              |
-| X-Etcd-Cluster-ID     | id of the cluster, hexadecimal                                           |
-| X-Server-Version      | version of the sender; missing: 2.0.0, as the oldest members wrote none  |
-| X-Min-Cluster-Version | oldest version that the sender works with; missing: 2.0.0                |
-| X-PeerURLs            | where the sender is reached, joined by commas                            |
+    X-Server-From          sender's member ID, hexadecimal
+    X-Raft-To              recipient's member ID, hexadecimal
+    X-Etcd-Cluster-ID      cluster ID, hexadecimal
+    X-Server-Version       sender's version (default 2.0.0, which predates this header)
+    X-Min-Cluster-Version  oldest version that the sender supports (default 2.0.0)
+    X-PeerURLs             sender's peer URLs, comma-separated
 
-Who accepts a stream answers with X-Server-Version, and with X-Newest-Request: the highest number of a request in the
-log that it knows (`storage/requests.py`). Versions before that field know those up to 51.
+A member that accepts a stream responds with X-Server-Version and X-Newest-Request, the highest request type number that
+it can apply (`storage/requests.py`). Versions without that header support types up to 51.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ _REQUEST_DIGITS_MAX: Final = 10
 
 
 class BadHeader(ValueError):
-    """A field is not what it should be; the text names it and what was expected."""
+    """A peer header has an invalid value."""
 
 
 class PeerIdentity(NamedTuple):
@@ -43,7 +41,7 @@ class PeerIdentity(NamedTuple):
 
 
 class PeerHeaders(NamedTuple):
-    """The values that a request carries about its sender; a missing id is 0, which no member has."""
+    """The parsed headers of a peer request. A missing sender or cluster ID is 0, which is never valid."""
 
     from_: int
     to: int | None
@@ -55,7 +53,7 @@ class PeerHeaders(NamedTuple):
 
 
 def write_headers(identity: PeerIdentity, *, to: int) -> list[tuple[bytes, bytes]]:
-    """The fields of a request from `identity` to the member `to`."""
+    """Return the headers for a request from `identity` to member `to`."""
     return [
         (b"X-Server-From", b"%x" % identity.member_id),
         (b"X-Raft-To", b"%x" % to),
@@ -67,7 +65,7 @@ def write_headers(identity: PeerIdentity, *, to: int) -> list[tuple[bytes, bytes
 
 
 def read_headers(fields: Mapping[bytes, bytes]) -> PeerHeaders:
-    """The fields of a request, by name in lower case; raises `BadHeader`."""
+    """Parse request headers keyed by lowercase name, or raise `BadHeader`."""
     version = fields.get(b"x-server-version", _OLDEST)
     return PeerHeaders(
         from_=read_id(fields.get(b"x-server-from", b"0"), "X-Server-From"),
@@ -81,45 +79,45 @@ def read_headers(fields: Mapping[bytes, bytes]) -> PeerHeaders:
 
 
 def read_newest_request(fields: Mapping[bytes, bytes]) -> int:
-    """The newest request that the sender of a response knows."""
+    """Return the highest request type number that the responding peer supports."""
     text = fields.get(b"x-newest-request", b"")
     return int(text) if text.isdigit() and len(text) < _REQUEST_DIGITS_MAX else _NEWEST_REQUEST_BEFORE
 
 
 def read_id(value: bytes | str, what: str) -> int:
-    """An id as members write it: at most 16 hexadecimal digits."""
+    """Parse an ID of up to 16 hexadecimal digits."""
     text = value if isinstance(value, str) else value.decode("latin-1")
     if not 0 < len(text) <= 16 or not set(text) <= set("0123456789abcdefABCDEF"):
-        raise BadHeader(f"{what}: up to 16 hexadecimal digits were expected, {text[:40]!r} came")
+        raise BadHeader(f"{what}: expected up to 16 hexadecimal digits, got {text[:40]!r}")
     return int(text, 16)
 
 
 def read_version(value: bytes | str, what: str) -> Version:
-    """Major and minor of `3.5.1` or `3.5.0-rc.1`."""
+    """Parse the major and minor numbers from a version such as `3.5.1` or `3.5.0-rc.1`."""
     text = value if isinstance(value, str) else value.decode("latin-1")
     parts = text.split(".", 2)
     if len(parts) != 3 or not all(part.isascii() and part.isdigit() and len(part) < 6 for part in parts[:2]):
-        raise BadHeader(f"{what}: a version such as 3.5.1 was expected, {text[:40]!r} came")
+        raise BadHeader(f"{what}: expected a version such as 3.5.1, got {text[:40]!r}")
     return int(parts[0]), int(parts[1])
 
 
 def _read_urls(value: bytes) -> tuple[str, ...]:
-    """The URLs that can be dialled; others are left out, as the field is a hint."""
+    """Return the valid URLs. The header is only a hint, so invalid URLs are skipped."""
     urls = [url.strip() for url in value.decode("latin-1").split(",")[:_PEER_URLS_MAX]]
     return tuple(url for url in urls if is_peer_url(url))
 
 
 def is_peer_url(url: str) -> bool:
-    """True if this can be dialled, and its host stand in a request."""
+    """Return whether `url` can be dialed and its host is usable in a Host header."""
     try:
         parts = urlsplit(url)
         if parts.scheme in {"unix", "unixs"}:
             return bool(parts.netloc or parts.path) and url.isascii()
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port is not None and url.isascii()
-    except ValueError:  # a port that is no number, a bracket that is not closed
+    except ValueError:  # a non-numeric port or an unclosed bracket
         return False
 
 
 def host_header(url: str) -> str:
-    """The Host field of a request to a peer URL; `localhost` for a socket at an absolute path, which has no host."""
+    """Return the Host header for a peer URL. A Unix socket with an absolute path uses `localhost`."""
     return urlsplit(url).netloc or "localhost"

@@ -1,4 +1,4 @@
-"""The last check before the core: messages that came in whole, one by one."""
+"""Validates each decoded peer message before it reaches the Raft core."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from trioetcd.raft.types import SNAP, Message
 
 
 class Inbox:
-    """Hands messages to the member, but for those that are not for it.
+    """Delivers valid messages to the Raft handler.
 
-    A message for another member means that an address changed hands, one from a removed member that somebody did not
-    hear of it yet; stepping either can damage the log. They are dropped, counted, and logged at a bounded rate.
+    Messages addressed to another member (after an address was reused) or sent by a removed member could corrupt the
+    log. They are dropped, counted and logged with rate limiting.
     """
 
     def __init__(self, *, local_id: int, handler: RaftHandler, log: Logger, throttle: Throttle) -> None:
@@ -24,12 +24,12 @@ class Inbox:
         self.refused_messages = 0
 
     def deliver(self, messages: Sequence[Message], *, sender: int) -> None:
-        """Step what passes. `sender` was checked with the request; messages that it forwards name their origin."""
+        """Deliver the valid messages. `sender` is the connected peer, which may be forwarding for another member."""
         accepted = []
         for message in messages:
             reason = self.refusal_of(message, sender)
             if reason is None and message.type is SNAP:
-                reason = "a snapshot comes with its state, through /raft/snapshot"
+                reason = "snapshots must be sent through /raft/snapshot"
             if reason is None:
                 accepted.append(message)
             else:
@@ -38,7 +38,7 @@ class Inbox:
             self._handler.process(accepted)
 
     def deliver_snapshot(self, message: Message) -> None:
-        """Step a SNAP message, whose state was received, verified and kept aside before."""
+        """Deliver a SNAP message whose data has already been received, verified and staged."""
         self._handler.process([message])
 
     def refusal_of(self, message: Message, sender: int) -> str | None:

@@ -1,14 +1,13 @@
-"""The time of leases, asked of the leader by another member: both ends of two paths of the peer listener.
+"""Client and server for forwarding lease requests to the leader.
 
-| path             | asked                  | answered                                                               |
-|------------------|------------------------|------------------------------------------------------------------------|
-| /leases          | LeaseKeepAliveRequest  | LeaseKeepAliveResponse without a header; 404: there is no such lease   |
-| /leases/internal | LeaseInternalRequest   | LeaseInternalResponse; 404 as above                                    |
-| /leases/batch    | IDs, an array in JSON  | their TTLs, an array in JSON: 0 there is none, -1 ask at /leases       |
+    path              request                response
+    /leases           LeaseKeepAliveRequest  LeaseKeepAliveResponse without a header, or 404 if not found
+    /leases/internal  LeaseInternalRequest   LeaseInternalResponse, or 404 if not found
+    /leases/batch     JSON array of IDs      JSON array of TTLs: 0 if not found, -1 to retry at /leases
 
-All are POSTs; the first two are protobuf, as etcd's members send them. A member that is not sure to lead answers 400.
-Keep-alives that arrive during one request go out together in the next: one request each would cost both sides a
-millisecond, too much for the leases of a large cluster.
+All use POST. The first two use etcd's protobuf messages. A member that cannot confirm its leadership responds with 400.
+Keep-alives that arrive while a request is in flight are batched into the next one, because one HTTP request per
+keep-alive would be too expensive in a large cluster.
 """
 
 from __future__ import annotations
@@ -45,8 +44,8 @@ PROTOBUF: Final = (b"Content-Type", b"application/protobuf")
 
 JSON: Final = (b"Content-Type", b"application/json")
 
-_BATCH_MAX: Final = 1000  # of IDs of up to 20 digits: well below the bound of a body
-_BATCH_SECONDS: Final = 2.0  # others wait behind a batch
+_BATCH_MAX: Final = 1000  # IDs have at most 20 digits, so a batch stays well below BODY_BYTES_MAX
+_BATCH_SECONDS: Final = 2.0  # short, because a stalled batch blocks later keep-alives
 _NOT_FOUND: Final = "lease not found"
 
 
@@ -59,20 +58,18 @@ class LeaseInternalRequest:
 
 @message("leasepb.LeaseInternalResponse")
 class LeaseInternalResponse:
-    """The leader's answer."""
-
     LeaseTimeToLiveResponse: m.LeaseTimeToLiveResponse | None = nested(1, lambda: m.LeaseTimeToLiveResponse)
 
 
 class LeaseAnswer(NamedTuple):
-    """Status and body of an answer: protobuf with status 200, else a reason as text."""
+    """An HTTP status and body. The body is a plain-text reason unless the status is 200."""
 
     status: int
     body: bytes
 
 
 async def answer_keep_alive(handler: RaftHandler, body: bytes) -> LeaseAnswer:
-    """The leader's answer to POST /leases."""
+    """Handle POST /leases."""
     try:
         request = proto_codec.decode(m.LeaseKeepAliveRequest, body)
         ttl = await handler.lease_keep_alive(request.ID)
@@ -84,19 +81,19 @@ async def answer_keep_alive(handler: RaftHandler, body: bytes) -> LeaseAnswer:
 
 
 async def answer_internal(handler: RaftHandler, body: bytes) -> LeaseAnswer:
-    """The leader's answer to POST /leases/internal."""
+    """Handle POST /leases/internal."""
     try:
         request = proto_codec.decode(LeaseInternalRequest, body).LeaseTimeToLiveRequest
-        answer = await handler.lease_time_to_live(request or m.LeaseTimeToLiveRequest())
+        response = await handler.lease_time_to_live(request or m.LeaseTimeToLiveRequest())
     except (ProtoError, NotPrimary, ApiError) as error:
         return _refusal(error)
-    if answer.TTL < 0:
+    if response.TTL < 0:
         return LeaseAnswer(404, _NOT_FOUND.encode())
-    return LeaseAnswer(200, proto_codec.encode(LeaseInternalResponse(LeaseTimeToLiveResponse=answer)))
+    return LeaseAnswer(200, proto_codec.encode(LeaseInternalResponse(LeaseTimeToLiveResponse=response)))
 
 
 async def answer_batch(handler: RaftHandler, body: bytes) -> LeaseAnswer:
-    """The leader's answer to POST /leases/batch."""
+    """Handle POST /leases/batch."""
     try:
         ttls = await handler.lease_keep_alive_many(_numbers(body))
     except (ValueError, NotPrimary) as error:
@@ -105,10 +102,10 @@ async def answer_batch(handler: RaftHandler, body: bytes) -> LeaseAnswer:
 
 
 def _numbers(body: bytes) -> list[int]:
-    """An array of whole numbers; raises `ValueError`."""
+    """Parse a JSON array of integers, or raise `ValueError`."""
     numbers = orjson.loads(body)
     if not isinstance(numbers, list) or not all(type(one) is int for one in numbers):
-        raise ValueError("an array of whole numbers was expected")
+        raise ValueError("expected an array of integers")
     return numbers
 
 
@@ -117,46 +114,46 @@ def _refusal(error: Exception) -> LeaseAnswer:
 
 
 class LeaseForwarder:
-    """Asks the leader for this member's clients. See `node.protocols.LeaseForwarder`."""
+    """Forwards clients' lease requests to the leader. Implements `node.protocols.LeaseForwarder`."""
 
     def __init__(self, *, transport: Transport) -> None:
         self._transport = transport
         self._nursery: trio.Nursery | None = None
-        self._waiting: dict[int, list[tuple[int, Parked]]] = {}  # by leader: lease, and the task that waits
-        self._asking: set[int] = set()  # leaders that a batch is under way to
+        self._waiting: dict[int, list[tuple[int, Parked]]] = {}  # leader ID -> (lease ID, waiter) pairs
+        self._sending: set[int] = set()  # leaders with a batch in flight
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Carry batches until cancelled."""
+        """Run the batch-sending tasks until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
 
     async def keep_alive(self, member_id: int, lease_id: int) -> int:
-        """Renew a lease; its TTL in seconds, 0 when there is no such lease."""
-        assert self._nursery is not None, "keep-alives are passed on while the forwarder runs"
+        """Renew a lease and return its TTL in seconds, or 0 if it does not exist."""
+        assert self._nursery is not None, "the forwarder is not running"
         parked = Parked()
         self._waiting.setdefault(member_id, []).append((lease_id, parked))
-        if member_id not in self._asking:
-            self._asking.add(member_id)
-            self._nursery.start_soon(self._ask_for_all, member_id)
+        if member_id not in self._sending:
+            self._sending.add(member_id)
+            self._nursery.start_soon(self._send_queued, member_id)
         ttl = await parked.wait()
         assert isinstance(ttl, int)
         return await self._keep_alive_single(member_id, lease_id) if ttl == ASK_ALONE else ttl
 
     async def _keep_alive_single(self, member_id: int, lease_id: int) -> int:
-        body = await self._ask(member_id, KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(ID=lease_id))
+        body = await self._post(member_id, KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(ID=lease_id))
         return 0 if body is None else _decoded(m.LeaseKeepAliveResponse, body).TTL
 
-    async def _ask_for_all(self, member_id: int) -> None:
-        """Send what waits for this leader, batch by batch, until nothing waits."""
+    async def _send_queued(self, member_id: int) -> None:
+        """Send the keep-alives queued for this leader in batches until the queue is empty."""
         try:
             while waiting := self._waiting.pop(member_id, None):
                 for start in range(0, len(waiting), _BATCH_MAX):
-                    await self._ask_for_batch(member_id, waiting[start : start + _BATCH_MAX])
+                    await self._send_batch(member_id, waiting[start : start + _BATCH_MAX])
         finally:
-            self._asking.discard(member_id)
+            self._sending.discard(member_id)
 
-    async def _ask_for_batch(self, member_id: int, batch: Sequence[tuple[int, Parked]]) -> None:
+    async def _send_batch(self, member_id: int, batch: Sequence[tuple[int, Parked]]) -> None:
         try:
             body = orjson.dumps([lease_id for lease_id, _ in batch])
             response = await forward(
@@ -171,17 +168,17 @@ class LeaseForwarder:
             parked.wake(ttl)
 
     async def time_to_live(self, member_id: int, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:
-        """The remaining time of a lease; TTL -1 when there is none."""
-        body = await self._ask(member_id, INTERNAL_PATH, LeaseInternalRequest(LeaseTimeToLiveRequest=request))
+        """Return a lease's remaining time. The TTL is -1 if the lease does not exist."""
+        body = await self._post(member_id, INTERNAL_PATH, LeaseInternalRequest(LeaseTimeToLiveRequest=request))
         if body is None:
             return m.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        answer = _decoded(LeaseInternalResponse, body).LeaseTimeToLiveResponse
-        if answer is None:
-            raise ForwardFailed("the leader answered without an answer")
-        return answer
+        response = _decoded(LeaseInternalResponse, body).LeaseTimeToLiveResponse
+        if response is None:
+            raise ForwardFailed("the leader returned an empty response")
+        return response
 
-    async def _ask(self, member_id: int, path: str, request: object) -> bytes | None:
-        """The body of the leader's answer; None when it knows no such lease."""
+    async def _post(self, member_id: int, path: str, request: object) -> bytes | None:
+        """Return the leader's response body, or None if the lease does not exist."""
         response = await forward(self._transport, member_id, path, [PROTOBUF], proto_codec.encode(request))
         if response.status == HTTPStatus.NOT_FOUND and response.body.strip() == _NOT_FOUND.encode():
             return None
@@ -192,7 +189,7 @@ def _decoded(cls: type[T], body: bytes) -> T:
     try:
         return proto_codec.decode(cls, body)
     except ProtoError as error:
-        raise ForwardFailed(f"the leader's answer cannot be read: {error}") from error
+        raise ForwardFailed(f"cannot decode the leader's response: {error}") from error
 
 
 def _body_of(response: Response) -> bytes:
@@ -205,7 +202,7 @@ def _batch_ttls(response: Response, count: int) -> list[int]:
     try:
         ttls = _numbers(_body_of(response))
     except ValueError as error:
-        raise ForwardFailed(f"the leader's answer cannot be read: {error}") from error
+        raise ForwardFailed(f"cannot decode the leader's response: {error}") from error
     if len(ttls) != count:
-        raise ForwardFailed(f"the leader answered for {len(ttls)} leases of {count}")
+        raise ForwardFailed(f"the leader returned {len(ttls)} TTLs for {count} leases")
     return ttls

@@ -1,4 +1,4 @@
-"""The bounded queue before each sender: filled without waiting, emptied by the burst."""
+"""A bounded queue of outgoing messages, with non-blocking puts and batched takes."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from trioetcd.raft.types import Message
 
 
 class Mailbox:
-    """Messages that wait to be sent, at most `capacity`. One wake-up serves whatever came until the sender runs."""
+    """Holds up to `capacity` messages. A sender wakes once for all messages queued before it runs."""
 
     def __init__(self, *, capacity: int) -> None:
         self._capacity = capacity
-        self.waiting: deque[Message] = deque()  # changed here alone
-        self._senders: trio.lowlevel.ParkingLot | None = None  # made for the first task that waits
+        self.waiting: deque[Message] = deque()  # read-only outside this class
+        self._senders: trio.lowlevel.ParkingLot | None = None  # created on first use
 
     def __len__(self) -> int:
         return len(self.waiting)
 
     def put(self, message: Message) -> bool:
-        """Take a message; False when the mailbox is full, and the message is dropped.
+        """Queue a message, or drop it and return False if the mailbox is full.
 
-        A message that may wait, and still does, is replaced by a newer one of its type and term, which says as much.
+        If the last queued message is non-urgent and has the same type and term, the new message replaces it.
         """
         waiting = self.waiting
         if len(waiting) >= self._capacity:
@@ -39,7 +39,7 @@ class Mailbox:
         return True
 
     async def take(self, *, bytes_target: int) -> list[Message]:
-        """Wait for messages and take them as `take_nowait` does. A cancellation takes nothing."""
+        """Wait for messages, then behave like `take_nowait`. Cancellation loses no messages."""
         if self.waiting:
             await trio.lowlevel.checkpoint()
         else:
@@ -49,7 +49,7 @@ class Mailbox:
         return self.take_nowait(bytes_target=bytes_target)
 
     def take_nowait(self, *, bytes_target: int) -> list[Message]:
-        """Take messages in order, until they are about `bytes_target` large, or a single one is. None if none waits."""
+        """Remove and return up to about `bytes_target` of messages, and at least one if any are queued."""
         waiting = self.waiting
         if len(waiting) < 2:  # none if another sender took them
             batch = list(waiting)
@@ -62,7 +62,7 @@ class Mailbox:
         return batch
 
     def clear(self) -> int:
-        """Drop all that waits; how many they were."""
+        """Drop all queued messages and return their count."""
         count = len(self.waiting)
         self.waiting.clear()
         return count

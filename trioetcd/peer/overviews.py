@@ -17,13 +17,13 @@ OVERVIEW_PATH: Final = "/members/overview"
 
 
 class OverviewFetcher:
-    """Asks other members, over a connection for each question."""
+    """Fetches overviews, opening a new connection for each request."""
 
     def __init__(self, *, dialer: Dialer) -> None:
         self._dialer = dialer
 
     async def fetch(self, urls: Sequence[str]) -> Overview:
-        """The overview of the member behind these peer URLs. Raises `NotReached` with the last URL's reason."""
+        """Return the overview of the member at `urls`, or raise `NotReached` with the last error."""
         reason = "it has no peer URL"
         for url in urls:
             try:
@@ -37,9 +37,9 @@ class OverviewFetcher:
         if response.status != HTTPStatus.OK:
             raise HasNoOverview
         try:
-            answer: Any = orjson.loads(response.body)
+            overview: Any = orjson.loads(response.body)
         except ValueError as error:
             raise NotReached(f"its overview is malformed: {error}") from error
-        if not isinstance(answer, dict):
-            raise NotReached("its overview is malformed: no object")
-        return answer
+        if not isinstance(overview, dict):
+            raise NotReached("its overview is malformed: expected a JSON object")
+        return overview

@@ -1,4 +1,4 @@
-"""One peer: which way a message takes to it, and the tasks of its connections."""
+"""Routes outgoing messages to one peer and runs its connection tasks."""
 
 from __future__ import annotations
 
@@ -18,14 +18,15 @@ from trioetcd.peer.snapshot import SnapshotSender, SnapshotSlots
 from trioetcd.peer.stream import StreamKind, StreamReader, StreamWriter
 from trioetcd.raft.types import APP, SNAP, Message
 
-_APPEND: Final = StreamKind.APPEND  # as Python takes its time to find a member of an enumeration
+_APPEND: Final = StreamKind.APPEND  # aliases that avoid enum lookups on the hot path
 _MESSAGE: Final = StreamKind.MESSAGE
 
 
 class Peer:
-    """Another member; or, with `is_member=False`, one that this member has not heard of yet but has to answer.
+    """A remote member.
 
-    To the latter there is a pipeline and a snapshot sender, no more, until the log makes it a member.
+    With `is_member=False`, the peer has sent messages but is not yet in the local member list. It then has only a
+    pipeline and a snapshot sender.
     """
 
     def __init__(self, *, link: Link, slots: SnapshotSlots, wall_clock: Callable[[], float], is_member: bool) -> None:
@@ -38,10 +39,10 @@ class Peer:
         self._scope = trio.CancelScope()
 
     def send(self, message: Message, due: list[StreamWriter]) -> bool:
-        """Queue a message on an open stream, or else the pipeline; False when it was dropped, as the queue is full.
+        """Queue a message on an open stream, falling back to the pipeline. Return False if the queue is full.
 
-        A stream that is to be flushed at once is added to `due`. Messages that may wait leave with the next urgent one,
-        at the latest by `send_older`.
+        Streams that need an immediate flush are added to `due`. Non-urgent messages are sent with the next urgent
+        message or by `send_older`.
         """
         if message.type is SNAP:
             return self._send_snapshot(message)
@@ -65,11 +66,11 @@ class Peer:
 
     @property
     def waits_since(self) -> float:
-        """Since when the oldest delayed message waits; infinite when there is none."""
+        """The time when the oldest delayed message was queued, or infinity if there is none."""
         return min((writer.waits_since for writer in self._writers.values()), default=math.inf)
 
     def send_older(self, moment: float) -> None:
-        """Flush messages that have waited since `moment` or longer."""
+        """Flush streams with messages queued at or before `moment`."""
         for writer in self._writers.values():
             if writer.waits_since <= moment:
                 writer.send_now()
@@ -81,7 +82,7 @@ class Peer:
         return True
 
     async def serve_stream(self, kind: StreamKind, stream: GuardedStream) -> None:
-        """Write to a stream that the peer dialled, until it ends. A newer one of its kind takes its place."""
+        """Write to a stream that the peer opened, until it closes or a newer stream of the same kind replaces it."""
         writer = StreamWriter(link=self.link)
         if (older := self._writers.get(kind)) is not None:
             older.stop()
@@ -93,7 +94,7 @@ class Peer:
                 del self._writers[kind]
 
     async def run(self) -> None:
-        """Keep the connections until `stop` is called, or the task is cancelled."""
+        """Maintain the connections until stopped or cancelled."""
         with self._scope:
             async with aclosing(self.link), trio.open_nursery() as nursery:
                 for _ in range(WORKERS):
@@ -111,7 +112,6 @@ class Peer:
             writer.stop()
 
     def status(self) -> PeerStatus:
-        """Return the state of the connection."""
         link = self.link
         return PeerStatus(
             id=link.peer_id,

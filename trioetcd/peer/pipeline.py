@@ -1,4 +1,4 @@
-"""Sends messages while no stream is open: POST /raft, by four workers, each message tried once."""
+"""The fallback transport: sends messages with POST /raft while no stream is open."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PIPELINE_QUEUE_CAPACITY: Final = 64
 
 
 class Pipeline:
-    """A queue, and the workers that post what waits in it. Raft repeats what is lost, so nothing is tried twice."""
+    """A message queue and the workers that post from it. There are no retries, because Raft resends lost messages."""
 
     def __init__(self, *, link: Link) -> None:
         self.mailbox = Mailbox(capacity=PIPELINE_QUEUE_CAPACITY)
@@ -22,7 +22,7 @@ class Pipeline:
         self._failing = False
 
     async def run_worker(self) -> None:
-        """Post batches until cancelled. Several workers run at once, so batches may overtake each other."""
+        """Post batches until cancelled. Workers run concurrently, so batches may be reordered."""
         while True:
             batch = await self.mailbox.take(bytes_target=FRAME_BYTES_TARGET)
             if not batch:
@@ -39,5 +39,5 @@ class Pipeline:
     def _failed(self, failure: PeerFailure, count: int) -> None:
         if not self._failing:
             self._failing = True
-            self._link.log.warning("messages cannot be posted to a peer, they are dropped", reason=str(failure))
+            self._link.log.warning("dropping messages that cannot be posted to a peer", reason=str(failure))
         self._link.lost(count)

@@ -15,14 +15,14 @@ from trioetcd.peer.link import Link
 
 PROBE_SECONDS: Final = 4.0
 CLOCK_DIFFERENCE_WARN_SECONDS: Final = 1.0
-_ANSWER_BYTES_MAX: Final = 4096
+_RESPONSE_BYTES_MAX: Final = 4096
 
 
 class Prober:
-    """Keeps `rtt_seconds` and `clock_difference_seconds` of a link. `wall_clock` is in seconds since 1970.
+    """Updates a link's `rtt_seconds` and `clock_difference_seconds`. `wall_clock` returns Unix time.
 
-    The difference is the local clock less the peer's, half a round trip allowed for. More than a second is logged,
-    once when it begins and once when it ends: leases and certificates live by these clocks.
+    The difference is local time minus peer time, corrected by half a round trip. Drift above one second is logged when
+    it starts and when it clears, because it can affect expiry times.
     """
 
     def __init__(self, *, link: Link, wall_clock: Callable[[], float]) -> None:
@@ -31,7 +31,7 @@ class Prober:
         self._clock_differs = False
 
     async def run(self) -> None:
-        """Probe until cancelled. That a peer is not reached is logged by its streams."""
+        """Probe until cancelled. Failures are not logged here because the streams already report them."""
         while True:
             try:
                 async with self._link.connection() as connection:
@@ -45,28 +45,28 @@ class Prober:
 
     async def _probe(self, connection: ClientConnection) -> None:
         start = trio.current_time()
-        response = await connection.request("GET", "/raft/probing", response_bytes_max=_ANSWER_BYTES_MAX)
+        response = await connection.request("GET", "/raft/probing", response_bytes_max=_RESPONSE_BYTES_MAX)
         rtt = trio.current_time() - start
         now = self._wall_clock()
         try:
-            answer = json.loads(response.body)
-            peer_time = parse_time(answer["Now"])
+            body = json.loads(response.body)
+            peer_time = parse_time(body["Now"])
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            raise PeerFailure(f"its answer to a probe is not understood ({response.status})") from error
+            raise PeerFailure(f"invalid probe response (status {response.status})") from error
         link = self._link
         link.rtt_seconds = rtt
         link.counters.round_trips = link.counters.round_trips.with_one(rtt)
         link.clock_difference_seconds = now - peer_time - rtt / 2
-        self._judge(link.clock_difference_seconds)
+        self._check_drift(link.clock_difference_seconds)
 
-    def _judge(self, difference: float) -> None:
+    def _check_drift(self, difference: float) -> None:
         differs = abs(difference) > CLOCK_DIFFERENCE_WARN_SECONDS
         if differs == self._clock_differs:
             return
         self._clock_differs = differs
         if differs:
             self._link.log.warning(
-                "the clock difference against a peer is too high: keep the members' clocks in step",
+                "the clock difference against a peer is too high: synchronize the members' clocks",
                 clock_difference_seconds=round(difference, 3),
             )
         else:

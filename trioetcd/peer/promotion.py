@@ -1,14 +1,12 @@
-"""A promotion asked of the leader by another member: both ends of POST /members/promote/ID, ID in decimal digits.
+"""Client and server for forwarding a promotion to the leader with POST /members/promote/ID (decimal).
 
-| status | body                                      | when                                    |
-|--------|-------------------------------------------|-----------------------------------------|
-| 200    | the members right after it (see `members`)| it is a voter now                       |
-| 404    | why                                       | there is no such member                 |
-| 412    | why                                       | it is a voter already, or not ready     |
-| 500    | {"message":"Internal Server Error"}       | anything else, of which the asker tries |
-|        |                                           | again: this member does not lead        |
+    status  body                                 meaning
+    200     the new member list (see `members`)  the learner was promoted
+    404     reason                               no such member
+    412     reason                               the member is already a voter, or has not caught up
+    500     {"message":"Internal Server Error"}  the recipient is not the leader; the caller retries
 
-These are etcd's words. A refusal that they do not tell apart comes as 400 with its code, and its message as text.
+These responses match etcd's. Any other error is returned as 400, with its gRPC code in X-Error-Code.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ _ID_END: Final = 2**64
 _INTERNAL: Final = b'{"message":"Internal Server Error"}'
 _CODE: Final = b"x-error-code"
 
-# How the refusals that have a status of their own are worded on this path.
+# Errors that have a dedicated HTTP status and message on this path.
 _REFUSALS: Final = (
     (ErrorKind.MEMBER_NOT_FOUND, 404, "membership: ID not found"),
     (ErrorKind.MEMBER_NOT_LEARNER, 412, "membership: can only promote a learner member"),
@@ -41,7 +39,7 @@ _REFUSALS: Final = (
 
 
 class PromotionAnswer(NamedTuple):
-    """Status and body of an answer: JSON with 200 and 500, else text without its newline. `code` is a gRPC code."""
+    """An HTTP response. The body is JSON for 200 and 500, and plain text otherwise. `code` is a gRPC status code."""
 
     status: int
     body: bytes
@@ -49,17 +47,15 @@ class PromotionAnswer(NamedTuple):
 
     @property
     def headers(self) -> tuple[tuple[bytes, bytes], ...]:
-        """The header fields that carry the code of a refusal."""
         return () if self.code is None else ((b"X-Error-Code", b"%d" % self.code),)
 
     @property
     def is_json(self) -> bool:
-        """True if the body is JSON."""
         return self.status in (HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 async def answer_promotion(handler: RaftHandler, text: str) -> PromotionAnswer:
-    """The answer to POST /members/promote/`text`."""
+    """Handle POST /members/promote/ID, where `text` is the unparsed ID."""
     if not (text.isascii() and text.isdigit() and len(text) <= 20 and int(text) < _ID_END):
         return PromotionAnswer(404, f"member {text[:40]} not found in cluster".encode())
     try:
@@ -74,13 +70,13 @@ async def answer_promotion(handler: RaftHandler, text: str) -> PromotionAnswer:
 
 
 class PromotionForwarder:
-    """Asks the leader for this member's clients. See `node.protocols.PromotionForwarder`."""
+    """Forwards promotions to the leader. Implements `node.protocols.PromotionForwarder`."""
 
     def __init__(self, *, transport: Transport) -> None:
         self._transport = transport
 
     async def promote(self, leader_id: int, member_id: int) -> tuple[Member, ...]:
-        """Let the leader make a learner a voter; the members as they are then. Raises `ApiError`, `ForwardFailed`."""
+        """Promote a learner and return the new member list. May raise `ApiError` or `ForwardFailed`."""
         return _members_of(await forward(self._transport, leader_id, f"{PROMOTE_PATH}/{member_id}"))
 
 
@@ -90,7 +86,7 @@ def _members_of(response: Response) -> tuple[Member, ...]:
         try:
             return decode_members(response.body)
         except BadMembers as error:
-            raise ForwardFailed(f"the leader's answer cannot be read: {error}") from error
+            raise ForwardFailed(f"cannot decode the leader's response: {error}") from error
     for kind, status, reason in _REFUSALS:
         if (response.status, text) == (status, reason):
             raise ApiError.of(kind)

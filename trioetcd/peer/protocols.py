@@ -1,4 +1,4 @@
-"""Interfaces that the peer side depends on: the member that messages are for, and its snapshots."""
+"""Interfaces through which the peer transport calls the local member."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from trioetcd.storage.members import Member
 
 
 class SnapshotSource(Protocol):
-    """A state on its way out: `message` names what it stands for, `chunks` are its bytes."""
+    """An outgoing snapshot."""
 
     @property
     def message(self) -> Message:
-        """The SNAP message, with the position of the state that is really sent."""
+        """The SNAP message, with the index and term of the state actually being sent."""
         ...
 
     def chunks(self) -> Iterator[bytes]:
-        """The state, in slices that are short work each."""
+        """Yield the snapshot data in chunks small enough not to block the event loop."""
         ...
 
     def close(self) -> None:
@@ -27,7 +27,7 @@ class SnapshotSource(Protocol):
 
 
 class SnapshotSink(Protocol):
-    """Stores a state as it arrives. `feed` and `finish` may raise `SNAPSHOT_ERRORS`."""
+    """Stores an incoming snapshot. `feed` and `finish` may raise `SNAPSHOT_ERRORS`."""
 
     async def feed(self, data: bytes) -> None: ...
 
@@ -39,76 +39,71 @@ class SnapshotSink(Protocol):
 
 
 class RaftHandler(Protocol):
-    """The member that messages are for, and that answers what other members ask.
-
-    The methods that step the core are synchronous.
-    """
+    """The local member's handler for peer messages and requests. Methods that step the core are synchronous."""
 
     def process(self, messages: Sequence[Message]) -> None:
-        """Step the core with messages that passed the checks, in their order."""
+        """Step the core with validated messages, in order."""
 
     def report_unreachable(self, member_id: int) -> None:
-        """Messages to this peer were lost: replication to it should probe."""
+        """Report lost messages, so that replication to the peer falls back to probing."""
 
     def report_reachable(self) -> None:
-        """A peer has opened a stream: it is back, and may have missed something."""
+        """Report that a peer has reconnected and may have missed messages."""
 
     def report_gone(self, member_id: int) -> None:
-        """This peer's process is gone: its addresses refuse connections, and no stream from it is open."""
+        """Report that a peer is down: its addresses refuse connections and it has no open streams."""
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """The snapshot to this peer arrived and was taken, or did not."""
+        """Report whether the peer accepted a snapshot."""
 
     def is_removed(self, member_id: int) -> bool:
-        """True if this id belonged to a member that was removed; it never comes back."""
+        """Return whether this member ID has been permanently removed."""
         ...
 
     def knows(self, member_id: int) -> bool:
-        """True if this id belongs to a member of the cluster as this member knows it."""
+        """Return whether this ID is in the local member list."""
         ...
 
     def removed_by(self, member_id: int) -> None:
-        """A peer says that this member itself was removed from the cluster."""
+        """Handle a peer's report that the local member has been removed."""
 
     def open_snapshot(self, message: Message) -> SnapshotSource:
-        """The state to send for a SNAP message."""
+        """Open the data to send for a SNAP message."""
         ...
 
     def receive_snapshot(self, message: Message) -> SnapshotSink:
-        """A place for the state that follows a SNAP message. May raise what `SNAPSHOT_ERRORS` names."""
+        """Return a sink for the data that follows a SNAP message. May raise `SNAPSHOT_ERRORS`."""
         ...
 
-    def list_members(self) -> Sequence[Member]:
-        """The membership as this member knows it."""
-        ...
+    def list_members(self) -> Sequence[Member]: ...
 
     async def promote_member(self, member_id: int) -> tuple[Member, ...]:
-        """Make a learner a voter as the leader; the members as they are then. Raises `NotPrimary`, `ApiError`."""
+        """Promote a learner and return the new member list. May raise `NotPrimary` or `ApiError`."""
         ...
 
     async def hash_kv(self, revision: int) -> m.HashKVResponse:
-        """The hash of the store as of a revision (0: the latest); raises `ApiError`."""
+        """Return the store's hash at `revision` (0 for the latest). May raise `ApiError`."""
         ...
 
     async def is_downgrade_enabled(self) -> bool:
-        """True if the cluster is going back to an earlier version, read linearizably; raises `ApiError`."""
+        """Return whether a downgrade is in progress, using a linearizable read. May raise `ApiError`."""
         ...
 
     async def lease_keep_alive(self, lease_id: int) -> int:
-        """Keep a lease alive as the leader; its TTL in seconds, 0 when there is none.
+        """Renew a lease and return its TTL in seconds, or 0 if it does not exist.
 
-        Raises `NotPrimary` on a member that does not lead for sure, and `ApiError`.
+        Raises `NotPrimary` if leadership cannot be confirmed. May also raise `ApiError`.
         """
         ...
 
     async def lease_keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
-        """Keep many alive as the leader; -1 for those that have to be asked for alone. Raises `NotPrimary`."""
+        """Renew leases and return their TTLs, with -1 for any to retry individually. May raise `NotPrimary`."""
         ...
 
     async def lease_time_to_live(self, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:
-        """The remaining time of a lease, as the leader; TTL -1 when there is none. Raises `NotPrimary`."""
+        """Return a lease's remaining time, with TTL -1 if it does not exist. May raise `NotPrimary`."""
         ...
 
     def cluster_version(self) -> str | None:
-        """The version that the cluster agreed on; None before it has."""
+        """Return the cluster version, or None if it has not been decided."""
         ...

@@ -16,14 +16,14 @@ from trioetcd.peer.requests import get
 from trioetcd.storage.members import Member
 
 BOOTSTRAP_SECONDS: Final = 1.0
-"""etcd's time for each remote at the start of a new cluster."""
+"""Timeout per peer when bootstrapping a cluster, as in etcd."""
 
 JOIN_SECONDS: Final = 10.0
-"""etcd's time for each remote when a member joins."""
+"""Timeout per peer when joining a cluster, as in etcd."""
 
 
 class RemoteCluster(NamedTuple):
-    """A cluster as one of its members tells. `version` is that member's own; etcd's members do not tell it here."""
+    """A cluster as reported by one member. `version` is that member's version, or None if it runs etcd."""
 
     cluster_id: int
     members: tuple[Member, ...]
@@ -31,9 +31,9 @@ class RemoteCluster(NamedTuple):
 
 
 async def fetch_cluster(dialer: Dialer, urls: Sequence[str], *, each_seconds: float) -> RemoteCluster | None:
-    """The cluster, as the first of the peer `urls` tells that knows its members; None if none does.
+    """Return the cluster as reported by the first peer with a non-empty member list, or None.
 
-    One that has joined and has nothing of the log yet knows none. It may get nothing until the asker has started.
+    A newly joined peer has an empty list until it receives the log, which may require this member to start first.
     """
     for url in urls:
         with trio.move_on_after(each_seconds):
@@ -47,7 +47,7 @@ async def fetch_cluster(dialer: Dialer, urls: Sequence[str], *, each_seconds: fl
 
 
 async def _fetch(dialer: Dialer, url: str) -> RemoteCluster | None:
-    """Ask one server; None when it lists no members."""
+    """Query one peer. Return None if it lists no members."""
     response = await get(dialer, url, "/members")
     if response.status != HTTPStatus.OK:
         return None

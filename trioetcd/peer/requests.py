@@ -11,12 +11,12 @@ from trioetcd.peer.errors import PeerFailure
 from trioetcd.peer.headers import host_header
 from trioetcd.peer.transport import Transport
 
-_SILENCE_SECONDS: Final = 10.0  # callers bound their own waiting; this is for a connection that died silently
+_SILENCE_SECONDS: Final = 10.0  # detects dead connections; callers apply their own deadlines
 _CLOSE: Final = (b"Connection", b"close")
 
 
 async def get(dialer: Dialer, url: str, path: str, headers: HeaderList = (), body: bytes = b"") -> Response:
-    """GET a path from the member that listens for peers at `url`; needs no transport. Raises `NETWORK_ERRORS`."""
+    """GET `path` from the peer at `url` without using the transport. May raise `NETWORK_ERRORS`."""
     connection = ClientConnection(await dialer.dial(url), host=host_header(url))
     try:
         return await connection.request("GET", path, [*headers, _CLOSE], body)
@@ -33,10 +33,10 @@ async def forward(
     *,
     silence_seconds: float = _SILENCE_SECONDS,
 ) -> Response:
-    """POST to the leader what a client has asked of this member. Raises `ForwardFailed`."""
+    """POST a client's request to the leader, or raise `ForwardFailed`."""
     peer = transport.peer(leader_id)
     if peer is None:
-        raise ForwardFailed(f"member {leader_id:x} is no peer of this one")
+        raise ForwardFailed(f"member {leader_id:x} is not a known peer")
     try:
         return await peer.link.call(path, headers, body, receive_seconds=silence_seconds)
     except PeerFailure as failure:

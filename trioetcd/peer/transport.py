@@ -1,4 +1,4 @@
-"""All peers: sends messages to them, and keeps the connections in line with the membership."""
+"""The peer transport: routes Raft messages and keeps connections in sync with the membership."""
 
 from __future__ import annotations
 
@@ -23,21 +23,24 @@ from trioetcd.peer.stream import StreamWriter
 from trioetcd.raft.types import Message
 
 LOG_INTERVAL_SECONDS: Final = 10.0
-"""A repeated fault of a peer is logged once in this time."""
+"""Minimum interval between log messages about the same peer error."""
 
 DELAY_SECONDS: Final = 0.01
-"""Messages that may wait leave after this, if no urgent one took them along. A read waits that long when the follower
-that confirmed the last one falls silent. With 2 ms every fourth read of a lone client wakes the other follower too."""
+"""Maximum delay for non-urgent messages.
+
+A read waits this long if the follower that confirmed the previous read stops responding. A shorter delay would often
+wake the other follower unnecessarily.
+"""
 
 REMOTES_MAX: Final = 64
-"""Limit for senders that are answered although the log here has not named them yet."""
+"""Maximum number of peers that are not yet in the local member list."""
 
 
 class Transport:
-    """Sends messages to the other members. See `node.protocols.Transport`.
+    """Sends messages to the other members. Implements `node.protocols.Transport`.
 
-    `wall_clock` gives seconds since 1970, for the difference of clocks. Nothing is dialled before `run`; peers may
-    be reconciled before and while it runs.
+    `wall_clock` returns Unix time and is used to measure clock drift. No connections are opened before `run`, but
+    `reconcile` may be called at any time.
     """
 
     def __init__(
@@ -62,9 +65,10 @@ class Transport:
         self._has_delayed = Signal()
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue messages for their peers, and flush the urgent ones as far as the sockets take them. Never blocks.
+        """Queue messages and flush the urgent ones without blocking.
 
-        Messages without a peer, and those for a full queue, are dropped; the latter are reported once a call and peer.
+        Messages are dropped if the peer is unknown or its queue is full. A peer with a full queue is reported as
+        unreachable once per call.
         """
         full: set[int] = set()
         due: list[StreamWriter] = []
@@ -98,7 +102,7 @@ class Transport:
             self._add(member_id, info.urls, is_member=True)
 
     def note_sender(self, headers: PeerHeaders) -> None:
-        """A request of another member passed its checks: remember its version, and where to answer it."""
+        """Record the version and peer URLs from a validated request."""
         peer = self._peers.get(headers.from_)
         if peer is not None:
             peer.link.version = headers.version_text
@@ -108,7 +112,7 @@ class Transport:
             self._add_remote(headers.from_, headers.peer_urls)
 
     def peer(self, member_id: int) -> Peer | None:
-        """The peer of this id, if it is a member."""
+        """Return the peer with this ID, or None if it is not a member."""
         peer = self._peers.get(member_id)
         return peer if peer is not None and peer.is_member else None
 
@@ -117,11 +121,11 @@ class Transport:
         return TransportStatus(tuple(peer.status() for peer in self._peers.values() if peer.is_member))
 
     def counters(self) -> tuple[PeerCounters, ...]:
-        """The traffic with each member, as of now."""
+        """Return a copy of each peer's traffic counters."""
         return tuple(peer.link.counters.copy() for peer in self._peers.values())
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve the connections until cancelled; then all of them are closed at once."""
+        """Run the connections until cancelled, then close them all immediately."""
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -133,10 +137,7 @@ class Transport:
             self._nursery = None
 
     async def _flush_delayed(self) -> None:
-        """Flush messages that may wait and that no urgent one took along in time.
-
-        So a follower that others outrun is asked to confirm many reads together.
-        """
+        """Flush non-urgent messages after `DELAY_SECONDS`, so a slower follower confirms many reads in one batch."""
         while True:
             await self._has_delayed.wait()
             while (since := min((peer.waits_since for peer in self._peers.values()), default=math.inf)) < math.inf:
@@ -148,7 +149,9 @@ class Transport:
     def _add_remote(self, member_id: int, urls: Sequence[str]) -> None:
         remotes = sum(not peer.is_member for peer in self._peers.values())
         if remotes < REMOTES_MAX:
-            self._log.info("answering a member that the log has not named yet", peer_id=f"{member_id:x}", urls=urls)
+            self._log.info(
+                "received a request from a member that is not yet known", peer_id=f"{member_id:x}", urls=urls
+            )
             self._add(member_id, urls, is_member=False)
 
     def _add(self, member_id: int, urls: Sequence[str], *, is_member: bool) -> None:

@@ -27,15 +27,14 @@ from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream
 
 HANDSHAKE_SECONDS: Final = 7.0
-"""The time for a handshake: above the silence that a stream bears, which gives the better reason. It is for peers that
-send byte by byte."""
+"""Overall handshake timeout, for peers that trickle data. It exceeds the read timeout, which gives a clearer error."""
 _RECEIVE_BYTES: Final = 64 * 1024
 _REASON_BYTES_MAX: Final = 200
 
 _LOST = (trio.BrokenResourceError, trio.ClosedResourceError)
 _HEAD_END: Final = b"\r\n\r\n"
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
-"""The limit for a handshake, with the body of a refusal; h11 allows a quarter of it for a head."""
+"""Maximum handshake size, including an error body. h11 limits the headers to a quarter of this."""
 _OPENING: Final = re.compile(rb"GET |HTTP/1\.\d 101\b")
 _OPEN: Final = ConnectionState.OPEN
 
@@ -43,11 +42,11 @@ _T = TypeVar("_T")
 
 
 class FrameStream:
-    """An open WebSocket that carries frames. Both methods raise `PeerFailure` once the connection is lost.
+    """An open WebSocket that carries frames. Methods raise `PeerFailure` once the connection is lost.
 
     Args:
-        response_headers: the fields of the server's handshake, by name in lower case; empty on the server's side.
-        received: what came behind the handshake.
+        response_headers: The server's handshake headers, keyed by lowercase name. Empty on the server side.
+        received: Data that was already read past the end of the handshake.
     """
 
     def __init__(
@@ -61,11 +60,10 @@ class FrameStream:
         self._early = self._take_frames()
 
     async def send(self, frame: bytes) -> None:
-        """Send one frame, as the server of this connection."""
         await self.send_rest(self.send_nowait(frame))
 
     def send_nowait(self, frame: bytes) -> bytes | memoryview:
-        """Send as much of a frame as the socket takes; what is left is for `send_rest`, before any other frame."""
+        """Send without blocking and return the unsent bytes, which must go to `send_rest` before the next frame."""
         if self._connection.state is not _OPEN:
             raise PeerFailure("the other side closed the WebSocket")
         data = self._connection.send(BytesMessage(frame))
@@ -76,7 +74,7 @@ class FrameStream:
         return b"" if sent == len(data) else memoryview(data)[sent:]
 
     async def send_rest(self, rest: bytes | memoryview) -> None:
-        """Send what `send_nowait` left."""
+        """Finish sending a frame that `send_nowait` started."""
         try:
             await self._stream.send_all(rest)
         except _LOST as error:
@@ -117,13 +115,13 @@ class FrameStream:
         return frames
 
     async def watch_silence(self, seconds: float) -> None:
-        """Take over the deadline for what is received, for all of it at once; raises once it has passed."""
+        """Raise `PeerFailure` after `seconds` without data. This replaces the stream's per-read timeout."""
         stream = self._stream
         stream.receive_seconds = math.inf
-        # A deadline, not a difference: a rest that is too small to move a float of the clock would never have passed.
-        while (deadline := stream.received_at + seconds) > trio.current_time():  # noqa: ASYNC110 # an event a frame costs more
+        # Use an absolute deadline: a tiny remaining duration could be lost to float rounding and loop forever.
+        while (deadline := stream.received_at + seconds) > trio.current_time():  # noqa: ASYNC110 # cheaper than an event per frame
             await trio.sleep_until(deadline)
-        raise PeerFailure(f"nothing came for {seconds:g} s")
+        raise PeerFailure(f"no data received for {seconds:g} s")
 
 
 Use = Callable[[FrameStream], Awaitable[None]]
@@ -131,10 +129,10 @@ Open = Callable[[trio.Nursery, trio.abc.HalfCloseableStream], Awaitable[WebSocke
 
 
 async def run_client_stream(stream: GuardedStream, *, host: str, target: str, headers: HeaderList, use: Use) -> None:
-    """Ask for an upgrade, and `use` the frames until that returns or the connection is lost.
+    """Request a WebSocket upgrade and run `use` until it returns or the connection is lost.
 
-    Raises `PeerRefused` when the server answers with a status, `PeerFailure` for whatever else the other side did.
-    The stream is closed on every way out.
+    Raises `PeerRefused` if the server rejects the upgrade, and `PeerFailure` for any other peer error. Always closes
+    the stream.
     """
 
     async def open_client(nursery: trio.Nursery, lent: trio.abc.HalfCloseableStream) -> WebSocketConnection:
@@ -152,7 +150,7 @@ async def run_client_stream(stream: GuardedStream, *, host: str, target: str, he
 
 
 async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: Use) -> None:
-    """Accept the upgrade whose request `stream` replays, and `use` it as `run_client_stream` does."""
+    """Accept the upgrade request that `stream` replays, then behave like `run_client_stream`."""
 
     async def open_server(nursery: trio.Nursery, lent: trio.abc.HalfCloseableStream) -> WebSocketConnection:
         request = await _wrap_server_stream(nursery, lent, receive_buffer_size=_RECEIVE_BYTES)
@@ -165,7 +163,7 @@ async def run_server_stream(stream: GuardedStream, *, headers: HeaderList, use: 
 async def _run(stream: GuardedStream, open_connection: Open, side: ConnectionType, use: Use) -> None:
     failure: PeerFailure | None = None
     try:
-        frames = await _shake_hands(stream, open_connection, side)
+        frames = await _handshake(stream, open_connection, side)
         await use(frames)
     except* PeerFailure as group:
         failure = _first(group, PeerFailure)
@@ -175,9 +173,9 @@ async def _run(stream: GuardedStream, open_connection: Open, side: ConnectionTyp
         raise failure
 
 
-async def _shake_hands(stream: GuardedStream, open_connection: Open, side: ConnectionType) -> FrameStream:
-    """Let the library do the handshake, and take the connection back from it."""
-    lent = _Lent(stream)
+async def _handshake(stream: GuardedStream, open_connection: Open, side: ConnectionType) -> FrameStream:
+    """Perform the handshake with trio-websocket, then take over the connection."""
+    lent = _HandshakeStream(stream)
     failure: PeerFailure | None = None
     fields: Headers = {}
     try:
@@ -189,27 +187,25 @@ async def _shake_hands(stream: GuardedStream, open_connection: Open, side: Conne
         failure = _refusal(_first(group, ConnectionRejected))
     except* PeerFailure as group:
         failure = _first(group, PeerFailure)
-    except* Exception as group:  # noqa: BLE001 # the library alone runs here, and only on the peer's bytes; it lets through what h11 and wsproto raise
+    except* Exception as group:  # noqa: BLE001 # trio-websocket leaks h11 and wsproto exceptions on bad peer input
         failure = _failure(_first(group, Exception), stream)
     if failure is None and not lent.is_over:
-        failure = PeerFailure(
-            "the WebSocket handshake did not succeed: its head does not end as HTTP has it (CR LF CR LF)"
-        )
+        failure = PeerFailure("the WebSocket handshake did not succeed: the headers do not end with CR LF CR LF")
     if failure is not None:
         raise failure
     return FrameStream(stream, response_headers=fields, received=lent.beyond, side=side)
 
 
-class _Lent(trio.abc.HalfCloseableStream):
-    """A stream that the library has for the length of a handshake: what follows that is kept in `beyond`.
+class _HandshakeStream(trio.abc.HalfCloseableStream):
+    """Exposes only the handshake to trio-websocket, and keeps any later bytes in `beyond`.
 
-    `is_over` says that its end was seen here, as it has to be before frames are read. The library bears with more than
-    that (bare line feeds), and would then have taken the first frames for itself.
+    `is_over` is set at the CRLF CRLF that terminates the headers and must be true before frames are read. The library
+    also accepts bare line feeds, in which case it could have consumed the first frames.
     """
 
     def __init__(self, stream: GuardedStream) -> None:
         self._stream = stream
-        self._head = b""  # as far as it has come; then also the body of a refusal
+        self._head = b""  # the handshake so far, including any error body
         self.is_over = False
         self.beyond = b""
 
@@ -223,40 +219,36 @@ class _Lent(trio.abc.HalfCloseableStream):
         end = self._head.find(_HEAD_END) + len(_HEAD_END)
         if end < len(_HEAD_END) or not _OPENING.match(self._head):
             self._check_size()
-            return data  # a refusal is the library's to read, up to the end of its body
+            return data  # the library reads a rejection in full, including its body
         self.is_over = True
         self.beyond = self._head[end:]
         return self._head[before:end]
 
     def _check_size(self) -> None:
         if len(self._head) > _HANDSHAKE_BYTES_MAX:
-            raise PeerFailure(f"more than {_HANDSHAKE_BYTES_MAX} bytes of a WebSocket handshake came, and not its end")
+            raise PeerFailure(f"the WebSocket handshake exceeds {_HANDSHAKE_BYTES_MAX} bytes")
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """The library's part of the handshake."""
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """As of any stream."""
         await self._stream.wait_send_all_might_not_block()
 
     async def send_eof(self) -> None:
-        """The library's, when a handshake fails."""
         await self._stream.send_eof()
 
     async def aclose(self) -> None:
-        """The library's, when a handshake fails."""
         await self._stream.aclose()
 
 
 async def _within_handshake(stream: GuardedStream, handshake: Awaitable[_T]) -> _T:
-    """Wait for a handshake, no longer than the deadline and the connection last."""
+    """Wait for a handshake, raising `PeerFailure` on timeout or disconnect."""
     with trio.move_on_after(HANDSHAKE_SECONDS) as scope:
         stream.on_end = scope.cancel
         opened = await handshake
         stream.on_end = None
         return opened
-    reason = stream.failure or "the connection ended or was silent"
+    reason = stream.failure or "the connection was closed or timed out"
     raise PeerFailure(f"the WebSocket handshake did not succeed: {reason}")
 
 

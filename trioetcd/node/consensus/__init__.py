@@ -1,1 +1,1 @@
-"""The way of a request through the log: the loop around the consensus core, proposals, apply, linearizable reads."""
+"""The runtime around the Raft core: the Raft loop, proposals, apply and linearizable reads."""

@@ -1,7 +1,7 @@
-"""Applies committed entries to the state machine, in order, and wakes the tasks that wait for them.
+"""Applies committed entries to the state machine in order, and wakes the tasks waiting for them.
 
-The applier takes what is committed at the moment it wakes, up to a bound, and applies it as one batch: one engine
-write, one pass over the waiters. Configuration changes and snapshots are applied by themselves, between batches.
+Entries are applied in bounded batches, each with one engine write and one pass over the waiters. Configuration changes
+and snapshots are applied individually, between batches.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from trioetcd.storage.machine import Committed, StateMachine
 
 SLICE_ENTRIES_MAX: Final = 256
 SLICE_BYTES_MAX: Final = 256 << 10
-"""Limits of what is applied before other tasks get a turn: an entry may hold a thousand requests, and a log is replayed
-as fast as it can be read. This is some thousands of small requests, tens of milliseconds."""
+"""Batch limits that keep apply from blocking the event loop for more than tens of milliseconds, even during replay."""
 
 SLOW_SECONDS: Final = 0.1
-"""The time from which an apply counts as slow (etcd's `--experimental-warning-apply-duration`)."""
+"""Threshold for a slow apply (etcd's `--experimental-warning-apply-duration`)."""
 
-_OF_NOBODY: Final = ConfChange(ConfChangeType.UPDATE_NODE, NO_NODE)
+_NO_OP_CHANGE: Final = ConfChange(ConfChangeType.UPDATE_NODE, NO_NODE)
 
 
 class ApplierStatus(NamedTuple):
-    """Progress of apply; `queued` counts entries committed but not applied, `waiting` the tasks that wait for one.
+    """Apply progress.
 
-    `slow` counts the requests that took too long, with the others of their batch.
+    `queued` counts committed but unapplied entries, `waiting` counts waiters for an index, and `slow` counts requests
+    that were applied in a slow batch.
     """
 
     applied_index: int
@@ -87,7 +87,7 @@ class Applier:
         self._queued = Signal()
         self.is_waiting_for_engine = False
         self._applied_waiters: list[tuple[int, Callable[[], None]]] = []
-        self.applied_index = machine.applied.index  # <= what the driver submitted; moved only here
+        self.applied_index = machine.applied.index  # read-only outside this class
         self.applied_term = machine.applied.term
 
     def submit(self, entries: Sequence[Entry]) -> None:
@@ -96,12 +96,12 @@ class Applier:
         self._queued.set()
 
     def install(self, metadata: SnapshotMetadata) -> None:
-        """Take a received snapshot, to be installed when everything before it is applied."""
+        """Queue a received snapshot for installation after all earlier entries."""
         self._queue.append(metadata)
         self._queued.set()
 
     async def wait_applied(self, index: int) -> None:
-        """Return once `index` is applied; at once if it already is (still a checkpoint)."""
+        """Wait until `index` has been applied. Always a checkpoint."""
         if self.applied_index >= index:
             await trio.lowlevel.checkpoint()
             return
@@ -111,16 +111,16 @@ class Applier:
         try:
             await is_applied.wait()
         except trio.Cancelled:
-            if waiter in self._applied_waiters:  # not when it was applied just now
+            if waiter in self._applied_waiters:  # it may have fired just before the cancellation
                 self._applied_waiters.remove(waiter)
             raise
 
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
-        """Have `call` called once `index`, which is not applied yet, has been applied."""
+        """Schedule `call` for when `index` is applied. The index must not have been applied yet."""
         self._applied_waiters.append((index, call))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Apply one batch per scheduler turn until cancelled. An engine error stops the member."""
+        """Apply one batch per event loop iteration until cancelled. An engine error stops the member."""
         task_status.started()
         while True:
             await self._queued.wait()
@@ -173,7 +173,7 @@ class Applier:
         self._note([entry], started)
 
     def _note(self, run: Sequence[Committed], started: float) -> None:
-        """Tell of entries that were applied, and of the time that took if it was long."""
+        """Account for applied entries in the quota, and report the batch if it was slow."""
         if (seconds := self._clock() - started) > self._slow_seconds:
             self._slow += sum(len(one.proposal.requests) for one in run if one.proposal is not None)
             self._note_slow(seconds, run)
@@ -184,8 +184,8 @@ class Applier:
         self._queue.popleft()
         change = decode_conf_change_entry(entry)
         refusal = self._machine.members.check(change)
-        # The core has to hear of a refused change too, here without a member, before it accepts the next one.
-        conf_state = self._raw_node.apply_conf_change(change if refusal is None else _OF_NOBODY)
+        # The core must see even a rejected change, as a no-op, before it accepts the next one.
+        conf_state = self._raw_node.apply_conf_change(change if refusal is None else _NO_OP_CHANGE)
         outcome = self._machine.apply_conf_change(
             index=entry.index, term=entry.term, change=change, conf_state=conf_state, refusal=refusal
         )
@@ -202,7 +202,7 @@ class Applier:
         self._reconfiguration.installed()
 
     def _publish(self) -> None:
-        """Publish the applied index, and wake or begin what waited for it: readers, a compaction, a snapshot."""
+        """Publish the applied index, notify waiters, and trigger compaction or a snapshot if due."""
         self.applied_index, self.applied_term, _ = self._machine.applied
         if self._applied_waiters:
             applied = [one for one in self._applied_waiters if one[0] <= self.applied_index]
@@ -214,7 +214,6 @@ class Applier:
         self._snapshotter.begin_if_due()
 
     def status(self) -> ApplierStatus:
-        """Return the progress of apply."""
         position = self._machine.applied
         queued = len(self._queue)
         return ApplierStatus(position.index, position.term, queued, len(self._applied_waiters), self._slow)

@@ -1,8 +1,8 @@
-"""Tells followers of commits that no entries took along in time.
+"""Delayed commit notifications to followers.
 
-While writes follow each other, followers learn of a commit with the next entries: that halves the messages, each of
-which wakes a process. It delays a follower's watches and serializable reads by some milliseconds. Followers that
-forward proposals, whose clients wait for them, are told at once by the core.
+Under a steady write load, the commit index is piggybacked on the next append, which halves the number of messages. The
+cost is a few milliseconds of delay for watches and serializable reads on followers. The core still notifies followers
+that forward proposals immediately, because their clients are waiting.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from trioetcd.node.parking import Signal
 from trioetcd.raft import RawNode
 
 COMMIT_NOTICE_DELAY_SECONDS: Final = 0.002
-"""About the time between two writes of a client."""
+"""Roughly the interval between a client's consecutive writes."""
 
 
 class CommitNotices:
@@ -28,12 +28,12 @@ class CommitNotices:
         self._index = 0
 
     def note(self, index: int) -> None:
-        """As a leader, this member has committed up to `index`."""
+        """Record that this member, as leader, has committed up to `index`."""
         self._index = index
         self._committed.set()
 
     async def run(self, flush: Callable[[], None]) -> None:
-        """Look after each commit whether followers have heard of it, until cancelled."""
+        """Shortly after each commit, notify followers that have not been sent it. Runs until cancelled."""
         while True:
             await self._committed.wait()
             index = self._index

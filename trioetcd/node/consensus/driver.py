@@ -110,16 +110,16 @@ class RaftDriver:
                 self._advance(batch.messages.values())
 
     def flush(self) -> None:
-        """Carry out what the core has produced since the last call. Never blocks."""
+        """Process all pending output of the core. Never blocks."""
         self._handle_all()
         if self._wal_writer.pending is not None:
             self._work.set()
 
     def _handle_all(self) -> None:
         try:
-            while self._raw_node.has_ready():  # no input arrives in synchronous code, so this ends
+            while self._raw_node.has_ready():  # terminates, because no input can arrive during synchronous code
                 self._handle(self._raw_node.ready())
-        except Exception as error:  # the caller may be a connection's task, where other types only close the connection
+        except Exception as error:  # re-raise as fatal, or a connection's task would only close its connection
             raise RaftInvariantError(f"a Raft round was left unfinished: {error!r}") from error
 
     def _handle(self, ready: Ready) -> None:

@@ -1,15 +1,12 @@
-"""Failover without the election timeout, when the leader's process is known to be gone.
+"""Fast failover when the leader's process is known to have exited.
 
-An election timeout only suggests that the leader is gone. It is certain enough when the leader's machine refuses
-connections at its address and none of its streams is left. The follower then forgets the leader, so that it grants the
-pre-votes of others (etcd-raft's ForgetLeader is made for such failure detectors), and campaigns itself, after a random
-delay so that two followers seldom do it together.
+If the leader's address refuses connections and all its streams are closed, a follower does not wait for the election
+timeout. It forgets the leader so that it can grant pre-votes (etcd-raft's ForgetLeader), and campaigns after a random
+delay to avoid a split vote.
 
-A mistake does no harm: the campaign starts with a pre-vote, which members that hear from the leader refuse, and the
-next heartbeat makes this member follow again. If a leader is heard from after it was found gone, in the same term, its
-address is just not reachable from here (it posts its messages instead): for the rest of that term the election timeout
-applies. Raft's safety does not depend on time. Without pre-votes, where such a campaign would end a term, the election
-timeout always applies.
+A false positive is harmless: members still in contact with the leader reject the pre-vote, and the next heartbeat
+restores this member as a follower. In that case the leader is only unreachable from here, so fast failover is disabled
+for the rest of the term. It is also disabled without pre-vote, where a mistaken campaign would depose the leader.
 """
 
 from __future__ import annotations
@@ -27,25 +24,26 @@ from trioetcd.node.parking import Signal
 from trioetcd.raft.types import NO_NODE
 
 CHANCE_HEARTBEATS: Final = (3, 6)
-"""Heartbeat intervals between two campaigns, at least and at most. A campaign takes two round trips and two syncs, and
-a heartbeat interval should be at least a round trip; starting again earlier would cancel the first. Random, so that
-two followers that campaigned together do so only once."""
+"""Range of the random delay between campaigns, in heartbeat intervals.
+
+A campaign takes two round trips and two fsyncs, and retrying sooner would abort it.
+"""
 
 
 class Campaigner(Protocol):
-    """The core, as far as this needs it."""
+    """The Raft operations needed for fast failover."""
 
     def forget_leader(self) -> None:
-        """Follow nobody, until somebody is heard who leads."""
+        """Forget the current leader until a leader next makes contact."""
 
     def campaign(self) -> None:
-        """Campaign now, if this member may."""
+        """Start an election if this member is eligible."""
 
 
 class GoneLeader:
-    """Campaigns when the peer that is gone was the leader.
+    """Campaigns when the leader is reported down.
 
-    Attempts follow each other as the peer is found gone again, for one election timeout; then the core's own follow.
+    Each further report triggers a retry for up to one election timeout. After that, normal elections take over.
     """
 
     def __init__(
@@ -68,18 +66,18 @@ class GoneLeader:
         self._heartbeat_seconds = heartbeat_seconds
         self._election_seconds = election_seconds
         self._log = log
-        self._gone = (NO_NODE, 0)  # a leader, and its term
+        self._gone = (NO_NODE, 0)  # (ID, term) of the last leader reported down
         self._until = -math.inf
         self._due = Signal()
 
     def note(self, member_id: int) -> None:
-        """Take the news that a peer is gone: its address refuses connections, and no stream from it is open."""
+        """Handle a report that a peer refuses connections and has no open streams."""
         lead = self._leadership.lead
         if self._pre_vote and lead == member_id:
             leader_of_term = (lead, self._leadership.term)
             if self._gone == leader_of_term:
-                return  # the leader was heard from since
-            self._log.info("the leader is gone, its address refuses connections", leader=f"{member_id:x}")
+                return  # the previous report in this term was a false positive
+            self._log.info("the leader is down: its address refuses connections", leader=f"{member_id:x}")
             self._gone = leader_of_term
             self._until = self._clock() + self._election_seconds
             self._driver.forget_leader()
@@ -88,7 +86,7 @@ class GoneLeader:
         self._due.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Campaign for a leader that is gone, until cancelled."""
+        """Campaign whenever the leader is reported down, until cancelled."""
         task_status.started()
         while True:
             await self._due.wait()

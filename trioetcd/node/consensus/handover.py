@@ -69,16 +69,16 @@ class Handover:
         if not successors:
             return
         target, leadership = successors[0], self._leadership
-        self._log.info("handing leadership over", to=f"{target:x}")
+        self._log.info("transferring leadership", to=f"{target:x}")
         with trio.move_on_after(timeout_seconds):
             while leadership.is_leader or not leadership.has_leader:
                 changed = leadership.changed
                 if leadership.is_leader:
                     self._driver.transfer_leadership(target)
                 await changed.wait()
-            self._log.info("handed leadership over", to=f"{leadership.lead:x}")
+            self._log.info("transferred leadership", to=f"{leadership.lead:x}")
             return
-        self._log.warning("leadership was not taken over in time", to=f"{target:x}", timeout_seconds=timeout_seconds)
+        self._log.warning("leadership transfer timed out", to=f"{target:x}", timeout_seconds=timeout_seconds)
 
     def _successors(self) -> list[int]:
         """Return the connected voters, most up to date first. Empty unless this member is the leader."""

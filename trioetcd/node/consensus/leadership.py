@@ -1,4 +1,4 @@
-"""The current leader as this member knows it, since when it leads, and an event for the next change."""
+"""Tracks the current leader and signals leader changes."""
 
 from __future__ import annotations
 
@@ -10,16 +10,15 @@ from trioetcd.raft.types import NO_NODE, StateType
 
 
 class Leadership:
-    """This member's knowledge of the leader. Updated by the driver only; read by services, reads and upkeep."""
+    """This member's view of the leader. Only the driver updates it."""
 
     def __init__(self, *, member_id: int, clock: Callable[[], float]) -> None:
         self.member_id = member_id
         self.lead = NO_NODE
         self.is_leader = False
-        """True if this member leads."""
         self.term = 0
         self.state = StateType.FOLLOWER
-        self.elected_at: float | None = None  # when a leader was last learnt of
+        self.elected_at: float | None = None  # when the latest leader became known
         self.lost_at = clock()  # when the last leader was lost, or the member started
         self.changes_seen = 0
         self._clock = clock
@@ -27,16 +26,15 @@ class Leadership:
 
     @property
     def has_leader(self) -> bool:
-        """True if anyone leads, as far as is known here."""
         return self.lead != NO_NODE
 
     @property
     def changed(self) -> trio.Event:
-        """An event that is set at the next change of the leader."""
+        """An event that is set on the next leader change."""
         return self._changed
 
     def update(self, *, lead: int, state: StateType, term: int) -> bool:
-        """Take what the core says; True when the leader is another than before."""
+        """Record the core's latest state and return whether the leader changed."""
         self.state = state
         self.term = term
         if lead == self.lead:

@@ -1,11 +1,9 @@
-"""Writes on their way through the log: from the task that asks to the batch that is proposed, and back.
+"""Batches write requests into Raft proposals and delivers their results.
 
-A task hands its request over and parks once. The driver's next round takes everything that waits and proposes it as
-one entry; when that entry is applied, every task in it is woken with its own result. So the cost of a round (one
-entry, one WAL record, one sync, one engine batch) is shared by all that came in the meantime.
+Each round of the driver proposes all waiting requests as a single entry. When the entry is applied, each waiter
+receives its own result. The requests thus share one WAL record, one fsync and one engine batch.
 
-Deadlines are not a cancel scope each: requests are kept in the order they came, so a look at the oldest at every tick
-finds all that are overdue, and costs a waiting request nothing.
+Timeouts need no cancel scope per request: requests are kept in arrival order, and each tick expires the oldest.
 """
 
 from __future__ import annotations
@@ -32,20 +30,20 @@ from trioetcd.storage.requests import (
     proposal_id,
 )
 
-BATCH_BYTES_MAX: Final = 1 << 20  # etcd's MaxSizePerMsg: what one append message holds
+BATCH_BYTES_MAX: Final = 1 << 20  # the size limit of one append message (etcd's MaxSizePerMsg)
 BATCH_REQUESTS_MAX: Final = 1024
 NOBODY: Final = 0
-"""No batch has this id."""
+"""The batch ID for proposals that have no local waiters."""
 
 DROPPED: Final = (Code.UNKNOWN, "raft proposal dropped")
-"""The core refused: leadership is being transferred, or too much is uncommitted (etcd-raft's ErrProposalDropped)."""
+"""The error for a proposal that the core dropped (etcd-raft's ErrProposalDropped)."""
 WAITING_REQUESTS_MAX: Final = 5000
-"""Requests that wait to be proposed: the next are refused."""
+"""Maximum requests waiting to be proposed. Further requests are rejected."""
 UNAPPLIED_ENTRIES_MAX: Final = 5000
-"""Entries that are committed and not applied: with more, all requests are refused (etcd's limit)."""
+"""Requests are rejected while more than this many committed entries are unapplied, as in etcd."""
 
-# What etcd's InternalRaftRequest adds to the request it holds: a header of 11 bytes (one less where the ID in it is
-# small) with tag and length of 3, and the request's own tag and length of 4. `--max-request-bytes` is about that form.
+# `--max-request-bytes` includes etcd's InternalRaftRequest envelope: an 11-byte header (10 for small IDs), 3 bytes for
+# its tag and length, and 4 for the request's tag and length.
 _ENVELOPE_BYTES: Final = 18
 
 
@@ -58,12 +56,11 @@ class ProposalsStatus(NamedTuple):
 
 
 _Waiting = tuple[RaftRequest, bytes, Waiter, float]
-"""A request, its bytes in the entry, who waits for its result, and since when. Plain tuples are made in a tenth of the
-instructions of objects, and `zip` turns them into the columns of a batch."""
+"""(request, encoded request, waiter, submission time). Plain tuples are cheap to create and to transpose with `zip`."""
 
 
 class Batch(NamedTuple):
-    """One entry's data, and its requests with their waiters and times of submission."""
+    """The data of one entry, with its requests, their waiters and their submission times."""
 
     id: int
     data: bytes
@@ -73,7 +70,7 @@ class Batch(NamedTuple):
 
 
 class Proposals:
-    """The requests that wait to be proposed, and those that are proposed and not yet applied."""
+    """Tracks write requests from submission until they are applied."""
 
     def __init__(
         self,
@@ -99,21 +96,21 @@ class Proposals:
         self._in_flight: OrderedDict[int, Batch] = OrderedDict()
         self._failed = 0
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
-        """Of each applied batch, the wait of its oldest request."""
+        """The latency of the oldest request in each applied batch."""
 
     async def submit(self, request: RaftRequest, *, bounded: bool = True) -> object:
-        """Replicate and apply a request; return its response.
+        """Replicate and apply a request, and return its response.
 
-        Raises `ApiError`: the refusal that apply decided on, a request that is too large, too many at once, or a
-        timeout that names its cause. After a timeout, or after cancellation, the request may still be applied.
-        `bounded=False` is for the few requests of the member itself that must not starve when clients are too many.
+        Raises `ApiError` if the request fails to apply, is too large, exceeds the queue limit or times out. After a
+        timeout or cancellation, the request may still be applied. Internal requests that must not starve under client
+        load pass `bounded=False` to bypass the queue limit.
         """
         parked = Parked()
         self.enqueue(request, parked, bounded=bounded)
         return await parked.wait()
 
-    def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # keyword-only costs 300 instructions
-        """As `submit`, for a waiter that gets the result, or the error; what is refused at once is raised."""
+    def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # positional is faster
+        """Like `submit`, but deliver the outcome to `waiter`. Immediate rejections are raised."""
         if bounded and len(self._waiting) >= self._waiting_max:
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
         encoded = encode_request(request)
@@ -124,24 +121,21 @@ class Proposals:
             self._work.set()
 
     def _check_size(self, request: RaftRequest, encoded: bytes) -> None:
-        """Refuse what is larger than `--max-request-bytes`; the exact size is computed only when it may be."""
+        """Reject a request larger than `--max-request-bytes`."""
         size_bytes = encoded_size(request.op) + _ENVELOPE_BYTES
         if size_bytes > self._request_bytes_max or len(encoded) > PROPOSAL_BYTES_MAX:
             raise ApiError.of(ErrorKind.REQUEST_TOO_LARGE)
 
     def note_unapplied(self, entries: int) -> None:
-        """Refuse requests from now on, or take them, by the number of entries that are committed and not applied."""
+        """Enable or disable backpressure based on the number of committed but unapplied entries."""
         self._waiting_max = 0 if entries > UNAPPLIED_ENTRIES_MAX else WAITING_REQUESTS_MAX
 
     async def gather(self) -> None:
-        """Let a burst that is being read join what waits."""
+        """Wait for the current burst of requests to finish arriving."""
         await gather(self._waiting)
 
     def take_batch(self) -> Batch | None:
-        """Turn what waits into the next entry, as much as one holds; None when nothing waits.
-
-        What is cancelled by now is left out.
-        """
+        """Build the next entry from waiting requests, skipping cancelled ones. Return None if there are none."""
         if not self._waiting or not (taken := self._take_some()):
             return None
         requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
@@ -151,7 +145,7 @@ class Proposals:
         return batch
 
     def _take_some(self) -> list[_Waiting]:
-        """Take the first requests that are still waited for, as many as an entry holds."""
+        """Dequeue as many live requests as fit in one entry."""
         waiting = self._waiting
         taken: list[_Waiting] = []
         size_bytes = copies = 0
@@ -159,7 +153,7 @@ class Proposals:
             request, encoded, waiter, _ = waiting[0]
             if not waiter.is_waiting:
                 waiting.popleft()
-                self._failed += 1  # as etcd counts those whose clients went away, or set a deadline that passed
+                self._failed += 1  # etcd also counts cancelled requests as failed
                 continue
             size_bytes += len(encoded)
             copies += copied_values(request.op)
@@ -169,26 +163,26 @@ class Proposals:
         return taken
 
     def refuse(self, batch: Batch) -> None:
-        """The core did not take the batch: tell everyone in it."""
+        """Fail every request in a batch that the core dropped."""
         for waiter in self._in_flight.pop(batch.id).waiters:
             self._fail(waiter, ApiError(*DROPPED))
 
     def proposal_of(self, data: bytes) -> Proposal:
-        """The proposal in an entry: the original object if it was proposed here and is still waited for, else decoded.
+        """Return an entry's proposal, reusing the in-flight request objects if it was proposed locally.
 
-        The data must match, not only the ID: a clock set back before a restart can repeat an ID, and applying another
-        entry's requests would make this member's state differ from all others'. Nobody here waits for a decoded one.
+        The data must match as well as the ID. IDs can repeat if the clock is set back before a restart, and applying
+        the wrong requests would make this member's state diverge. A decoded proposal has no local waiters.
         """
         if not self._in_flight:
             return decode_proposal(data, NOBODY)
-        oldest = next(iter(self._in_flight.values()))  # they are applied in their order
+        oldest = next(iter(self._in_flight.values()))  # batches are normally applied in order
         batch = oldest if oldest.data is data else self._in_flight.get(proposal_id(data))
         if batch is None or batch.data != data:
             return decode_proposal(data, NOBODY)
         return make(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:
-        """Wake everyone in an applied batch with their own result. A batch of another member is nobody's here."""
+        """Deliver an applied batch's results to its waiters. Batches from other members are ignored."""
         batch = self._in_flight.pop(batch_id, None)
         if batch is None:
             return
@@ -224,7 +218,7 @@ class Proposals:
             batch = next(iter(self._in_flight.values()))
             for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
                 if submitted_at > overdue:
-                    return  # the batch stays for the rest of it, and is counted when it ends
+                    return  # keep the batch for its newer requests; failures are counted when it is removed
                 if waiter.is_waiting:
                     self._note_slow(waiter, submitted_at)
                     waiter.fail(self._explain_timeout(submitted_at))

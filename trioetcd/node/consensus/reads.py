@@ -24,7 +24,7 @@ from trioetcd.raft.types import ReadState
 
 RETRY_SECONDS: Final = 0.5
 _TURN_SECONDS: Final = 0.02
-"""How long reads may run before other tasks get a turn. A thousand small reads take half of it."""
+"""How long to serve reads before yielding to other tasks."""
 _READS_PER_CLOCK_CHECK: Final = 8
 
 _Reads = deque[tuple[Waiter, float]]
@@ -35,37 +35,31 @@ class ReadIndexSource(Protocol):
     """Source of read indexes: the core."""
 
     def read_index(self, context: bytes) -> None:
-        """Ask; a `ReadState` with the same context follows, or nothing."""
+        """Request a read index. Unless the request is lost, a `ReadState` with the same context follows."""
 
 
 class AppliedIndex(Protocol):
     """The index that the state machine has applied."""
 
     @property
-    def applied_index(self) -> int:
-        """The index of the last applied entry."""
-        ...
+    def applied_index(self) -> int: ...
 
     @property
-    def applied_term(self) -> int:
-        """The term of that entry."""
-        ...
+    def applied_term(self) -> int: ...
 
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
-        """Have `call` called once `index` is applied."""
+        """Schedule `call` for when `index` is applied."""
 
 
 class SoleVoter(Protocol):
-    """Tells if this member decides without others."""
+    """Reports whether this member is the only voter."""
 
     @property
-    def is_only_voter(self) -> bool:
-        """True if no other member votes."""
-        ...
+    def is_only_voter(self) -> bool: ...
 
 
 class ReadsStatus(NamedTuple):
-    """Counts of rounds since the start."""
+    """ReadIndex statistics since startup."""
 
     rounds: int
     failed: int
@@ -110,19 +104,18 @@ class LinearizableReads:
         self._late_answers = 0
 
     def may_read_now(self) -> bool:
-        """True if the local state is linearizable as it stands.
+        """Return whether a local read is linearizable without a ReadIndex round.
 
-        So it is for a leader that is the only voter: whatever was acknowledged was applied here first, and nobody
-        else can acknowledge anything. After a start that holds once an entry of its own term is applied: all that an
-        earlier run acknowledged is before that one.
+        This holds for a leader that is the only voter, because it applies every write before acknowledging it. It must
+        first apply an entry from its current term, which covers all writes acknowledged before a restart.
         """
         leadership = self._leadership
         return leadership.is_leader and self._applied.applied_term == leadership.term and self._membership.is_only_voter
 
     async def wait_linearizable(self) -> None:
-        """Return once a read of the local state is linearizable, at once if it is.
+        """Wait until a read of the local state is linearizable.
 
-        Raises `ApiError`: leader changed, request timed out. Cancelling it leaves the round to the others in it.
+        Raises `ApiError` on a leader change or timeout. Cancellation does not affect other reads in the same round.
         """
         if not self.may_read_now():
             parked = Parked()
@@ -130,7 +123,7 @@ class LinearizableReads:
             await parked.wait()
 
     def join(self, waiter: Waiter) -> None:
-        """Wake `waiter` once a read of the local state is linearizable, or fail it as `wait_linearizable` fails."""
+        """Like `wait_linearizable`, but deliver the outcome to `waiter`."""
         self._waiting.append((waiter, self._now()))
         if self._round is None:
             self._due.set()
@@ -186,7 +179,7 @@ class LinearizableReads:
             self._due.set()
 
     def note_leader(self) -> None:
-        """Handle a new leader. Reads sent to the old one fail, as in etcd; reads that had none are sent to it."""
+        """Handle a new leader: fail reads sent to the old leader, as etcd does, and retry reads that had no leader."""
         current = self._round
         if current is None or not current.request_ids:
             return
@@ -219,5 +212,4 @@ class LinearizableReads:
                 waiter.fail(ApiError.of(ErrorKind.TIMEOUT))
 
     def status(self) -> ReadsStatus:
-        """Counts since the start."""
         return ReadsStatus(self._rounds, self._failed, self._late_answers)

@@ -1,8 +1,8 @@
-"""Request IDs that no other member and no earlier run of this one has used (etcd's idutil).
+"""Request IDs that are unique across members and restarts (etcd's idutil).
 
     | member id, low 16 bits | start time in ms, low 40 bits | counter, 8 bits |
 
-The counter overflows into the time. A later start still has a higher time, below 256,000 requests a second.
+The counter overflows into the timestamp. IDs stay unique across restarts at rates below 256,000 per second.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ _TIME_BITS = 40
 
 
 class RequestIds:
-    """Hands out IDs, one higher each time. `wall_seconds` is the time of the start."""
+    """Generates consecutive 64-bit IDs. `wall_seconds` is the member's start time."""
 
     def __init__(self, *, member_id: int, wall_seconds: float) -> None:
         prefix = (member_id & 0xFFFF) << (_TIME_BITS + _COUNTER_BITS)
@@ -21,6 +21,5 @@ class RequestIds:
         self._suffix = suffix
 
     def next(self) -> int:
-        """The next ID, below 2**64."""
         self._suffix = (self._suffix + 1) & ((1 << (_TIME_BITS + _COUNTER_BITS)) - 1)
         return self._prefix | self._suffix

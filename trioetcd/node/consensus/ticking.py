@@ -1,4 +1,4 @@
-"""The clock of the core: one tick every heartbeat interval."""
+"""Drives the Raft clock with one tick per heartbeat interval."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trioetcd.log import Logger
 
 _PEERS_SECONDS: Final = 5.0
 _PEERS_TO_WAIT_FOR: Final = 2
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 
 
 async def tick_loop(
@@ -22,10 +22,9 @@ async def tick_loop(
     log: Logger,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Tick until cancelled; `note_late` is called when a tick was late by more than two ticks' time.
+    """Tick until cancelled, calling `note_late` when a tick is more than two intervals late.
 
-    The ticks missed by then are not made up for: a member that was paused must not rush into an election that its peers
-    see no reason for.
+    Missed ticks are skipped, so that a member resuming from a pause does not start an unnecessary election.
     """
     next_tick = trio.current_time() + tick_seconds
     task_status.started()
@@ -51,11 +50,11 @@ async def advance_first_election(
     active_peers: Callable[[], int],
     enabled: bool,
 ) -> None:
-    """Let most of the first election timeout pass at once (`--initial-election-tick-advance`, etcd's `adjustTicks`).
+    """Skip most of the first election timeout (`--initial-election-tick-advance`, etcd's `adjustTicks`).
 
-    A single-member cluster elects its member at once. Any other member first waits until two peers are connected, so
-    that an existing leader can make itself known, and does nothing if that takes too long. Call it when the
-    configuration in the log is applied: ticks have no effect before.
+    A single member campaigns immediately. Otherwise, wait for two peers to connect so that an existing leader can make
+    contact, and do nothing if they do not connect in time. Call this after the log's configuration has been applied,
+    because ticks have no effect until then.
     """
     if not enabled:
         return
@@ -63,8 +62,8 @@ async def advance_first_election(
         campaign()
         return
     with trio.move_on_after(_PEERS_SECONDS) as scope:
-        while active_peers() < _PEERS_TO_WAIT_FOR:  # noqa: ASYNC110 # for a moment, once
-            await trio.sleep(_LOOK_SECONDS)
+        while active_peers() < _PEERS_TO_WAIT_FOR:  # noqa: ASYNC110 # brief polling, only at startup
+            await trio.sleep(_POLL_SECONDS)
     if not scope.cancelled_caught:
         for _ in range(election_ticks - 2):
             tick()

@@ -1,7 +1,7 @@
-"""Explains why a request timed out, in etcd's words (`parseProposeCtxErr` of etcdserver).
+"""Chooses the error for a timed-out proposal, like etcd's `parseProposeCtxErr`.
 
-A request that started shortly before a leader was elected was probably lost with the leader before; one whose
-leader, or whose quorum, was not connected all the time was probably lost on the way.
+A request submitted shortly before an election was probably lost with the previous leader. If the leader or quorum was
+disconnected at any point, it was probably lost in transit.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from trioetcd.node.protocols import Transport
 
 
 class TimeoutExplainer:
-    """Names the likely cause of a timeout from what the member saw since the request started."""
+    """Infers the likely cause of a timeout from leader changes and connection history."""
 
     def __init__(self, *, leadership: Leadership, transport: Transport, election_timeout_seconds: float) -> None:
         self._leadership = leadership
@@ -20,7 +20,7 @@ class TimeoutExplainer:
         self._election_timeout_seconds = election_timeout_seconds
 
     def __call__(self, submitted_at: float) -> ApiError:
-        """The error for a request that was submitted then and is overdue now."""
+        """Return the timeout error for a request submitted at `submitted_at`."""
         elected_at = self._leadership.elected_at
         if elected_at is not None and elected_at - 2 * self._election_timeout_seconds < submitted_at < elected_at:
             return ApiError.of(ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL)
@@ -29,7 +29,7 @@ class TimeoutExplainer:
         return ApiError.of(ErrorKind.TIMEOUT)
 
     def _connected_since(self, since: float) -> bool:
-        """True if the leader, or for a leader a quorum, was connected from `since` on."""
+        """Return whether the leader (or a quorum, on the leader) has stayed connected since the given time."""
         peers = self._transport.status().peers
         steady = {peer.id for peer in peers if peer.active_since is not None and peer.active_since <= since}
         if not self._leadership.is_leader:

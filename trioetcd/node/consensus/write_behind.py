@@ -62,9 +62,9 @@ class WriteBehind:
         self._may_be_due.set()
 
     async def wait_room(self) -> None:
-        """Wait until another batch may be applied. Not a checkpoint if there is room."""
-        if not self._has_room():
-            await self._wait_until(self._has_room)
+        """Wait until another batch may be applied. Not a checkpoint if the buffer has capacity."""
+        if not self._has_capacity():
+            await self._wait_until(self._has_capacity)
 
     async def flush(self) -> None:
         """Wait until the engine has everything applied or buffered before this call. It is not synced."""
@@ -80,7 +80,7 @@ class WriteBehind:
         async with self._writing:
             yield
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         machine = self._machine
         if not machine.is_behind:
             return machine.engine.weight < BUFFER_BYTES_MAX
