@@ -130,7 +130,7 @@ async def test_the_first_change_waits_for_all_members(autojump_clock: MockClock)
             nursery.start_soon(second.start)
         refused = await ask(cluster, first, "PUT", "keys/a", "value=1")
         assert refused["errorCode"] == 300
-        assert "was not reached since this one started" in refused["cause"]
+        assert "has been unreachable since this member started" in refused["cause"]
         await third.start()
         assert (await ask(cluster, first, "PUT", "keys/a", "value=1"))["action"] == "set"
         await third.stop()

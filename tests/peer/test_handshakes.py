@@ -86,7 +86,7 @@ async def test_an_answer_whose_end_is_not_seen_here_is_none() -> None:
     """h11 takes bare line feeds, and would take the frames behind them for itself."""
     got, failure = await talk(lambda request: [upgraded(request, end=b"\n") + on_the_wire(b"frame")])
     assert got == []
-    assert "does not end as HTTP has it" in str(failure)
+    assert "do not end with CR LF CR LF" in str(failure)
 
 
 async def test_an_interim_answer_is_a_refusal() -> None:
@@ -107,7 +107,7 @@ async def test_a_refusal_without_end_is_cut_off() -> None:
 
     got, failure = await talk(answer)
     assert got == []
-    assert "more than 65536 bytes of a WebSocket handshake came" in str(failure)
+    assert "the WebSocket handshake exceeds 65536 bytes" in str(failure)
     assert sent[0] < 200_000
 
 

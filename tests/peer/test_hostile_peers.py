@@ -66,7 +66,7 @@ async def test_a_server_that_never_answers_is_given_up(autojump_clock, cluster) 
     cluster.network.host("m2").listen(cluster.url(2))
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(6)
-    assert reason_of(cluster).endswith("nothing came for 5 s")
+    assert reason_of(cluster).endswith("no data received for 5 s")
 
 
 # As they are on the wire, WebSocket's heads included.

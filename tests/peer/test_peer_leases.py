@@ -84,7 +84,7 @@ async def test_one_that_does_not_lead_says_so(pair, autojump_clock):
 
 async def test_one_that_is_not_there_is_not_waited_for(pair, cluster, autojump_clock):
     forwarder, two = pair
-    with pytest.raises(ForwardFailed, match="no peer"):
+    with pytest.raises(ForwardFailed, match="not a known peer"):
         await forwarder.keep_alive(3, 7)
     two.scope.cancel()
     cluster.network.power_off("m2")

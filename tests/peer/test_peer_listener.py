@@ -115,7 +115,7 @@ async def test_refusals_are_counted_each_and_logged_at_a_bounded_rate(autojump_c
     assert one.listener.refused_requests == 50
     [entry] = [e for e in cluster.capture.entries if e["event"] == "refused a request of a peer"]
     assert entry["reason"] == "cluster ID mismatch"
-    assert entry["detail"].startswith("it is of cluster c2, not c1: one of the two has")
+    assert entry["detail"].startswith("the peer is in cluster c2, not c1: one of the two has")
 
 
 async def test_a_good_post_is_stepped(autojump_clock, cluster, one, make) -> None:

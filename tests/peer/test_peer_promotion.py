@@ -54,7 +54,7 @@ async def test_who_does_not_lead_or_is_not_there_is_no_answer(pair, autojump_clo
     two.handler.leads = False
     with pytest.raises(ForwardFailed, match="status 500"):
         await forwarder.promote(2, 7)
-    with pytest.raises(ForwardFailed, match="no peer"):
+    with pytest.raises(ForwardFailed, match="not a known peer"):
         await forwarder.promote(3, 7)
     two.scope.cancel()
     await trio.sleep(1)

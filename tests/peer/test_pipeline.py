@@ -27,7 +27,7 @@ async def test_a_sender_that_is_not_known_yet_is_answered(autojump_clock, cluste
     two.transport.send([make.beat(3, to=1, from_=2)])
     assert await one.handler.wait_received(1) == [make.beat(3, to=1, from_=2)]
     assert two.transport.status().peers == ()  # it is no member for that
-    assert len(cluster.messages(2, "answering a member")) == 1
+    assert len(cluster.messages(2, "a member that is not yet known")) == 1
 
 
 async def test_a_full_pipeline_drops_and_reports(autojump_clock, cluster, make) -> None:
@@ -57,4 +57,4 @@ async def test_a_peer_that_takes_the_connection_and_is_silent_is_given_up(autoju
     await trio.sleep(6)
     assert one.handler.unreachable == [2]
     [entry] = [e for e in cluster.capture.entries if "cannot be posted" in e["event"]]
-    assert entry["reason"] == "nothing came for 5 s"
+    assert entry["reason"] == "no data received for 5 s"

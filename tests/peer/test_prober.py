@@ -63,7 +63,7 @@ async def test_an_answer_that_is_none_is_a_failure_of_the_peer(body: bytes) -> N
             return SimpleNamespace(status=200, body=body)
 
     prober = Prober(link=SimpleNamespace(), wall_clock=lambda: 0.0)
-    with pytest.raises(PeerFailure, match="is not understood"):
+    with pytest.raises(PeerFailure, match="invalid probe response"):
         await prober._probe(Connection())
 
 

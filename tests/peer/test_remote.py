@@ -58,7 +58,7 @@ def test_members_as_json_are_those_of_etcd() -> None:
     )
     assert decode_members(encode_members(MEMBERS)) == MEMBERS
     assert decode_members(b'[{"id":9,"peerURLs":null,"new":{}}]') == (Member(9),)
-    with pytest.raises(BadMembers, match="number as its id"):
+    with pytest.raises(BadMembers, match="with a numeric id"):
         decode_members(b'[{"id":1.5}]')
 
 

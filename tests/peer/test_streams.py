@@ -366,7 +366,7 @@ async def test_silence_is_noticed_also_on_a_stream_that_was_heard_before(autojum
     await trio.sleep(HEARTBEAT_SECONDS + 0.2)
     assert not one.is_active(2)
     [entry] = [e for e in cluster.capture.entries if e["event"].endswith("became inactive") and e["member"] == 1]
-    assert entry["reason"] == f"nothing came for {IO_SECONDS:g} s"
+    assert entry["reason"] == f"no data received for {IO_SECONDS:g} s"
 
 
 class Answers:

@@ -108,7 +108,7 @@ def test_the_v2_api_waits_for_the_last_member(tmp_path: Path, earlier: list[str]
         status, refusal = put_v2(first)
         assert status == 500
         assert "member m2 (" in refusal
-        assert "is of an earlier version, which does not know this request: upgrade it first" in refusal
+        assert "runs an earlier version that does not support this request: upgrade it first" in refusal
         assert call(second, "/v3/kv/range", {"key": "YQ=="})
         restart_as(second, trioetcd_command())
         status, answer = put_v2(first)

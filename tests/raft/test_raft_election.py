@@ -252,7 +252,7 @@ def test_leader_ignores_the_wish_to_campaign() -> None:
 def test_transitions_that_cannot_be_are_refused_with_the_numbers() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
-    with pytest.raises(RaftInvariantError, match="member 1 in term 1: no way from LEADER to CANDIDATE"):
+    with pytest.raises(RaftInvariantError, match="member 1 in term 1: invalid transition from LEADER to CANDIDATE"):
         election.become_candidate(leader.core)
     with pytest.raises(RaftInvariantError, match="LEADER to PRE_CANDIDATE"):
         election.become_pre_candidate(leader.core)
