@@ -48,7 +48,7 @@ class FullCollections:
 
 @contextmanager
 def paused() -> Iterator[None]:
-    """Collect nothing within the block."""
+    """Disable garbage collection within the block."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -59,7 +59,7 @@ def paused() -> Iterator[None]:
 
 
 def paused_if_settled() -> AbstractContextManager[None]:
-    """Like `paused`, but only after `settle`. An embedded member leaves the host's collector alone."""
+    """Like `paused`, but only after `settle`, so that an embedded member does not affect its host's collector."""
     return paused() if gc.get_threshold()[:2] == THRESHOLDS[:2] else nullcontext()
 
 

@@ -1,4 +1,4 @@
-"""Truth values and durations as Go's flags read them, for members and for commands."""
+"""Parses booleans and durations in the syntax of Go's command-line flags."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ TRUTHS: Final = {
     **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
     **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
 }
-"""Go's spellings of truth values."""
+"""The strings accepted by Go's strconv.ParseBool."""
 
 
 def duration_seconds(text: str) -> float:
-    """A duration such as `1h30m`, `100ms` or `0`, in seconds. Raises ValueError for anything else."""
+    """Convert a duration such as `1h30m`, `100ms` or `0` to seconds. Raises ValueError if it is invalid."""
     if text == "0":
         return 0.0
     parts = _DURATION.findall(text)

@@ -1,13 +1,12 @@
-"""Logging: events as data, rendered once, one line each.
+"""Structured logging, with one line per event.
 
-A logger is made here and passed to the parts as a collaborator; nothing logs through a global. Its look is that of
-etcd's zap, which operators and their tools read:
+Loggers are passed to components explicitly; there is no global logger. The format matches etcd's zap output:
 
     {"level":"info","ts":"2026-11-21T08:58:18.011Z","logger":"raft","msg":"lost leader","term":7}
 
-Fields are keyword arguments; their underscores become dashes, as etcd writes them. A message below the level costs one
-call of an empty method. A line that cannot be written (a full disk, a closed pipe) is counted, never raised: a member
-that serves does not end because nobody can read its log.
+Fields are keyword arguments, and underscores in their names become dashes, as in etcd. A disabled level costs one no-op
+call. Write errors, such as a full disk or a closed pipe, are counted instead of raised, so that they cannot stop the
+member.
 """
 
 from __future__ import annotations
@@ -32,26 +31,26 @@ _Processor = Callable[[Any, str, MutableMapping[str, Any]], Any]
 
 
 class Logger(Protocol):
-    """The logger of a part, as structlog makes them. Each method takes a message, and fields by their names."""
+    """The subset of structlog's interface that components use. Methods take a message and keyword fields."""
 
     def bind(self, **fields: Any) -> Logger:
-        """A logger whose lines all have these fields."""
+        """Return a logger that adds these fields to every line."""
         ...
 
     def debug(self, event: str, **fields: Any) -> Any:
-        """Log what helps to find a defect."""
+        """Log details for debugging."""
 
     def info(self, event: str, **fields: Any) -> Any:
-        """Log what happens in the ordinary course."""
+        """Log a normal event."""
 
     def warning(self, event: str, **fields: Any) -> Any:
-        """Log what an operator may have to look at."""
+        """Log a condition that may need an operator's attention."""
 
     def error(self, event: str, **fields: Any) -> Any:
-        """Log what has failed."""
+        """Log a failure."""
 
     def critical(self, event: str, **fields: Any) -> Any:
-        """Log what ends the member."""
+        """Log an error that stops the member."""
 
 
 LEVELS: Final = {"debug": 10, "info": 20, "warn": 30, "error": 40, "panic": 50, "fatal": 50}
@@ -61,7 +60,7 @@ _LEVEL_NAMES: Final = {"warning": "warn", "critical": "fatal", "exception": "err
 
 
 class LogSink:
-    """The descriptors and files that lines go to. `lost_lines` counts those that at least one of them did not take."""
+    """Writes log lines to file descriptors and files. `lost_lines` counts failed writes."""
 
     def __init__(self, *, descriptors: Iterable[int] = (), files: Iterable[LogFile] = ()) -> None:
         self._descriptors = tuple(descriptors)
@@ -70,11 +69,11 @@ class LogSink:
 
     @property
     def is_terminal(self) -> bool:
-        """True if people read it as it is written: all of it goes to terminals."""
+        """True if every output is a terminal."""
         return bool(self._descriptors) and not self.files and all(map(os.isatty, self._descriptors))
 
     def msg(self, line: bytes) -> None:
-        """Write one line to every output, whole: a single write each."""
+        """Write a line to each output, using one system call per output."""
         for descriptor in self._descriptors:
             try:
                 os.write(descriptor, line)
@@ -90,7 +89,7 @@ class LogSink:
 
 
 class _JournalSink(LogSink):
-    """A sink whose lines go to systemd's journal as well, each with its priority; to stderr when it takes them not."""
+    """A sink that also writes to the systemd journal, falling back to stderr if that fails."""
 
     def __init__(self, *, journal: Journal, descriptors: Iterable[int], files: Iterable[LogFile]) -> None:
         super().__init__(descriptors=descriptors, files=files)
@@ -107,9 +106,9 @@ class _JournalSink(LogSink):
 
 
 def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> LogSink:
-    """A sink for `stderr`, `stdout`, `systemd/journal`, and paths of files, which are appended to.
+    """Open a sink. Each output is `stderr`, `stdout`, `systemd/journal`, or the path of a file to append to.
 
-    Raises `ConfigError` for a bad path, and where there is no journal.
+    Raises `ConfigError` if a file or the journal cannot be opened.
     """
     outputs = tuple(outputs)
     descriptors = [_STANDARD_OUTPUTS[output] for output in outputs if output in _STANDARD_OUTPUTS]
@@ -127,8 +126,8 @@ def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> Lo
 
 
 def make_logger(config: LogConfig, *, sink: LogSink, now: Callable[[], datetime] | None = None) -> Logger:
-    """The logger that the configuration describes. `now` is the wall clock of the `ts` field, in UTC."""
-    import structlog  # noqa: PLC0415 # 30 ms, and what only talks to a cluster logs nothing
+    """Create a logger. `now` returns the UTC time for the `ts` field."""
+    import structlog  # noqa: PLC0415 # slow to import, and client commands do not need it
 
     is_for_people = config.format == "console" or (config.format == "auto" and sink.is_terminal)
     render = _render_console if is_for_people else _render_json
@@ -143,18 +142,18 @@ def make_logger(config: LogConfig, *, sink: LogSink, now: Callable[[], datetime]
 
 
 def null_logger() -> Logger:
-    """A logger that says nothing, for tests and tools."""
+    """Return a logger that discards everything."""
     return make_logger(LogConfig(level="fatal"), sink=LogSink(descriptors=()))
 
 
 class Throttle:
-    """Holds a line that repeats to one in an interval, for each key, and counts what it held back.
+    """Limits a repeated log line to once per interval and key, and counts the suppressed lines.
 
         if (held_back := throttle.admit(("cluster id", remote))) is not None:
-            log.warning("request of another cluster refused", remote=remote, held_back=held_back)
+            log.warning("rejected a request from another cluster", remote=remote, held_back=held_back)
 
-    `clock` is monotonic, in seconds (`trio.current_time`). At most `keys_max` keys are remembered: the one that was
-    admitted longest ago goes first, and so what strangers send cannot grow it.
+    `clock` returns monotonic seconds. Beyond `keys_max` keys, the least recently logged key is evicted, so untrusted
+    input cannot exhaust memory.
     """
 
     def __init__(self, *, interval_seconds: float, clock: Callable[[], float], keys_max: int = 1024) -> None:
@@ -164,7 +163,7 @@ class Throttle:
         self._admitted: OrderedDict[Hashable, tuple[float, int]] = OrderedDict()
 
     def admit(self, key: Hashable) -> int | None:
-        """Return None if the key was admitted less than an interval ago, else how many were held back since."""
+        """Return None to suppress the line, or the number of lines suppressed since it was last logged."""
         now = self._clock()
         last, held_back = self._admitted.get(key, (float("-inf"), 0))
         if now - last < self._interval:
@@ -178,7 +177,7 @@ class Throttle:
 
 
 def open_file(path: Path, *, flag: str, rotation: Rotation | None = None, follows: bool = False) -> LogFile:
-    """A file to append to, which a flag names. Raises `ConfigError`."""
+    """Open a log file for appending. On failure, raise a `ConfigError` that names `flag`."""
     try:
         return LogFile(path, rotation=rotation, follows=follows)
     except OSError as error:
@@ -190,7 +189,7 @@ def _utc_now() -> datetime:
 
 
 def _stamp(now: Callable[[], datetime]) -> _Processor:
-    """Bring an event into zap's order: level, ts, logger, msg, then the fields as they came."""
+    """Return a processor that adds the timestamp and applies zap's field order: level, ts, logger, msg, others."""
 
     def stamp(_sink: Any, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
         ordered: dict[str, Any] = {
@@ -210,12 +209,12 @@ def _stamp(now: Callable[[], datetime]) -> _Processor:
 def _render_json(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> bytes:
     try:
         return orjson.dumps(event, default=_plain, option=orjson.OPT_APPEND_NEWLINE | orjson.OPT_NON_STR_KEYS)
-    except TypeError:  # what it is too strict for: integers above 64 bits, text that is not Unicode (a path's bytes)
+    except TypeError:  # orjson rejects integers above 64 bits and strings with surrogates
         return json.dumps(event, default=_plain, separators=(",", ":")).encode() + b"\n"
 
 
 def _render_console(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> bytes:
-    """`ts level logger: msg name=value`; an exception's traceback, or the tree of tasks, on lines of its own."""
+    """Render `ts level logger: msg name=value`, followed by any traceback or task tree on separate lines."""
     traceback = event.pop("exception", None) or event.pop("tasks", None)
     head = f"{event.pop('ts')} {event.pop('level'):<5} "
     logger = event.pop("logger", None)
@@ -232,7 +231,7 @@ def _console_value(value: Any) -> str:
 
 
 def _plain(value: Any) -> Any:
-    """Convert a value that JSON has no form for: bytes to text, collections to lists, the rest to its own text."""
+    """Make a value JSON-serializable: sets become lists, and everything else becomes a string."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value).decode("utf-8", "backslashreplace")
     if isinstance(value, set | frozenset):

@@ -1,7 +1,7 @@
-"""Files that lines are appended to: opened anew when asked (SIGHUP), and rotated by size where that is configured.
+"""Log files that can be reopened (on SIGHUP) and rotated by size.
 
-A file that has reached its size is renamed to one with the time in its name, as etcd does it: `a.log` becomes
-`a-2026-12-18T09-30-00.125.log`. Compressing and deleting old files can take long, so `tidy` does that, in a thread.
+As in etcd, rotation adds a timestamp to the file name: `a.log` becomes `a-2026-12-18T09-30-00.125.log`. Compressing and
+deleting old files can be slow, so `tidy` does that separately, in a thread.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _COMPRESSED: Final = ".gz"
 
 
 class LogFile:
-    """One file, its owner's alone. `now` is the wall clock.
+    """An append-only file, created with mode 0600. `now` returns the wall-clock time.
 
-    With `follows`, a file that another program has renamed is noticed at the next line, which costs each a look.
+    With `follows`, each write checks whether the file was renamed and reopens it if so, at the cost of a `stat` call.
     """
 
     def __init__(
@@ -51,11 +51,11 @@ class LogFile:
 
     @property
     def is_rotated(self) -> bool:
-        """True if it is replaced when it is large."""
+        """True if size-based rotation is enabled."""
         return self._rotation is not None
 
     def write(self, line: bytes) -> None:
-        """Append a line, whole. Raises `OSError`; the file in use stays in use then."""
+        """Append a line in one write. If this raises `OSError`, the current file stays open."""
         if self._size_max is not None and self._size and self._size + len(line) > self._size_max:
             self._rotate()
         if self._follows and not self._is_in_place():
@@ -70,7 +70,7 @@ class LogFile:
         return self._identity == (status.st_dev, status.st_ino)
 
     def reopen(self) -> None:
-        """Go on in the file that has the path now: another program has renamed the one in use."""
+        """Reopen the path after the current file has been renamed."""
         old = self._descriptor
         self._open()
         os.close(old)
@@ -87,7 +87,7 @@ class LogFile:
         self.wants_tidying = True
 
     def tidy(self) -> None:
-        """Compress and delete old files, as configured. Blocks for as long as that takes; may run in a thread."""
+        """Compress and delete rotated files as configured. This blocks, and is safe to run in a thread."""
         rotation = self._rotation
         self.wants_tidying = False
         if rotation is None:
@@ -102,14 +102,14 @@ class LogFile:
                 _compress(path)
 
     def _old_files(self) -> list[Path]:
-        """List the rotated files, the newest first. Other files beside the log are left alone."""
+        """Return the rotated files, newest first, ignoring unrelated files in the directory."""
         found = {}
         for path in self.path.parent.iterdir():
             name = path.name.removesuffix(_COMPRESSED)
             if name.startswith(f"{self.path.stem}-") and name.endswith(self.path.suffix):
                 stamp = name.removeprefix(f"{self.path.stem}-").removesuffix(self.path.suffix)
                 with suppress(ValueError):
-                    found[path] = datetime.strptime(stamp.partition(".")[0], _STAMP), stamp  # noqa: DTZ007 # compared among themselves
+                    found[path] = datetime.strptime(stamp.partition(".")[0], _STAMP), stamp  # noqa: DTZ007 # only used for sorting
         return sorted(found, key=found.__getitem__, reverse=True)
 
 

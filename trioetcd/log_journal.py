@@ -1,6 +1,7 @@
-"""Sends log lines to systemd's journal, by its native protocol (systemd: "Native Journal Protocol").
+"""Sends log lines to the systemd journal using its "Native Journal Protocol".
 
-A line is one datagram of fields: `NAME=value`, or for a value of several lines its name, its length in 8 bytes, and it.
+Each entry is one datagram of fields. A field is either `NAME=value`, or the name, a newline, an 8-byte length and a
+value that may span several lines.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ from typing import Final
 
 SOCKET: Final = "/run/systemd/journal/socket"
 _MESSAGE_BYTES_MAX: Final = 60_000
-"""The longest message: a larger datagram may not fit, so the rest of such a line is cut off."""
+"""Messages are truncated to this size if they do not fit in a datagram."""
 
 PRIORITIES: Final = {"debug": 7, "info": 6, "warning": 4, "error": 3, "exception": 3, "critical": 2}
-"""Priorities of syslog, by the logger's method."""
+"""The syslog priority for each logger method."""
 
 
 class Journal:
-    """A connection to the journal. Raises `OSError` where there is none."""
+    """A connection to the journal. The constructor raises `OSError` if the journal is unavailable."""
 
     def __init__(self, path: str = SOCKET) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
@@ -42,5 +43,4 @@ class Journal:
             self._socket.send(head + len(text).to_bytes(8, "little") + text + b"\n")
 
     def close(self) -> None:
-        """Let go of the connection."""
         self._socket.close()

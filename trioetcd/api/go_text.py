@@ -1,4 +1,4 @@
-"""Go's ways of quoting text (package strconv), as they stand in etcd's error messages, and of writing a lease's ID."""
+"""Formats text and lease IDs as Go does in etcd's messages."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ codecs.register_error("trioetcd-go", _replace_each_byte)
 
 
 def decode_utf8(data: bytes) -> str:
-    """UTF-8 as Go reads it: every byte that is not part of a character becomes one U+FFFD."""
+    """Decode UTF-8 as Go does, replacing each invalid byte with U+FFFD."""
     return data.decode("utf-8", "trioetcd-go")
 
 
 def quote(data: bytes) -> str:
-    r"""`%q`: double quotes, escapes for what is not printable, `\xNN` for what is not UTF-8."""
-    # surrogateescape turns the bytes that are not UTF-8 into U+DC80..U+DCFF, which text cannot hold otherwise.
+    """Quote like Go's `%q`, escaping unprintable characters and invalid UTF-8."""
+    # surrogateescape maps invalid bytes to U+DC80..U+DCFF, which cannot occur in valid text.
     return '"' + "".join(map(_escape, data.decode("utf-8", "surrogateescape"))) + '"'
 
 
 def quote_byte(byte: int) -> str:
-    """One byte of JSON as the errors of encoding/json show it: a rune in single quotes."""
+    """Quote a byte as encoding/json does in its error messages."""
     if byte == 0x27:
         return "'\\''"
     if byte == 0x22:
@@ -47,7 +47,7 @@ def quote_byte(byte: int) -> str:
 
 
 def lease_text(lease_id: int) -> str:
-    """The ID of a lease as etcdctl and etcd's log print it: 16 hexadecimal digits."""
+    """Format a lease ID as 16 hexadecimal digits, as etcdctl does."""
     return f"{lease_id & 2**64 - 1:016x}"
 
 

@@ -1,7 +1,7 @@
-"""URLs of peers as clients give them: read, and written again, as etcd does (`types.NewURLs`, Go's net/url).
+"""Validates and normalizes peer URLs as etcd does (`types.NewURLs` and Go's net/url).
 
-Some URLs are accepted that cannot be dialled (with a user, a query, or a port without digits), because etcd accepts
-them from clients too. Such a peer is then unreachable.
+Like etcd, this accepts some URLs that cannot be dialed, such as those with user info, a query or an empty port. Such a
+peer is unreachable.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _HOST_SAFE: Final = "!$&'()*+,;=:[]<>\""
 _USER_SAFE: Final = "$&+,;="
 _FRAGMENT_SAFE: Final = "$&+,/:;=?@!()*"
 
-# Everything beyond ASCII passes, so these two name what does not (a range up to the last character compiles for 7 ms).
+# All non-ASCII characters are allowed. The classes are negated because a full Unicode range is slow to compile.
 _HOST_PLAIN: Final = re.compile(r"[^\x00- #%/?@\\^`{|}\x7f]*")
 _ZONE: Final = re.compile(r"([^\x00- #%/?@\[\\\]^`{|}\x7f]|%2[0145]|%[3-7][0-9a-fA-F])*")
 _USER_PLAIN: Final = re.compile(r"[a-zA-Z0-9_.~!$&'()*+,;=:%@-]*")
@@ -32,11 +32,11 @@ _FRAGMENT_PLAIN: Final = re.compile(r"[a-zA-Z0-9_.~!$&'()*+,;=:@/?\[\]%-]*")
 
 
 class BadPeerUrls(ValueError):
-    """etcd would refuse these peer URLs; the text says which one and why."""
+    """A peer URL is missing or invalid."""
 
 
 def normalise_peer_urls(texts: Iterable[str]) -> tuple[str, ...]:
-    """The URLs as etcd stores them, sorted; one at least. Raises `BadPeerUrls`."""
+    """Return the URLs normalized and sorted. Raises `BadPeerUrls` if there are none or any is invalid."""
     urls = tuple(sorted(normalise_peer_url(text) for text in texts))
     if not urls:
         raise BadPeerUrls("no peer URL was given; expected http://HOST:PORT")
@@ -44,7 +44,7 @@ def normalise_peer_urls(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def normalise_peer_url(text: str) -> str:
-    """One URL: the scheme in lower case, host and user escaped where they have to be. Raises `BadPeerUrls`."""
+    """Lowercase the scheme and escape the host and user info. Raises `BadPeerUrls`."""
     address, _, fragment = text.strip().partition("#")
     found = _URL.fullmatch(address)
     if found is None or _CONTROL.search(text.strip()) or _BAD_ESCAPE.search(fragment):
@@ -57,7 +57,7 @@ def normalise_peer_url(text: str) -> str:
 
 
 def _host(host: str, text: str) -> str:
-    """Host and port: `h:1`, `[::1]:1`, `[fe80::1%25eth0]:1`; the port may lack its digits."""
+    """Normalize a host and port such as `h:1`, `[::1]:1` or `[fe80::1%25eth0]:1`. The port may be empty."""
     if host.startswith("["):
         inside, bracket, port = host[1:].rpartition("]")
         inside, zone_mark, zone = inside.partition("%25")
@@ -75,7 +75,7 @@ def _host(host: str, text: str) -> str:
 
 
 def _escaped_host(name: str, text: str) -> str:
-    """Only bytes beyond ASCII, and the percent sign, are written as escapes in a host, and may be given so."""
+    """Validate and escape a host name. Only non-ASCII bytes and `%` may be percent-encoded."""
     plain = re.sub(r"%(25|[89a-fA-F][0-9a-fA-F])", "", name)
     if not _HOST_PLAIN.fullmatch(plain):
         raise BadPeerUrls(f"the host of {text!r} has characters that no host has")

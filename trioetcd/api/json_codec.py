@@ -1,4 +1,4 @@
-"""JSON as etcd's gateway reads and writes it: the one import of front ends and of the client."""
+"""The entry point of the JSON codec, which is compatible with etcd's gateway."""
 
 from __future__ import annotations
 

@@ -16,18 +16,18 @@ from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itsel
 
 
 class _UnsureError(ValueError):
-    """The compiled path leaves the decision to the exact one."""
+    """The generated decoder cannot handle the input, so the caller must fall back to `json_exact`."""
 
 
 def _canonical(members: dict[str, Any], names: frozenset[str], aliases: dict[str, str]) -> dict[str, Any]:
-    """The members under the protocol's names: camelCase wins, unknown ones and nulls are dropped."""
+    """Rename keys to their protobuf field names, dropping nulls and unknown keys. camelCase takes precedence."""
     named = {name: value for name, value in members.items() if name in names}
     named.update((aliases[name], value) for name, value in members.items() if name in aliases)
     return {name: value for name, value in named.items() if value is not None}
 
 
 def _names_of(cls: type) -> dict[str, Any]:
-    """The names of a message's fields and enumerations, for its source."""
+    """Return the field and enum name tables used by the generated code."""
     specs = fields_of(cls)
     return {
         "names": frozenset(spec.name for spec in specs),
@@ -41,7 +41,7 @@ def _names_of(cls: type) -> dict[str, Any]:
 
 
 def _source(cls: type) -> Iterator[str]:
-    """The lines of `run(members, depth) -> message`."""
+    """Yield the source of `run(members, depth) -> message`."""
     specs = fields_of(cls)
     recursive = contains_itself(cls)
     yield f"def run(members{', depth=0' if recursive else ''}):"
@@ -58,7 +58,7 @@ def _source(cls: type) -> Iterator[str]:
         yield "        left -= 1"
         yield from (f"        {line}" for line in _field(spec, recursive=recursive))
         yield f"        message.{spec.name} = v"
-        # Most requests set the first fields of many, or one of a oneof: the rest is not looked for.
+        # Most requests set only the first few fields, so return once all keys have been consumed.
         alone = "".join(f" and message.{one.name} is None" for one in specs[:place] if one.oneof is not None)
         yield f"        if not left{alone}:"
         yield from (f"            message.{later.name} = {unset(later)}" for later in specs[place + 1 :])
@@ -70,7 +70,7 @@ def _source(cls: type) -> Iterator[str]:
 
 
 def _field(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
-    """Turn `v` into the field's value."""
+    """Yield code that converts `v` to the field's value."""
     if not spec.repeated:
         yield from _single(spec, recursive=recursive)
         return
@@ -83,7 +83,7 @@ def _field(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
 
 
 def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
-    """Turn `v` into one value."""
+    """Yield code that converts `v` to a single value of the field's type."""
     match spec.wire_type:
         case WireType.BYTES:
             yield "v = b64(v, None, True)"
@@ -108,7 +108,7 @@ def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
             yield f"    if str(n) != v or not {low} <= n <= {high}: raise Unsure"
             yield "    v = n"
             if low == 0:
-                yield "elif v == 0: raise Unsure"  # it may have been -0, which Go refuses here
+                yield "elif v == 0: raise Unsure"  # it may have been -0, which Go rejects for unsigned types
             yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Unsure"
 
 
@@ -120,7 +120,7 @@ _LIMITS: Final = {
 
 
 def _oneofs(specs: tuple[FieldSpec, ...]) -> Iterator[str]:
-    """Keep of several members of a oneof the one declared last, as Go does."""
+    """Yield code that keeps only the last-declared member of each oneof, as Go does."""
     for oneof in sorted({spec.oneof for spec in specs if spec.oneof is not None}):
         members = [f"message.{spec.name}" for spec in specs if spec.oneof == oneof]
         for position in range(len(members) - 1, 0, -1):

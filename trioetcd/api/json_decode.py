@@ -1,9 +1,9 @@
-r"""JSON to messages, compiled from the table: orjson reads, generated functions build.
+r"""Decodes JSON into messages, using orjson and generated code.
 
-The compiled path accepts only input that Go accepts too. When it is not sure, and so before every refusal, the exact
-path decides. This covers the differences between orjson and Go: orjson refuses invalid UTF-8, unpaired surrogates,
-numbers beyond a double and nesting beyond 1024, which the exact path then accepts. Input that can only be judged by its
-raw bytes (an integer or a name written with \u escapes) goes straight to the exact path.
+The generated decoders accept only input that Go also accepts. Everything else falls back to `json_exact`, which either
+decodes it or produces etcd's error. This covers input that orjson rejects but Go allows: invalid UTF-8, unpaired
+surrogates, numbers too large for a double, and nesting deeper than 1024. Input with \u escapes always uses
+`json_exact`, because Go's result can depend on the raw bytes.
 """
 
 from __future__ import annotations
@@ -19,23 +19,22 @@ from trioetcd.api.json_compiled import DECODERS
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
 _DENSE_BYTES_MAX: Final = 32 << 10
-"""Of numbers, names and brackets, which take up to a millisecond for each 20 KiB."""
+"""The limit on non-string JSON decoded in one step. It costs up to 1 ms per 20 KiB."""
 _QUOTES_MAX: Final = 4096
 _FEW_VALUES_BYTES_MAX: Final = 4 << 20
 
 
 def decode(cls: type[T], data: bytes) -> T:
-    """Decode the first JSON value of `data`; anything after it is ignored, as by etcd's gateway.
+    """Decode the first JSON value in `data` and ignore the rest, as etcd's gateway does.
 
-    Nothing and null are the empty message. Raises JsonError with the text that etcd answers.
+    Empty input and null produce an empty message. Raises JsonError with etcd's error text.
     """
-    # One byte is looked for by memchr, two by a loop that takes 2.7 ms a megabyte: hence both. As an
-    # integer, it takes 0.07 instead of 0.21 us: for bytes, `in` first makes an error that they are none, and drops it.
+    # Searching for one byte, given as an int, uses memchr and is much faster than a substring search.
     if _BACKSLASH not in data or b"\\u" not in data:
         try:
             message: T = DECODERS[cls](orjson.loads(data))
         except (ValueError, TypeError):
-            pass  # not a refusal yet: the exact path, below, accepts more than this one and words what it refuses
+            pass  # fall back to `json_exact`
         else:
             return message
     from trioetcd.api import json_exact  # noqa: PLC0415 # few bodies need it
@@ -44,7 +43,7 @@ def decode(cls: type[T], data: bytes) -> T:
 
 
 def decode_single(cls: type[T], data: bytes) -> T | None:
-    """Decode `data`, which must be exactly one message; None when the compiled path is not sure."""
+    """Decode exactly one message with the generated decoder, or return None if it cannot."""
     if b"\\u" not in data:
         try:
             message: T = DECODERS[cls](orjson.loads(data))
@@ -56,21 +55,21 @@ def decode_single(cls: type[T], data: bytes) -> T | None:
 
 
 def decode_at_once(cls: type[T], data: bytes) -> T | None:
-    """As `decode`, if that takes no more than some milliseconds; None: it needs `decode_in_steps`."""
+    """Like `decode`, but return None if the input is expensive enough to need `decode_in_steps`."""
     if len(data) <= LONG_BYTES:
         return decode(cls, data)
     return decode_single(cls, data) if len(data) <= _DENSE_BYTES_MAX or _has_few_values(data) else None
 
 
 def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Generator[None, None, tuple[T, int]]:
-    """As `json_large.decode_in_steps`."""
+    """Import `json_large` on demand and decode incrementally."""
     from trioetcd.api import json_large  # noqa: PLC0415 # few bodies need it
 
     return json_large.decode_in_steps(cls, data, size_max=size_max)
 
 
 def _has_few_values(data: bytes) -> bool:
-    """True if nearly all of `data` is in a few strings, which take a millisecond a megabyte."""
+    """Return True if `data` consists mostly of a few long strings, which are fast to decode."""
     if len(data) > _FEW_VALUES_BYTES_MAX or _BACKSLASH in data:
         return False
     pieces = data.split(b'"', _QUOTES_MAX)

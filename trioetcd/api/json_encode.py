@@ -1,12 +1,10 @@
-"""Messages to JSON, compiled from the table: what etcd 3.5's gateway writes, byte for byte.
+"""Generates JSON encoders whose output is identical to that of etcd 3.5's gateway.
 
-Fields in the order of their declaration under the protocol's names, zero values left out, 64-bit integers as decimal
-strings, bytes as base64, enumerations by name. Strings are escaped as Go's encoding/json does it, `<`, `>` and `&`
-included.
+Fields appear in declaration order under their protobuf names, and zero values are omitted. 64-bit integers are decimal
+strings, bytes are base64, and enums use their names. Strings are escaped as in Go's encoding/json, including `<`, `>`
+and `&`.
 
-Generated source that appends to one list of parts, joined and encoded once: a large value is copied three times
-whatever it is nested in. Measured with 3.11: a PutResponse with its header takes 0.7 us, a RangeResponse with one
-key of 256 bytes 1.7 us.
+All encoders append to one list that is joined at the end, so nesting causes no extra copies of large values.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from trioetcd.api.schema import FieldSpec, WireType, fields_of
 
 
 def encode(message: object) -> bytes:
-    """Return the JSON of a message, without a newline."""
+    """Encode a message as JSON, without a trailing newline."""
     if type(message) is m.RangeResponse and _are_encoded(message.kvs):
         return _join_range(message)
     parts: list[str] = []
@@ -32,12 +30,12 @@ def encode(message: object) -> bytes:
 
 
 def _are_encoded(kvs: Sequence[object]) -> bool:
-    """True for the versions of a range that are JSON already: either all are, or none."""
+    """Return True if the key-value pairs are pre-encoded. A list never mixes the two forms."""
     return type(kvs) is list and len(kvs) > 0 and type(kvs[0]) is bytes
 
 
 def _join_range(response: m.RangeResponse) -> bytes:
-    """The JSON of a response whose versions are encoded: no step of Python's for each."""
+    """Encode a range response whose key-value pairs are pre-encoded."""
     start = ["{"]
     if response.header is not None:
         start.append('"header":')
@@ -50,7 +48,7 @@ def _join_range(response: m.RangeResponse) -> bytes:
 
 
 def encode_all(kvs: Sequence[Any]) -> bytes:
-    """The JSON of some versions of keys, at least one, with commas between them."""
+    """Encode one or more key-value pairs as comma-separated JSON objects."""
     if _are_encoded(kvs):
         return b",".join(kvs)
     parts: list[str] = []
@@ -62,12 +60,12 @@ def encode_all(kvs: Sequence[Any]) -> bytes:
 
 
 def encode_stream_result(body: bytes) -> bytes:
-    """One line of a streaming answer: the message's JSON in its envelope, with the newline."""
+    """Wrap an encoded message in the streaming envelope and append a newline."""
     return b'{"result":%b}\n' % body
 
 
 def encode_watch_response(response: m.WatchResponse, events: Sequence[bytes]) -> bytes:
-    """The JSON of a WatchResponse with these events, which are encoded already; it has none itself."""
+    """Encode a WatchResponse with pre-encoded `events`. `response.events` must be empty."""
     head = encode(response)
     if not events:
         return head
@@ -75,13 +73,13 @@ def encode_watch_response(response: m.WatchResponse, events: Sequence[bytes]) ->
 
 
 _ORIGINS_MAX: Final = 64
-_origins: Final[dict[tuple[int, int, int], tuple[str, str]]] = {}  # their headers before and behind the revision
+_origins: Final[dict[tuple[int, int, int], tuple[str, str]]] = {}  # header text before and after the revision
 
 
 def _write_header(header: m.ResponseHeader, parts: list[str]) -> None:
-    """A header by hand: it is in every response, and but for the revision always the same."""
+    """Append a response header. Everything except the revision rarely changes and is cached."""
     if not header.cluster_id and header.revision and not (header.member_id or header.raft_term):
-        parts.append(f'{{"revision":"{header.revision}"}}')  # that of an operation within a transaction
+        parts.append(f'{{"revision":"{header.revision}"}}')  # the header of an operation in a transaction
         return
     origin = (header.cluster_id, header.member_id, header.raft_term)
     before, behind = _origins.get(origin) or _learn_origin(*origin)
@@ -101,7 +99,7 @@ def _learn_origin(cluster_id: int, member_id: int, raft_term: int) -> tuple[str,
 
 
 def _names_of(cls: type) -> dict[str, Any]:
-    """The names of a message's enumerations, for its source."""
+    """Return the enum name tables used by the generated code."""
     return {
         f"names_{spec.number}": {int(member): f'"{member.name}"' for member in spec.enum}
         for spec in fields_of(cls)
@@ -110,12 +108,12 @@ def _names_of(cls: type) -> dict[str, Any]:
 
 
 def _source(cls: type) -> Iterator[str]:
-    """The lines of `run(message, parts)`, which appends the text of the message to the parts."""
+    """Yield the source of `run(message, parts)`, which appends the message's JSON to `parts`."""
     yield "def run(message, parts):"
     yield "    add = parts.append"
-    yield "    comma = '{'"  # what stands before the next field
+    yield "    comma = '{'"  # the separator before the next field
     for place, spec in enumerate(fields_of(cls)):
-        label = f'{{comma}}"{spec.name}":' if place else f'{{{{"{spec.name}":'  # nothing is before the first
+        label = f'{{comma}}"{spec.name}":' if place else f'{{{{"{spec.name}":'  # the first field opens the object
         yield f"    v = message.{spec.name}"
         yield "    if v is not None:" if spec.presence else "    if v:"
         yield from (f"        {line}" for line in _field(spec, label))
@@ -124,7 +122,7 @@ def _source(cls: type) -> Iterator[str]:
 
 
 def _field(spec: FieldSpec, label: str) -> Iterator[str]:
-    """Append the field that holds `v`, behind `label`."""
+    """Yield code that appends `label` and the field value `v`."""
     if spec.repeated:
         yield f"add(f'{label}')"
         yield "comma = '['"
@@ -137,7 +135,7 @@ def _field(spec: FieldSpec, label: str) -> Iterator[str]:
 
 
 def _value(spec: FieldSpec, *, label: str) -> Iterator[str]:
-    """Append `v` behind `label`, a piece of the f-string that it becomes part of."""
+    """Yield code that appends `label` and the single value `v`. `label` is an f-string fragment."""
     match spec.wire_type:
         case WireType.BYTES:
             yield f"""add(f'{label}"{{b64(v)}}"')"""
@@ -162,7 +160,7 @@ _SHORT_ESCAPES: Final = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t
 
 
 def quote(text: str) -> str:
-    """A JSON string as Go writes it: safe inside HTML; an unpaired surrogate becomes U+FFFD."""
+    """Quote an HTML-safe JSON string as Go does. Unpaired surrogates become U+FFFD."""
     return f'"{_SPECIAL.sub(_escape, text)}"'
 
 

@@ -1,4 +1,4 @@
-"""Error bodies of etcd 3.5's JSON gateway: one for unary calls, another at the end of a stream; and a refusal."""
+"""Encodes errors in the unary and streaming formats of etcd 3.5's JSON gateway."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _STATUS_TEXT: Final = {code: HTTPStatus(status).phrase for code, status in HTTP_
 
 
 def encode_unary_error(error: ApiError) -> bytes:
-    """The body of an answer whose HTTP status is `HTTP_STATUS[error.code]`."""
+    """Encode the body of an error response. Its HTTP status is `HTTP_STATUS[error.code]`."""
     if not error.message:
         return b'{"code":%d}' % error.code
     message = quote(error.message)
@@ -22,7 +22,7 @@ def encode_unary_error(error: ApiError) -> bytes:
 
 
 def encode_stream_error(error: ApiError) -> bytes:
-    """The last object of a stream (without the newline), or its whole body when nothing was sent before."""
+    """Encode an error as the last object of a stream, without a trailing newline."""
     message = f'"message":{quote(error.message)},' if error.message else ""
     code = Code(error.code)
     return (
@@ -32,5 +32,5 @@ def encode_stream_error(error: ApiError) -> bytes:
 
 
 def too_deep() -> JsonError:
-    """The refusal of messages that contain each other deeper than NESTING_MAX."""
+    """Return the error for messages nested deeper than `NESTING_MAX`."""
     return JsonError(f"message exceeds the maximum nesting depth of {NESTING_MAX}")

@@ -1,9 +1,9 @@
-"""JSON to messages by Go's rules, one by one: golang/protobuf's jsonpb on encoding/json, as in etcd 3.5.
+"""A slow JSON decoder that exactly follows etcd 3.5 (golang/protobuf's jsonpb on encoding/json).
 
-What only later releases take (protojson) is taken too: whole numbers with a fraction or an exponent, base64 without
-padding or in the alphabet of URLs, and unknown names of enumerations, which count as not there.
+It is the fallback for the generated decoders and the source of their error messages.
 
-Slow and exact. It decides when the compiled decoders are not sure, and it makes the text of every refusal.
+It also accepts the extensions of later releases (protojson): integers written with a fraction or exponent, unpadded or
+URL-safe base64, and unknown enum names, which are ignored.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
 T = TypeVar("T")
 
 NOT_THERE: Final = object()
-"""In the place of a value that counts as if it were not there."""
+"""A sentinel for a value that must be treated as absent."""
 _DIGITS: Final = re.compile(rb"-?[0-9]+")
 _INTEGERS: Final = {
     WireType.INT64: ("int64", -(1 << 63), (1 << 63) - 1),
@@ -33,21 +33,21 @@ _INTEGERS: Final = {
 
 
 def decode(cls: type[T], data: bytes) -> T:
-    """Decode the first JSON value of `data`; no value and null are the empty message.
+    """Decode the first JSON value in `data`. Empty input and null produce an empty message.
 
-    Raises JsonError with the text that etcd answers.
+    Raises JsonError with etcd's error text.
     """
     text = go_scanner.first_value(data)
     return cls() if text is None else decode_checked(cls, text, 0)
 
 
 def decode_checked(cls: type[T], text: bytes, depth: int) -> T:
-    """Decode a value that the scanner has passed, in a message so deep."""
+    """Decode validated JSON as a message at nesting level `depth`."""
     return _message(cls, go_json.parse(text, _SHAPES[cls]), depth)
 
 
 class _Shapes(dict[type, go_json.Shape]):
-    """The shape of each message's JSON, made at its first use."""
+    """Caches the JSON shape of each message class."""
 
     def __missing__(self, cls: type) -> go_json.Shape:
         shape = self[cls] = go_json.Shape()
@@ -63,7 +63,7 @@ _SHAPES: Final = _Shapes()
 
 
 def mismatch(kind: str, go_type: str) -> JsonError:
-    """The refusal of a value of another kind."""
+    """Return Go's error for a value of the wrong type."""
     return JsonError(f"json: cannot unmarshal {kind} into Go value of type {go_type}")
 
 
@@ -102,7 +102,7 @@ def _repeated(spec: FieldSpec, raw: Raw, depth: int) -> list[Any]:
 
 
 def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:
-    """One value of a field, or `NOT_THERE`."""
+    """Decode one value of a field, or return `NOT_THERE`."""
     match spec.wire_type:
         case WireType.MESSAGE:
             assert spec.message is not None, "the table names the message of a nested field"
@@ -118,7 +118,7 @@ def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:
         case WireType.ENUM:
             return _integer(WireType.ENUM, raw)
         case _:
-            # Go re-reads what stands between the quotes as JSON, whatever it is.
+            # Go parses the contents of a quoted number as JSON.
             bare = Raw(go_scanner.check(raw.text[1:-1])) if raw.kind == "string" else raw
             return _integer(spec.wire_type, bare)
 
@@ -126,7 +126,7 @@ def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:
 def _bytes(raw: Raw) -> bytes:
     if raw.kind == "null":
         return b""
-    if raw.kind == "array":  # Go's []uint8 is also an array of numbers
+    if raw.kind == "array":  # Go also accepts an array of numbers for []uint8
         return bytes(_octets(raw.text))
     if raw.kind != "string":
         raise mismatch(raw.kind, "[]uint8")
@@ -140,7 +140,7 @@ _OCTETS: Final = {b"null": 0, **{b"%d" % octet: octet for octet in range(256)}}
 
 
 def _octets(text: bytes) -> Iterator[int]:
-    """The numbers of an array; up to the first that is none every comma stands between two of them."""
+    """Yield the bytes in a JSON array. Splitting on commas is safe because any string or container raises an error."""
     inside = text[1:-1].strip(go_scanner.SPACE)
     for piece in inside.split(b",") if inside else ():
         octet = _OCTETS.get(piece)
@@ -183,15 +183,15 @@ def _integer(wire_type: WireType, raw: Raw) -> int:
 
 
 def _whole_number(raw: Raw) -> int | None:
-    """The value of a whole number that is written as `2.0` or `2e0`; None for any other value.
+    """Return the value of an integer written like `2.0` or `2e0`, or None for any other input.
 
-    Lua writes large numbers so, and Python those that were floats.
+    Lua writes large integers this way, and Python does so for floats.
     """
     if raw.kind != "number" or _DIGITS.fullmatch(raw.text):
         return None
     try:
         number = Decimal(raw.text.decode())
-    except InvalidOperation:  # an exponent of 19 digits or more: only zero is whole and not too large
+    except InvalidOperation:  # with an exponent of 19 or more digits, only zero is a valid integer
         return None if raw.text.lower().partition(b"e")[0].strip(b"-0.") else 0
     return int(number) if number.adjusted() < 20 and number == number.to_integral_value() else None
 
@@ -200,7 +200,7 @@ def _number(raw: Raw, go_type: str, low: int, high: int) -> int:
     if raw.kind != "number":
         raise mismatch(raw.kind, go_type)
     digits = raw.text.decode()
-    # A sign alone makes a number unfit for an unsigned type (-0), and 20 characters hold every 64-bit one.
+    # Unsigned types reject any minus sign, even in -0. Every 64-bit integer fits in 20 characters.
     fits = digits.removeprefix("-").isdecimal() and len(digits) <= 20 and not (low == 0 and digits[0] == "-")
     if not fits or not low <= int(digits) <= high:
         raise mismatch(f"number {digits}", go_type)

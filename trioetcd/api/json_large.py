@@ -1,7 +1,7 @@
-"""Large JSON to messages, in steps of about a millisecond, with the results and the refusals of `json_exact`.
+"""Decodes large JSON in steps of about a millisecond, with the same results and errors as `json_exact`.
 
-The scanner checks the text a piece at a time, and notes where long values end. So these can be taken apart, level by
-level, without a look at what is in them, and everything short goes to the usual decoders.
+The scanner first validates the text incrementally and records where long values end. Long values can then be split
+level by level without rescanning, and short values are passed to the regular decoders.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++
 _PARTS_A_STEP: Final = 256
 _DROPPED_A_STEP: Final = 4096
 _PIECE_BYTES: Final = 65_536
-"""Of a text, in a step."""
+"""The number of string bytes decoded per step."""
 Part = tuple[int, int] | None
 
 
 def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Steps[tuple[T, int]]:
-    """As `json_codec.decode`: the message, and its size in protobuf.
+    """Like `json_codec.decode`, but return both the message and its protobuf size.
 
-    Above `size_max` the size is right, but the message lacks elements of its lists: it is only to be refused.
+    If the size exceeds `size_max`, repeated fields may be incomplete and the caller must reject the message.
     """
     scanner = Scanner()
     end = None
@@ -49,13 +49,13 @@ def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Steps[tuple[
     text = scanned_value(scanner, data, end)
     if text is None:
         return cls(), 0
-    shift = data.index(text[:1])  # only space is before it
+    shift = data.index(text[:1])  # length of the leading whitespace
     large = _Large(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
     return (yield from large.message(cls, 0, len(text), 0))
 
 
 class _Large:
-    """A checked text that is taken apart."""
+    """An incremental decoder for validated JSON."""
 
     def __init__(self, text: bytes, long_ends: dict[int, int], size_max: int) -> None:
         self._text = text
@@ -63,7 +63,7 @@ class _Large:
         self._size_max = size_max
 
     def message(self, cls: type[T], start: int, end: int, depth: int) -> Steps[tuple[T, int]]:
-        """The message between two positions, and its size."""
+        """Decode the message between two offsets, and return it with its protobuf size."""
         text = self._text
         if end - start <= LONG_BYTES:
             message = _decode_short(cls, text[start:end], depth)
@@ -88,7 +88,7 @@ class _Large:
 
     def _build(self, cls: type[T], members: dict[bytes, tuple[int, int]], depth: int) -> Steps[tuple[T, int]]:
         values: dict[str, Any] = {}
-        sizes: dict[str, int] = {}  # of lists and messages, which are not measured twice
+        sizes: dict[str, int] = {}  # saves measuring lists and nested messages twice
         chosen: dict[str, str] = {}
         for spec in fields_of(cls):
             start, end = members.get(spec.camel_name.encode()) or members.get(spec.name.encode()) or (0, 0)
@@ -120,7 +120,7 @@ class _Large:
         return cls(**values), size + sum(sizes.values())
 
     def _list(self, cls: type, spec: FieldSpec, start: int, depth: int) -> Steps[tuple[list[Any], int]]:
-        """The elements of a field, and the size of all of them; the list is empty where they are too large."""
+        """Decode a repeated field and return it with its size. The list is emptied if it exceeds the limit."""
         text = self._text
         if text[start] != 0x5B:
             raise json_exact.mismatch(go_json.kind_of(text[start : start + 1]), "[]json.RawMessage")
@@ -148,11 +148,11 @@ class _Large:
         return values, size
 
     def _long_bytes(self, start: int, end: int) -> Steps[bytes | None]:
-        """What a long text holds in the usual base64; None if it is written otherwise, or wrong."""
+        """Decode a long base64 string, or return None if it is not standard padded base64."""
         decoded: list[bytes] = []
         rest = b""
         while start < end:
-            plain = PLAIN_TEXT.match(self._text, start, min(start + _PIECE_BYTES, end))  # cuts no escape
+            plain = PLAIN_TEXT.match(self._text, start, min(start + _PIECE_BYTES, end))  # never splits an escape
             assert plain is not None, "the pattern matches the empty text"
             start = plain.end()
             rest += go_json.unquote(b'"%b"' % plain.group()).encode().translate(None, b"\r\n")
@@ -168,9 +168,9 @@ class _Large:
         return b"".join(decoded)
 
     def _parts(self, start: int) -> Iterator[Part]:
-        """Where the parts of the container at `start` lie: elements, or names and values in turn.
+        """Yield the (start, end) offsets of a container's elements, or of its alternating keys and values.
 
-        None stands where a step should end.
+        Yield None at the end of each step.
         """
         text, long_ends = self._text, self._long_ends
         position = start + 1
@@ -202,7 +202,7 @@ class _Large:
 
 
 def _field_size(spec: FieldSpec, size: int) -> int:
-    """The size of a field that holds a message of this size."""
+    """Return the encoded size of a message field, including its tag and length."""
     return varint_size(spec.number << 3) + varint_size(size) + size
 
 
@@ -212,7 +212,7 @@ def _decode_short(cls: type, text: bytes, depth: int) -> Any:
         try:
             message = DECODERS[cls](orjson.loads(text), *deeper)
         except (ValueError, TypeError):
-            pass  # as in `json_decode.decode`: the exact path decides
+            pass  # fall back to `json_exact`
         else:
             return message
     return json_exact.decode_checked(cls, text, depth)

@@ -1,4 +1,4 @@
-"""A sequence of JSON values that arrives in pieces: the request side of watches and keep-alives."""
+"""Incrementally decodes a sequence of JSON values, such as watch or keep-alive requests."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ T = TypeVar("T")
 _SPACE: Final = b" \t\r\n"
 
 VALUE_SIZE_MAX: Final = 4 << 20
-"""Default limit for one value: more than base64 makes of the largest request that etcd lets through by default."""
+"""The default limit for one value. It fits etcd's default maximum request after base64 encoding."""
 
 
 class StreamDecoder(Generic[T]):
-    """Decodes messages of one class; between them there may be space or nothing.
+    """Decodes a stream of messages of one class, optionally separated by whitespace.
 
-    A bad value ends the sequence. `feed` still returns the messages that came before it in the same piece, sets
-    `error`, and raises it at the next call.
+    An invalid value terminates the stream. `feed` still returns any preceding messages, sets `error`, and raises it on
+    the next call.
     """
 
     def __init__(self, cls: type[T], *, value_size_max: int = VALUE_SIZE_MAX) -> None:
         self._cls = cls
         self._value_size_max = value_size_max
-        self._buffer = bytearray()  # the unread part: at most one unfinished value between calls
-        self._scanned = 0  # how much of it the scanner has seen
+        self._buffer = bytearray()  # holds at most one incomplete value between calls
+        self._scanned = 0  # bytes of the buffer already scanned
         self._scanner = Scanner()
         self.error: JsonError | None = None
 
     def feed(self, data: bytes) -> list[T]:
-        """The messages that `data` completes; raises JsonError when the first that it would give is bad."""
+        """Return the messages that `data` completes. Raises JsonError if the first of them is invalid."""
         steps = self.feed_in_steps(data)
         while True:
             try:
@@ -41,7 +41,7 @@ class StreamDecoder(Generic[T]):
                 return messages
 
     def feed_in_steps(self, data: bytes) -> Generator[None, None, list[T]]:
-        """The same in steps of some milliseconds."""
+        """Like `feed`, but yield every few milliseconds."""
         if self.error is not None:
             raise self.error
         self._buffer += data
@@ -56,7 +56,7 @@ class StreamDecoder(Generic[T]):
         return messages
 
     def finish(self) -> list[T]:
-        """The input has ended: a number may be whole now; anything else unfinished raises JsonError."""
+        """Decode any remaining input at EOF. Raises JsonError if it is incomplete."""
         if self.error is not None:
             raise self.error
         rest = bytes(self._buffer.strip(_SPACE))

@@ -1,4 +1,4 @@
-"""Protobuf as etcd reads and writes it: the one import of front ends and peers."""
+"""The entry point of the protobuf codec."""
 
 from __future__ import annotations
 

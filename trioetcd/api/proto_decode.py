@@ -27,7 +27,7 @@ def decode(cls: type[T], data: bytes) -> T:
 
 
 def malformed(cls: type, end: int, cause: IndexError | VarintOverflow) -> ProtoError:
-    """Describe an error in reading a message that ends at byte `end`."""
+    """Return the error for a malformed message that ends at offset `end`."""
     reason = f"a field is truncated at byte {end}" if isinstance(cause, IndexError) else cause
     return ProtoError(f"{proto_name(cls)}: {reason}")
 
@@ -65,7 +65,7 @@ def _decode_source(cls: type) -> Iterator[str]:
 
 
 def _decode_field(spec: FieldSpec, message_name: str, *, packed: bool) -> Iterator[str]:
-    """Read one occurrence of a field, after its tag."""
+    """Yield code that reads one occurrence of a field, after its tag."""
     field = f"message.{spec.name}"
     store = (field + (".append({})" if spec.repeated else " = {}")).format
     yield from _read_varint("v")
@@ -93,7 +93,7 @@ def _decode_field(spec: FieldSpec, message_name: str, *, packed: bool) -> Iterat
 
 
 def _read_varint(name: str) -> Iterator[str]:
-    """Read a varint into a variable. One or two bytes, which covers most lengths, need no function call."""
+    """Yield code that reads a varint into `name`. The common one- and two-byte cases are inlined."""
     yield f"{name} = data[position]"
     yield f"if {name} < 128: position += 1"
     yield f"elif (high := data[position + 1]) < 128: {name} += (high - 1) * 128; position += 2"
@@ -101,7 +101,7 @@ def _read_varint(name: str) -> Iterator[str]:
 
 
 def _value_of(spec: FieldSpec) -> str:
-    """The field's value for the unsigned 64-bit number `v` of the wire."""
+    """Return an expression that converts the unsigned 64-bit wire value `v` to the field's type."""
     match spec.wire_type:
         case WireType.BOOL:
             return "v != 0"

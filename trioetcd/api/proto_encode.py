@@ -1,13 +1,13 @@
-"""Messages to protobuf, compiled from the table (proto3's rules; the bytes are those of etcd's Go code).
+"""Generates proto3 encoders whose output is identical to etcd's.
 
-    int64, uint64, uint32, bool, enum  varint; negative ones as 10 bytes
+    int64, uint64, uint32, bool, enum  varint (10 bytes if negative)
     bytes, string, message             length-delimited
-    repeated numbers                   packed: one length-delimited field with all of them
+    repeated numbers                   packed into one length-delimited field
 
-Zero values are left out; a message that is set is written even when it is empty, and so is the set member of a oneof.
-Fields are written in the order of their numbers.
+Fields are written in field number order. Zero values are omitted, but message fields and oneof members are written
+whenever they are set.
 
-A tag and the byte behind it, a small number or a short length, are looked up together.
+For speed, a tag and the first byte of its value or length come from a single lookup table.
 """
 
 from __future__ import annotations
@@ -32,28 +32,28 @@ def encode(message: object) -> bytes:
 
 
 def encoded_size(message: object) -> int:
-    """The length of `encode(message)` in bytes, without encoding: 0.25 us for a put."""
+    """Return `len(encode(message))` without encoding the message."""
     size: int = _SIZES[type(message)](message)
     return size
 
 
 def encode_watched_event(event: m.Event) -> bytes:
-    """One event as it stands in a WatchResponse, tag and length included: for `encode_watch_response`."""
+    """Encode an event for `encode_watch_response`, including its tag and length."""
     encoded = encode(event)
     return b"".join((_WATCHED_EVENT_TAG, varint(len(encoded)), encoded))
 
 
 def encode_watch_response(response: m.WatchResponse, events: Sequence[bytes]) -> bytes:
-    """The encoding of a WatchResponse with these events, which are encoded already; it has none itself.
+    """Encode a WatchResponse with pre-encoded `events`. `response.events` must be empty.
 
-    Events are the last field.
+    The events can simply be appended, because they are the last field.
     """
     return b"".join((encode(response), *events))
 
 
 @cache
 def tagged(tag: int) -> tuple[bytes, ...]:
-    """The bytes of a tag with each byte that may follow it."""
+    """Return a table of the encoded tag followed by each possible byte."""
     return tuple(varint(tag) + byte for byte in BYTES)
 
 
@@ -62,9 +62,9 @@ _headers: Final[dict[tuple[int, int, int, int], tuple[bytes, bytes]]] = {}
 
 
 def _encode_header(header: m.ResponseHeader) -> bytes:
-    """A header by hand, tag and length included, as it stands in front of every response.
+    """Encode a response header, including its tag and length.
 
-    All but one byte of it is the same for 128 revisions.
+    Within a run of 128 revisions only one byte changes, so the rest is cached.
     """
     revision = header.revision
     if revision < 128:
@@ -87,7 +87,7 @@ def _encode_any_header(header: m.ResponseHeader) -> bytes:
 
 
 def _encode_source(cls: type) -> Iterator[str]:
-    """The lines of `run(message) -> bytes`."""
+    """Yield the source of `run(message) -> bytes`."""
     for tag in {tag_of(spec, packed=is_packed(spec)) for spec in fields_of(cls)}:
         yield f"tagged_{tag} = tagged({tag})"
     yield "def run(message):"
@@ -100,7 +100,7 @@ def _encode_source(cls: type) -> Iterator[str]:
 
 
 def _encode_field(spec: FieldSpec) -> Iterator[str]:
-    """Add the field that holds `v`."""
+    """Yield code that appends the field value `v`."""
     if is_packed(spec):
         yield f"v = b''.join([{_number('x', spec)} for x in v])"
         yield from _add_delimited(tag_of(spec, packed=True))
@@ -126,10 +126,10 @@ def _add_delimited(tag: int) -> Iterator[str]:
 
 
 def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
-    """The bytes of a number, behind its tag if that is given."""
+    """Return an expression that encodes the variable `name` as a varint, preceded by `tag` if given."""
     if spec.wire_type is WireType.BOOL:
         return _table(tag) + f"[{name}]"
-    if spec.wire_type in (WireType.INT64, WireType.ENUM):  # negative ones have the high bits of 64
+    if spec.wire_type in (WireType.INT64, WireType.ENUM):  # negative values are sign-extended to 64 bits
         table = _table(tag)
         return (
             f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + highs[{name} >> 7 & {_HIGH_MASK}]"
@@ -147,7 +147,7 @@ def _table(tag: int | None) -> str:
 
 
 def _size_source(cls: type) -> Iterator[str]:
-    """The lines of `run(message) -> int`."""
+    """Yield the source of `run(message) -> int`."""
     yield "def run(message):"
     yield "    size = 0"
     for spec in by_number(cls):
@@ -172,7 +172,7 @@ def _size_source(cls: type) -> Iterator[str]:
 
 
 def _number_of(spec: FieldSpec, value: str) -> str:
-    """The unsigned number that stands on the wire for a value of the field."""
+    """Return an expression for the unsigned wire representation of `value`."""
     if spec.wire_type in (WireType.INT64, WireType.ENUM):
         return f"{value} & 0xffffffffffffffff"
     return value
@@ -187,7 +187,7 @@ _encode_any_range: Final = _ENCODERS[m.RangeResponse]
 
 
 def _encode_range(response: m.RangeResponse) -> bytes:
-    """The answer to a range, whose versions may be encoded already, as they stand in it."""
+    """Encode a range response whose key-value pairs may be pre-encoded, including their tags and lengths."""
     kvs: Sequence[Any] = response.kvs
     if not kvs or type(kvs[0]) is not bytes:
         encoded: bytes = _encode_any_range(response)

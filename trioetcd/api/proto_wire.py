@@ -17,37 +17,36 @@ _FIELDS_A_STEP: Final = 1024
 
 
 class ProtoError(Exception):
-    """The data are not a protobuf encoding of the message; the text names the field and the byte.
+    """The input is not a valid protobuf encoding of the message.
 
-    `told` is the text for clients, in the words of Go's protobuf.
+    The exception text has the details. `told` is the message for clients, which matches Go's protobuf.
     """
 
     told = "proto: cannot parse invalid wire-format data"
 
 
 class NotUtf8(ProtoError):
-    """A field of text holds something else."""
+    """A string field contains invalid UTF-8."""
 
     told = "string field contains invalid UTF-8"
 
 
 def tag_of(spec: FieldSpec, *, packed: bool = False) -> int:
-    """The tag of a field."""
     return spec.number << 3 | (2 if packed or spec.wire_type in DELIMITED else 0)
 
 
 def is_packed(spec: FieldSpec) -> bool:
-    """True if the field is a list of numbers, which are written as one piece."""
+    """Return True for repeated numeric fields, which use packed encoding."""
     return spec.repeated and spec.wire_type not in DELIMITED
 
 
 def by_number(cls: type) -> list[FieldSpec]:
-    """The fields of a message in the order in which they are written."""
+    """Return a message's fields in field number order."""
     return sorted(fields_of(cls), key=lambda spec: spec.number)
 
 
 def skip_field(data: bytes, position: int, tag: int) -> int:
-    """The position behind the unknown field whose tag has been read; it may be behind the end of the data."""
+    """Skip the value that follows `tag`, and return the next offset, which may be past the end of `data`."""
     if not 0 < tag >> 3 < 1 << 29:
         raise ProtoError(f"field number {tag >> 3} before byte {position}")
     match tag & 7:
@@ -73,11 +72,11 @@ def skip_field(data: bytes, position: int, tag: int) -> int:
 
 
 def skip_group(data: bytes, position: int, tag: int) -> Generator[None, None, int]:
-    """As `skip_field` for a group, in steps of many fields.
+    """Like `skip_field`, but skip a group incrementally.
 
-    Groups are gone from proto3, but an unknown field may be one: it goes on to its own end tag (wire type 4).
+    proto3 has no groups, but an unknown field may still be one. It extends to the matching end tag (wire type 4).
     """
-    tags = [tag]  # of the groups that are open
+    tags = [tag]  # start tags of the open groups
     left = _FIELDS_A_STEP
     while tags:
         if len(tags) > _GROUP_NESTING_MAX:

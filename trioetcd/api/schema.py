@@ -1,10 +1,10 @@
-"""Declaration of messages: dataclasses whose defaults carry field number and wire type.
+"""Declares protobuf messages as dataclasses whose fields carry a field number and wire type.
 
-The declarations in `trioetcd.api.messages` are the one table of etcd's messages. The codecs compile themselves from
-`fields_of(cls)` when they first meet a message; nothing else repeats a name or a number.
+`trioetcd.api.messages` is the only definition of etcd's messages. The codecs generate code from `fields_of(cls)` the
+first time they see a class.
 
-Attributes have the protocol's own names (`prev_kv`, `peerURLs`, `ID`), which are also the names in JSON.
-A scalar that is not set holds its type's zero; a message or a member of a oneof that is not set is None.
+Attributes use the protobuf field names (`prev_kv`, `peerURLs`, `ID`), which are also the JSON names. Unset scalars hold
+their zero value; unset messages and oneof members are None.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SPEC: Final = "trioetcd.api.field"
 
 
 class WireType(Enum):
-    """The scalar types that etcd's messages use, and the two composed ones."""
+    """The protobuf field types that etcd's messages use."""
 
     BYTES = "bytes"
     STRING = "string"
@@ -49,7 +49,7 @@ ZERO: Final[dict[WireType, object]] = {
 
 
 class FieldSpec(NamedTuple):
-    """One row of the table. `enum` and `message` are there for those wire types alone."""
+    """Describes one field. `enum` and `message` are only set for fields of those types."""
 
     name: str
     number: int
@@ -61,13 +61,13 @@ class FieldSpec(NamedTuple):
 
     @property
     def camel_name(self) -> str:
-        """The other spelling that JSON input may use: `prev_kv` as `prevKv`; `peerURLs` has no other."""
+        """The camelCase alias accepted in JSON input, such as `prevKv` for `prev_kv`."""
         head, *tail = self.name.split("_")
         return head + "".join(part[:1].upper() + part[1:] for part in tail)
 
     @property
     def presence(self) -> bool:
-        """Defines if unset (None) differs from zero: in messages and members of a oneof it does."""
+        """True if the field distinguishes unset (None) from zero, as messages and oneof members do."""
         return not self.repeated and (self.oneof is not None or self.wire_type is WireType.MESSAGE)
 
 
@@ -88,42 +88,41 @@ def _field(
 
 
 def bytes_(number: int, *, repeated: bool = False, oneof: str | None = None) -> Any:
-    """Raw bytes; base64 in JSON."""
+    """Declare a bytes field, which is base64 in JSON."""
     return _field(number, WireType.BYTES, repeated=repeated, oneof=oneof)
 
 
 def string(number: int, *, repeated: bool = False, secret: bool = False) -> Any:
-    """Text; `secret` text is left out of `repr`, and so of logs."""
+    """Declare a string field. `secret` fields are omitted from `repr` to keep them out of logs."""
     return _field(number, WireType.STRING, repeated=repeated, secret=secret)
 
 
 def int64(number: int, *, repeated: bool = False, oneof: str | None = None) -> Any:
-    """A signed 64-bit integer; a decimal string in JSON."""
+    """Declare an int64 field, which is a decimal string in JSON."""
     return _field(number, WireType.INT64, repeated=repeated, oneof=oneof)
 
 
 def uint64(number: int) -> Any:
-    """An unsigned 64-bit integer; a decimal string in JSON."""
+    """Declare a uint64 field, which is a decimal string in JSON."""
     return _field(number, WireType.UINT64)
 
 
 def uint32(number: int) -> Any:
-    """An unsigned 32-bit integer; a number in JSON."""
+    """Declare a uint32 field, which is a number in JSON."""
     return _field(number, WireType.UINT32)
 
 
 def boolean(number: int, *, oneof: str | None = None) -> Any:
-    """True or false."""
     return _field(number, WireType.BOOL, oneof=oneof)
 
 
 def enumeration(number: int, enum: type[IntEnum], *, repeated: bool = False) -> Any:
-    """A number of `enum`, held as int: unknown numbers pass through (proto3)."""
+    """Declare an enum field. It is stored as an int, because proto3 preserves unknown values."""
     return _field(number, WireType.ENUM, enum=enum, repeated=repeated)
 
 
 def nested(number: int, message: Callable[[], type], *, repeated: bool = False, oneof: str | None = None) -> Any:
-    """Another message, named late (`lambda: TxnRequest`) so that messages may contain each other."""
+    """Declare a message field. `message` returns the class, which allows forward and recursive references."""
     return _field(number, WireType.MESSAGE, message=message, repeated=repeated, oneof=oneof)
 
 
@@ -141,19 +140,18 @@ def enum(proto_name: str) -> Callable[[type[E]], type[E]]:
 
 
 def enum_name(cls: type[IntEnum]) -> str:
-    """The full protobuf name of a declared enumeration; it stands in errors that clients see."""
+    """Return an enum's full protobuf name, as used in error messages."""
     return _ENUM_NAMES[cls]
 
 
 def _equal(one: Any, other: Any) -> Any:
-    """Compare two messages."""
     if other.__class__ is not one.__class__:
         return NotImplemented
     return all(getattr(one, name) == getattr(other, name) for name in one.__slots__)
 
 
 def _represent(one: Any) -> str:
-    """As the `repr` of a dataclass."""
+    """Format a message like a dataclass."""
     shown = ", ".join(f"{each.name}={getattr(one, each.name)!r}" for each in fields(one) if each.repr)
     return f"{one.__class__.__qualname__}({shown})"
 
@@ -194,7 +192,7 @@ def message(proto_name: str) -> Callable[[type[T]], type[T]]:
     """Declare a class as the message `proto_name` (its full name in etcd's .proto files)."""
 
     def declare(cls: type[T]) -> type[T]:
-        # `dataclass` compiles each method that it makes, for 116 classes: that took three quarters of the time.
+        # Sharing these methods reduces import time, because `dataclass` would compile them for every class.
         cls.__eq__, cls.__hash__, cls.__repr__ = _equal, None, _represent  # type: ignore[method-assign,assignment]
         declared = dataclass(slots=True, init=False, eq=False, repr=False)(cls)
         declared.__init__ = _LazyInit(declared)  # type: ignore[method-assign,assignment]
@@ -205,12 +203,12 @@ def message(proto_name: str) -> Callable[[type[T]], type[T]]:
 
 
 def proto_name(cls: type) -> str:
-    """The full protobuf name of a declared message class."""
+    """Return the full protobuf name of a message class."""
     return _PROTO_NAMES[cls]
 
 
 def fields_of(cls: Any) -> tuple[FieldSpec, ...]:
-    """The rows of a declared message class, in declaration order."""
+    """Return the fields of a message class in declaration order."""
     found = _FIELDS.get(cls)
     if found is None:
         found = _FIELDS[cls] = tuple(FieldSpec(each.name, *each.metadata[_SPEC]) for each in fields(cls))
@@ -219,7 +217,7 @@ def fields_of(cls: Any) -> tuple[FieldSpec, ...]:
 
 @cache
 def contains_itself(cls: type) -> bool:
-    """True if messages of the class can hold, however deep, messages of the same class."""
+    """Return True if the message type is directly or indirectly recursive."""
     met: set[type] = set()
     waiting = [cls]
     while waiting:

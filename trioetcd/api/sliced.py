@@ -1,4 +1,4 @@
-"""Encodes responses that are too large for one turn of the event loop, or for memory, in pieces.
+"""Incrementally encodes responses that would otherwise block the event loop or use too much memory.
 
 Such a response has a `SlicedKvs` in place of its key-value pairs. The concatenated pieces equal the ordinary encoding.
 """
@@ -18,12 +18,12 @@ from trioetcd.varint import varint
 
 
 class SlicedKvs(Protocol):
-    """Versions of keys, some at a time."""
+    """Key-value pairs that are loaded in batches."""
 
     def slices(self, encoding: Encoding | None = None) -> Iterator[list[Any]]:
-        """Iterate over all, in lists that are not empty.
+        """Yield all pairs in non-empty batches.
 
-        With an `encoding` they may be encoded already, as they stand in a `RangeResponse`.
+        If `encoding` is given, the pairs may be pre-encoded as elements of `RangeResponse.kvs`.
         """
         ...
 
@@ -38,11 +38,11 @@ _SMALL_BYTES: Final = 16 << 10
 
 _STAND_IN: Final = m.KeyValue(create_revision=-1)
 _STAND_IN_TEXT: Final = json_encode.encode(_STAND_IN)
-"""No other text of a response can hold this: keys and values are base64 there, without quotation marks."""
+"""A placeholder that cannot occur elsewhere in a response, since base64 keys and values contain no quotes."""
 
 
 def is_sliced(response: object) -> bool:
-    """True if a response is to be encoded in pieces."""
+    """Return True if the response must be encoded incrementally."""
     field = _FIELDS.get(type(response))
     if field is not None:
         return not isinstance(getattr(response, field), _UNSLICED)
@@ -53,7 +53,7 @@ def is_sliced(response: object) -> bool:
 
 
 def json_slices(response: object) -> Iterator[bytes]:
-    """Iterate over the JSON of a response."""
+    """Yield the response's JSON in pieces."""
     large: list[SlicedKvs] = []
     texts = json_encode.encode(_with_stand_ins(response, large)).split(_STAND_IN_TEXT)
     yield texts[0]
@@ -66,7 +66,7 @@ def json_slices(response: object) -> Iterator[bytes]:
 
 
 def _with_stand_ins(response: Any, large: list[SlicedKvs]) -> Any:
-    """The response with a stand-in for each sliced list that has anything, and those lists in their order."""
+    """Return the response with a placeholder for each non-empty `SlicedKvs`, appending the originals to `large`."""
     field = _FIELDS.get(type(response))
     if field is not None:
         kvs = getattr(response, field)
@@ -179,7 +179,7 @@ def _encode_kvs(response: object) -> Iterator[bytes]:
 
 
 def _tag_of(message: object) -> bytes:
-    """The tag of the one field of a message that is set, to an empty message."""
+    """Return the one-byte tag of the message's only populated field."""
     return proto_codec.encode(message)[:1]
 
 

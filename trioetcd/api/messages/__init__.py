@@ -1,4 +1,11 @@
-"""Every message and enumeration of etcd's v3 API, by its short name."""
+"""The messages and enums of etcd's v3 API.
+
+Messages are dataclasses whose attributes use the protobuf field names. Unset scalar fields hold their type's zero
+value. Unset message fields and oneof members are None.
+
+Several messages select keys with `key` and `range_end`, which form the half-open interval `[key, range_end)`. An empty
+`range_end` selects only `key`, and a single zero byte selects all keys from `key` onward.
+"""
 
 from trioetcd.api.messages.auth import (
     AuthDisableRequest,

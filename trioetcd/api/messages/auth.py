@@ -1,4 +1,4 @@
-"""The Auth service: users, roles, permissions, tokens."""
+"""Messages of the Auth service, which manages users, roles, permissions and tokens."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ class PermissionType(IntEnum):
 
 @message("authpb.UserAddOptions")
 class UserAddOptions:
-    """Options for a user that is added."""
+    """Options for a new user. A user created with `no_password` cannot log in with a password."""
 
     no_password: bool = boolean(1)
 
 
 @message("authpb.User")
 class User:
-    """A user as it is stored."""
+    """A stored user record. `password` holds the password hash."""
 
     name: bytes = bytes_(1)
     password: bytes = bytes_(2)
@@ -45,7 +45,7 @@ class Permission:
 
 @message("authpb.Role")
 class Role:
-    """A role as it is stored."""
+    """A stored role and its permissions."""
 
     name: bytes = bytes_(1)
     keyPermission: list[Permission] = nested(2, lambda: Permission, repeated=True)
@@ -53,22 +53,22 @@ class Role:
 
 @message("etcdserverpb.AuthEnableRequest")
 class AuthEnableRequest:
-    """The request of Auth.AuthEnable."""
+    """Enables authentication. The `root` user must exist and have the `root` role."""
 
 
 @message("etcdserverpb.AuthDisableRequest")
 class AuthDisableRequest:
-    """The request of Auth.AuthDisable."""
+    """Disables authentication."""
 
 
 @message("etcdserverpb.AuthStatusRequest")
 class AuthStatusRequest:
-    """The request of Auth.AuthStatus."""
+    """Checks whether authentication is enabled."""
 
 
 @message("etcdserverpb.AuthenticateRequest")
 class AuthenticateRequest:
-    """The request of Auth.Authenticate."""
+    """Exchanges a user name and password for a token."""
 
     name: str = string(1)
     password: str = string(2, secret=True)
@@ -76,7 +76,7 @@ class AuthenticateRequest:
 
 @message("etcdserverpb.AuthUserAddRequest")
 class AuthUserAddRequest:
-    """The request of Auth.UserAdd."""
+    """Creates a user."""
 
     name: str = string(1)
     password: str = string(2, secret=True)
@@ -86,21 +86,21 @@ class AuthUserAddRequest:
 
 @message("etcdserverpb.AuthUserGetRequest")
 class AuthUserGetRequest:
-    """The request of Auth.UserGet."""
+    """Gets a user's roles."""
 
     name: str = string(1)
 
 
 @message("etcdserverpb.AuthUserDeleteRequest")
 class AuthUserDeleteRequest:
-    """The request of Auth.UserDelete."""
+    """Deletes a user."""
 
     name: str = string(1)
 
 
 @message("etcdserverpb.AuthUserChangePasswordRequest")
 class AuthUserChangePasswordRequest:
-    """The request of Auth.UserChangePassword."""
+    """Changes a user's password."""
 
     name: str = string(1)
     password: str = string(2, secret=True)
@@ -109,7 +109,7 @@ class AuthUserChangePasswordRequest:
 
 @message("etcdserverpb.AuthUserGrantRoleRequest")
 class AuthUserGrantRoleRequest:
-    """The request of Auth.UserGrantRole."""
+    """Grants a role to a user."""
 
     user: str = string(1)
     role: str = string(2)
@@ -117,7 +117,7 @@ class AuthUserGrantRoleRequest:
 
 @message("etcdserverpb.AuthUserRevokeRoleRequest")
 class AuthUserRevokeRoleRequest:
-    """The request of Auth.UserRevokeRole."""
+    """Revokes `role` from the user `name`."""
 
     name: str = string(1)
     role: str = string(2)
@@ -125,38 +125,38 @@ class AuthUserRevokeRoleRequest:
 
 @message("etcdserverpb.AuthRoleAddRequest")
 class AuthRoleAddRequest:
-    """The request of Auth.RoleAdd."""
+    """Creates a role with no permissions."""
 
     name: str = string(1)
 
 
 @message("etcdserverpb.AuthRoleGetRequest")
 class AuthRoleGetRequest:
-    """The request of Auth.RoleGet."""
+    """Gets a role's permissions."""
 
     role: str = string(1)
 
 
 @message("etcdserverpb.AuthUserListRequest")
 class AuthUserListRequest:
-    """The request of Auth.UserList."""
+    """Lists all users."""
 
 
 @message("etcdserverpb.AuthRoleListRequest")
 class AuthRoleListRequest:
-    """The request of Auth.RoleList."""
+    """Lists all roles."""
 
 
 @message("etcdserverpb.AuthRoleDeleteRequest")
 class AuthRoleDeleteRequest:
-    """The request of Auth.RoleDelete."""
+    """Deletes a role and revokes it from all users."""
 
     role: str = string(1)
 
 
 @message("etcdserverpb.AuthRoleGrantPermissionRequest")
 class AuthRoleGrantPermissionRequest:
-    """The request of Auth.RoleGrantPermission."""
+    """Grants a permission to the role `name`."""
 
     name: str = string(1)
     perm: Permission | None = nested(2, lambda: Permission)
@@ -164,7 +164,7 @@ class AuthRoleGrantPermissionRequest:
 
 @message("etcdserverpb.AuthRoleRevokePermissionRequest")
 class AuthRoleRevokePermissionRequest:
-    """The request of Auth.RoleRevokePermission."""
+    """Revokes a role's permission for exactly this key or range."""
 
     role: str = string(1)
     key: bytes = bytes_(2)
@@ -173,21 +173,21 @@ class AuthRoleRevokePermissionRequest:
 
 @message("etcdserverpb.AuthEnableResponse")
 class AuthEnableResponse:
-    """The response of Auth.AuthEnable."""
+    """Confirms that authentication is enabled."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthDisableResponse")
 class AuthDisableResponse:
-    """The response of Auth.AuthDisable."""
+    """Confirms that authentication is disabled."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthStatusResponse")
 class AuthStatusResponse:
-    """The response of Auth.AuthStatus."""
+    """The authentication status. `authRevision` increases when users, roles or permissions change."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     enabled: bool = boolean(2)
@@ -196,7 +196,7 @@ class AuthStatusResponse:
 
 @message("etcdserverpb.AuthenticateResponse")
 class AuthenticateResponse:
-    """The response of Auth.Authenticate."""
+    """The token to send with subsequent requests."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     token: str = string(2, secret=True)
@@ -204,14 +204,14 @@ class AuthenticateResponse:
 
 @message("etcdserverpb.AuthUserAddResponse")
 class AuthUserAddResponse:
-    """The response of Auth.UserAdd."""
+    """Confirms that the user was created."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserGetResponse")
 class AuthUserGetResponse:
-    """The response of Auth.UserGet."""
+    """The names of a user's roles."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     roles: list[str] = string(2, repeated=True)
@@ -219,42 +219,42 @@ class AuthUserGetResponse:
 
 @message("etcdserverpb.AuthUserDeleteResponse")
 class AuthUserDeleteResponse:
-    """The response of Auth.UserDelete."""
+    """Confirms that the user was deleted."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserChangePasswordResponse")
 class AuthUserChangePasswordResponse:
-    """The response of Auth.UserChangePassword."""
+    """Confirms that the password was changed."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserGrantRoleResponse")
 class AuthUserGrantRoleResponse:
-    """The response of Auth.UserGrantRole."""
+    """Confirms that the role was granted."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthUserRevokeRoleResponse")
 class AuthUserRevokeRoleResponse:
-    """The response of Auth.UserRevokeRole."""
+    """Confirms that the role was revoked."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleAddResponse")
 class AuthRoleAddResponse:
-    """The response of Auth.RoleAdd."""
+    """Confirms that the role was created."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleGetResponse")
 class AuthRoleGetResponse:
-    """The response of Auth.RoleGet."""
+    """A role's permissions."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     perm: list[Permission] = nested(2, lambda: Permission, repeated=True)
@@ -262,7 +262,7 @@ class AuthRoleGetResponse:
 
 @message("etcdserverpb.AuthRoleListResponse")
 class AuthRoleListResponse:
-    """The response of Auth.RoleList."""
+    """The names of all roles."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     roles: list[str] = string(2, repeated=True)
@@ -270,7 +270,7 @@ class AuthRoleListResponse:
 
 @message("etcdserverpb.AuthUserListResponse")
 class AuthUserListResponse:
-    """The response of Auth.UserList."""
+    """The names of all users."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     users: list[str] = string(2, repeated=True)
@@ -278,20 +278,20 @@ class AuthUserListResponse:
 
 @message("etcdserverpb.AuthRoleDeleteResponse")
 class AuthRoleDeleteResponse:
-    """The response of Auth.RoleDelete."""
+    """Confirms that the role was deleted."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleGrantPermissionResponse")
 class AuthRoleGrantPermissionResponse:
-    """The response of Auth.RoleGrantPermission."""
+    """Confirms that the permission was granted."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AuthRoleRevokePermissionResponse")
 class AuthRoleRevokePermissionResponse:
-    """The response of Auth.RoleRevokePermission."""
+    """Confirms that the permission was revoked."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)

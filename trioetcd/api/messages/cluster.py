@@ -1,4 +1,4 @@
-"""The Cluster service: members."""
+"""Messages of the Cluster service, which manages membership."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.api.schema import boolean, message, nested, string, uint64
 
 @message("etcdserverpb.Member")
 class Member:
-    """A member of the cluster."""
+    """A cluster member. `name` and `clientURLs` are empty until the member has started."""
 
     ID: int = uint64(1)
     name: str = string(2)
@@ -19,7 +19,7 @@ class Member:
 
 @message("etcdserverpb.MemberAddRequest")
 class MemberAddRequest:
-    """The request of Cluster.MemberAdd."""
+    """Adds a voting member, or a non-voting learner if `isLearner` is true."""
 
     peerURLs: list[str] = string(1, repeated=True)
     isLearner: bool = boolean(2)
@@ -27,7 +27,7 @@ class MemberAddRequest:
 
 @message("etcdserverpb.MemberAddResponse")
 class MemberAddResponse:
-    """The response of Cluster.MemberAdd."""
+    """The new member and the updated member list."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     member: Member | None = nested(2, lambda: Member)
@@ -36,14 +36,14 @@ class MemberAddResponse:
 
 @message("etcdserverpb.MemberRemoveRequest")
 class MemberRemoveRequest:
-    """The request of Cluster.MemberRemove."""
+    """Removes a member from the cluster."""
 
     ID: int = uint64(1)
 
 
 @message("etcdserverpb.MemberRemoveResponse")
 class MemberRemoveResponse:
-    """The response of Cluster.MemberRemove."""
+    """The member list after the removal."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
@@ -51,7 +51,7 @@ class MemberRemoveResponse:
 
 @message("etcdserverpb.MemberUpdateRequest")
 class MemberUpdateRequest:
-    """The request of Cluster.MemberUpdate."""
+    """Replaces a member's peer URLs."""
 
     ID: int = uint64(1)
     peerURLs: list[str] = string(2, repeated=True)
@@ -59,7 +59,7 @@ class MemberUpdateRequest:
 
 @message("etcdserverpb.MemberUpdateResponse")
 class MemberUpdateResponse:
-    """The response of Cluster.MemberUpdate."""
+    """The member list after the update."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
@@ -67,14 +67,14 @@ class MemberUpdateResponse:
 
 @message("etcdserverpb.MemberListRequest")
 class MemberListRequest:
-    """The request of Cluster.MemberList."""
+    """Lists the members. The result may be stale unless `linearizable` is true."""
 
     linearizable: bool = boolean(1)
 
 
 @message("etcdserverpb.MemberListResponse")
 class MemberListResponse:
-    """The response of Cluster.MemberList."""
+    """All members of the cluster, including learners."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)
@@ -82,14 +82,14 @@ class MemberListResponse:
 
 @message("etcdserverpb.MemberPromoteRequest")
 class MemberPromoteRequest:
-    """The request of Cluster.MemberPromote."""
+    """Promotes a learner to a voting member. The learner must have caught up with the leader."""
 
     ID: int = uint64(1)
 
 
 @message("etcdserverpb.MemberPromoteResponse")
 class MemberPromoteResponse:
-    """The response of Cluster.MemberPromote."""
+    """The member list after the promotion."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     members: list[Member] = nested(2, lambda: Member, repeated=True)

@@ -17,7 +17,11 @@ class EventType(IntEnum):
 
 @message("mvccpb.KeyValue")
 class KeyValue:
-    """One version of a key. `create_revision`, `mod_revision` and `version` place it in its history."""
+    """A key-value pair and its metadata.
+
+    `create_revision` and `mod_revision` are the revisions at which the key was created and last modified. `version`
+    starts at 1 and increases with each put. `lease` is the ID of the attached lease, or 0.
+    """
 
     key: bytes = bytes_(1)
     create_revision: int = int64(2)
@@ -29,7 +33,7 @@ class KeyValue:
 
 @message("mvccpb.Event")
 class Event:
-    """One change of a key, as watchers receive it."""
+    """A change to a watched key. `prev_kv` is only set if the watch requested it and a previous value is available."""
 
     type: int = enumeration(1, EventType)
     kv: KeyValue | None = nested(2, lambda: KeyValue)
@@ -37,7 +41,7 @@ class Event:
 
     @property
     def is_delete(self) -> bool:
-        """True if the key was deleted, by a request or with its lease; else it was put."""
+        """True if the key was deleted, either directly or because its lease expired or was revoked."""
         return self.type == EventType.DELETE
 
     @property
@@ -47,13 +51,13 @@ class Event:
 
     @property
     def value(self) -> bytes:
-        """The value that was put; empty for a deletion."""
+        """The new value, or empty bytes for a deletion."""
         return b"" if self.kv is None else self.kv.value
 
 
 @message("etcdserverpb.ResponseHeader")
 class ResponseHeader:
-    """The cluster, member, revision and term that an answer comes from."""
+    """Identifies the responding cluster and member, with the store revision and Raft term of the response."""
 
     cluster_id: int = uint64(1)
     member_id: int = uint64(2)

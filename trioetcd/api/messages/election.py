@@ -1,4 +1,4 @@
-"""The Election service."""
+"""Messages of the Election service."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.api.schema import bytes_, int64, message, nested
 
 @message("v3electionpb.CampaignRequest")
 class CampaignRequest:
-    """The request of Election.Campaign."""
+    """Waits to win the election `name`, then publishes `value`. Leadership is lost when `lease` expires."""
 
     name: bytes = bytes_(1)
     lease: int = int64(2)
@@ -17,7 +17,7 @@ class CampaignRequest:
 
 @message("v3electionpb.CampaignResponse")
 class CampaignResponse:
-    """The response of Election.Campaign."""
+    """The result of a successful campaign."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     leader: LeaderKey | None = nested(2, lambda: LeaderKey)
@@ -25,7 +25,7 @@ class CampaignResponse:
 
 @message("v3electionpb.LeaderKey")
 class LeaderKey:
-    """The ownership of an election, to be handed to proclaim and resign."""
+    """Proof of leadership, required to proclaim or resign. `rev` is the creation revision of `key`."""
 
     name: bytes = bytes_(1)
     key: bytes = bytes_(2)
@@ -35,14 +35,14 @@ class LeaderKey:
 
 @message("v3electionpb.LeaderRequest")
 class LeaderRequest:
-    """The request of Election.Leader."""
+    """Gets or observes the leader of the election `name`."""
 
     name: bytes = bytes_(1)
 
 
 @message("v3electionpb.LeaderResponse")
 class LeaderResponse:
-    """The response of Election.Leader."""
+    """The current leader's key and published value."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     kv: KeyValue | None = nested(2, lambda: KeyValue)
@@ -50,21 +50,21 @@ class LeaderResponse:
 
 @message("v3electionpb.ResignRequest")
 class ResignRequest:
-    """The request of Election.Resign."""
+    """Gives up leadership so that the next candidate can take over."""
 
     leader: LeaderKey | None = nested(1, lambda: LeaderKey)
 
 
 @message("v3electionpb.ResignResponse")
 class ResignResponse:
-    """The response of Election.Resign."""
+    """Confirms the resignation."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("v3electionpb.ProclaimRequest")
 class ProclaimRequest:
-    """The request of Election.Proclaim."""
+    """Updates the leader's published value without a new election."""
 
     leader: LeaderKey | None = nested(1, lambda: LeaderKey)
     value: bytes = bytes_(2)
@@ -72,6 +72,6 @@ class ProclaimRequest:
 
 @message("v3electionpb.ProclaimResponse")
 class ProclaimResponse:
-    """The response of Election.Proclaim."""
+    """Confirms that the value was updated."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)

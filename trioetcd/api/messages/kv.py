@@ -1,4 +1,4 @@
-"""The KV service: range, put, delete, transactions, compaction."""
+"""Messages of the KV service: reads, writes, transactions and compaction."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class SortTarget(IntEnum):
 
 @enum("etcdserverpb.Compare.CompareResult")
 class CompareResult(IntEnum):
-    """The comparison that a guard of a transaction makes."""
+    """The operator of a transaction comparison."""
 
     EQUAL = 0
     GREATER = 1
@@ -40,7 +40,7 @@ class CompareResult(IntEnum):
 
 @enum("etcdserverpb.Compare.CompareTarget")
 class CompareTarget(IntEnum):
-    """The field that a guard compares."""
+    """The field that a transaction comparison checks."""
 
     VERSION = 0
     CREATE = 1
@@ -51,7 +51,12 @@ class CompareTarget(IntEnum):
 
 @message("etcdserverpb.RangeRequest")
 class RangeRequest:
-    """The request of KV.Range."""
+    """Reads a key or a range of keys.
+
+    `revision` selects a past state of the store, and 0 selects the current state. For `limit` and the `min_*` and
+    `max_*` filters, 0 means no restriction. Reads are linearizable by default; a `serializable` read is served locally
+    and may be stale.
+    """
 
     key: bytes = bytes_(1)
     range_end: bytes = bytes_(2)
@@ -70,7 +75,10 @@ class RangeRequest:
 
 @message("etcdserverpb.RangeResponse")
 class RangeResponse:
-    """The response of KV.Range."""
+    """The result of a read.
+
+    `more` is true if `limit` truncated `kvs`. `count` is the number of keys in the range, regardless of the limit.
+    """
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     kvs: list[KeyValue] = nested(2, lambda: KeyValue, repeated=True)
@@ -80,14 +88,18 @@ class RangeResponse:
 
 @message("etcdserverpb.RangeStreamResponse")
 class RangeStreamResponse:
-    """One part of the response of KV.RangeStream: merged, the parts are the RangeResponse."""
+    """One part of a streamed read. Merging all parts gives the complete `RangeResponse`."""
 
     range_response: RangeResponse | None = nested(1, lambda: RangeResponse)
 
 
 @message("etcdserverpb.PutRequest")
 class PutRequest:
-    """The request of KV.Put."""
+    """Sets a key's value and lease. A `lease` of 0 means no lease.
+
+    `prev_kv` requests the previous key-value pair. `ignore_value` and `ignore_lease` keep the current value or lease,
+    and require the key to exist.
+    """
 
     key: bytes = bytes_(1)
     value: bytes = bytes_(2)
@@ -99,7 +111,7 @@ class PutRequest:
 
 @message("etcdserverpb.PutResponse")
 class PutResponse:
-    """The response of KV.Put."""
+    """The result of a put. `prev_kv` is set if it was requested and the key existed."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     prev_kv: KeyValue | None = nested(2, lambda: KeyValue)
@@ -107,7 +119,7 @@ class PutResponse:
 
 @message("etcdserverpb.DeleteRangeRequest")
 class DeleteRangeRequest:
-    """The request of KV.DeleteRange."""
+    """Deletes a key or a range of keys. `prev_kv` requests the deleted key-value pairs."""
 
     key: bytes = bytes_(1)
     range_end: bytes = bytes_(2)
@@ -116,7 +128,7 @@ class DeleteRangeRequest:
 
 @message("etcdserverpb.DeleteRangeResponse")
 class DeleteRangeResponse:
-    """The response of KV.DeleteRange."""
+    """The number of deleted keys and, if requested, their previous key-value pairs."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     deleted: int = int64(2)
@@ -125,7 +137,7 @@ class DeleteRangeResponse:
 
 @message("etcdserverpb.RequestOp")
 class RequestOp:
-    """One operation of a transaction branch."""
+    """One operation in a transaction. Set exactly one field."""
 
     request_range: RangeRequest | None = nested(1, lambda: RangeRequest, oneof="request")
     request_put: PutRequest | None = nested(2, lambda: PutRequest, oneof="request")
@@ -135,7 +147,7 @@ class RequestOp:
 
 @message("etcdserverpb.ResponseOp")
 class ResponseOp:
-    """The answer to one operation of a transaction branch."""
+    """The result of one operation in a transaction."""
 
     response_range: RangeResponse | None = nested(1, lambda: RangeResponse, oneof="response")
     response_put: PutResponse | None = nested(2, lambda: PutResponse, oneof="response")
@@ -144,13 +156,17 @@ class ResponseOp:
 
     @property
     def response(self) -> RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse | None:
-        """The one that is there."""
+        """The value of whichever response field is set."""
         return self.response_range or self.response_put or self.response_delete_range or self.response_txn
 
 
 @message("etcdserverpb.Compare")
 class Compare:
-    """One guard of a transaction; `target_union` is compared with the key as `target` and `result` say."""
+    """A transaction condition, which must hold for every key in the range.
+
+    `target` selects the field to check and `result` the operator. Put the operand in the matching attribute: `version`,
+    `create_revision`, `mod_revision`, `value` or `lease`.
+    """
 
     result: int = enumeration(1, CompareResult)
     target: int = enumeration(2, CompareTarget)
@@ -165,7 +181,7 @@ class Compare:
 
 @message("etcdserverpb.TxnRequest")
 class TxnRequest:
-    """The request of KV.Txn."""
+    """Atomically runs `success` if all conditions in `compare` hold, and `failure` otherwise."""
 
     compare: list[Compare] = nested(1, lambda: Compare, repeated=True)
     success: list[RequestOp] = nested(2, lambda: RequestOp, repeated=True)
@@ -174,7 +190,10 @@ class TxnRequest:
 
 @message("etcdserverpb.TxnResponse")
 class TxnResponse:
-    """The response of KV.Txn."""
+    """The result of a transaction. `succeeded` is true if all conditions held.
+
+    `responses` has one entry for each operation in the branch that ran.
+    """
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     succeeded: bool = boolean(2)
@@ -183,7 +202,7 @@ class TxnResponse:
 
 @message("etcdserverpb.CompactionRequest")
 class CompactionRequest:
-    """The request of KV.Compact."""
+    """Discards the history before `revision`. With `physical`, the call waits until the data has been removed."""
 
     revision: int = int64(1)
     physical: bool = boolean(2)
@@ -191,6 +210,6 @@ class CompactionRequest:
 
 @message("etcdserverpb.CompactionResponse")
 class CompactionResponse:
-    """The response of KV.Compact."""
+    """Confirms the compaction."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)

@@ -1,4 +1,4 @@
-"""The Lease service."""
+"""Messages of the Lease service. All TTLs are in seconds."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.api.schema import boolean, bytes_, int64, message, nested, string
 
 @message("etcdserverpb.LeaseGrantRequest")
 class LeaseGrantRequest:
-    """The request of Lease.LeaseGrant."""
+    """Creates a lease that lasts `TTL` seconds. If `ID` is 0, the server chooses the ID."""
 
     TTL: int = int64(1)
     ID: int = int64(2)
@@ -16,7 +16,7 @@ class LeaseGrantRequest:
 
 @message("etcdserverpb.LeaseGrantResponse")
 class LeaseGrantResponse:
-    """The response of Lease.LeaseGrant."""
+    """The new lease's ID and TTL. A TTL below the server's minimum is raised to that minimum."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
@@ -26,21 +26,21 @@ class LeaseGrantResponse:
 
 @message("etcdserverpb.LeaseRevokeRequest")
 class LeaseRevokeRequest:
-    """The request of Lease.LeaseRevoke."""
+    """Revokes a lease and deletes all keys attached to it."""
 
     ID: int = int64(1)
 
 
 @message("etcdserverpb.LeaseRevokeResponse")
 class LeaseRevokeResponse:
-    """The response of Lease.LeaseRevoke."""
+    """Confirms that the lease was revoked."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.LeaseCheckpoint")
 class LeaseCheckpoint:
-    """The remaining time to live of a lease."""
+    """A lease's remaining TTL in seconds."""
 
     ID: int = int64(1)
     remaining_TTL: int = int64(2)
@@ -48,28 +48,28 @@ class LeaseCheckpoint:
 
 @message("etcdserverpb.LeaseCheckpointRequest")
 class LeaseCheckpointRequest:
-    """Remaining times to live, to be replicated."""
+    """Replicates the remaining TTLs of leases. Used internally by the server."""
 
     checkpoints: list[LeaseCheckpoint] = nested(1, lambda: LeaseCheckpoint, repeated=True)
 
 
 @message("etcdserverpb.LeaseCheckpointResponse")
 class LeaseCheckpointResponse:
-    """The answer to a checkpoint."""
+    """Confirms a lease checkpoint."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.LeaseKeepAliveRequest")
 class LeaseKeepAliveRequest:
-    """The request of Lease.LeaseKeepAlive."""
+    """Renews a lease."""
 
     ID: int = int64(1)
 
 
 @message("etcdserverpb.LeaseKeepAliveResponse")
 class LeaseKeepAliveResponse:
-    """The response of Lease.LeaseKeepAlive."""
+    """The renewed TTL in seconds, or 0 if the lease no longer exists."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
@@ -78,7 +78,7 @@ class LeaseKeepAliveResponse:
 
 @message("etcdserverpb.LeaseTimeToLiveRequest")
 class LeaseTimeToLiveRequest:
-    """The request of Lease.LeaseTimeToLive."""
+    """Gets a lease's remaining TTL and, if `keys` is true, its attached keys."""
 
     ID: int = int64(1)
     keys: bool = boolean(2)
@@ -86,7 +86,7 @@ class LeaseTimeToLiveRequest:
 
 @message("etcdserverpb.LeaseTimeToLiveResponse")
 class LeaseTimeToLiveResponse:
-    """The response of Lease.LeaseTimeToLive."""
+    """A lease's remaining and original TTL in seconds. `TTL` is -1 if the lease does not exist."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     ID: int = int64(2)
@@ -97,19 +97,19 @@ class LeaseTimeToLiveResponse:
 
 @message("etcdserverpb.LeaseLeasesRequest")
 class LeaseLeasesRequest:
-    """The request of Lease.LeaseLeases."""
+    """Lists all leases."""
 
 
 @message("etcdserverpb.LeaseStatus")
 class LeaseStatus:
-    """A lease in a list."""
+    """An entry in `LeaseLeasesResponse`."""
 
     ID: int = int64(1)
 
 
 @message("etcdserverpb.LeaseLeasesResponse")
 class LeaseLeasesResponse:
-    """The response of Lease.LeaseLeases."""
+    """The IDs of all leases."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     leases: list[LeaseStatus] = nested(2, lambda: LeaseStatus, repeated=True)

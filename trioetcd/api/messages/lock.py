@@ -1,4 +1,4 @@
-"""The Lock service."""
+"""Messages of the Lock service."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.api.schema import bytes_, int64, message, nested
 
 @message("v3lockpb.LockRequest")
 class LockRequest:
-    """The request of Lock.Lock."""
+    """Waits to acquire the lock `name`. The lock is released automatically when `lease` expires."""
 
     name: bytes = bytes_(1)
     lease: int = int64(2)
@@ -16,7 +16,7 @@ class LockRequest:
 
 @message("v3lockpb.LockResponse")
 class LockResponse:
-    """The response of Lock.Lock."""
+    """The ownership key, which exists for as long as the lock is held."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     key: bytes = bytes_(2)
@@ -24,13 +24,13 @@ class LockResponse:
 
 @message("v3lockpb.UnlockRequest")
 class UnlockRequest:
-    """The request of Lock.Unlock."""
+    """Releases a lock, given the `key` from its `LockResponse`."""
 
     key: bytes = bytes_(1)
 
 
 @message("v3lockpb.UnlockResponse")
 class UnlockResponse:
-    """The response of Lock.Unlock."""
+    """Confirms that the lock was released."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)

@@ -1,4 +1,4 @@
-"""The Maintenance service: status, alarms, hashes, snapshots, downgrade."""
+"""Messages of the Maintenance service: status, alarms, hashes, snapshots and downgrades."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class DowngradeAction(IntEnum):
 
 @enum("etcdserverpb.AlarmType")
 class AlarmType(IntEnum):
-    """The kind of an alarm."""
+    """The cause of an alarm: an exceeded storage quota (NOSPACE) or inconsistent data (CORRUPT)."""
 
     NONE = 0
     NOSPACE = 1
@@ -37,19 +37,19 @@ class AlarmType(IntEnum):
 
 @message("etcdserverpb.HashRequest")
 class HashRequest:
-    """The request of Maintenance.Hash."""
+    """Computes a hash of the member's database."""
 
 
 @message("etcdserverpb.HashKVRequest")
 class HashKVRequest:
-    """The request of Maintenance.HashKV."""
+    """Computes a hash of the key-value history up to `revision`, or up to the current revision if it is 0."""
 
     revision: int = int64(1)
 
 
 @message("etcdserverpb.HashKVResponse")
 class HashKVResponse:
-    """The response of Maintenance.HashKV."""
+    """A hash of the key-value history. Hashes are only comparable if both of their revisions match."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     hash: int = uint32(2)
@@ -59,7 +59,7 @@ class HashKVResponse:
 
 @message("etcdserverpb.HashResponse")
 class HashResponse:
-    """The response of Maintenance.Hash."""
+    """A hash of the member's database."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     hash: int = uint32(2)
@@ -67,12 +67,12 @@ class HashResponse:
 
 @message("etcdserverpb.SnapshotRequest")
 class SnapshotRequest:
-    """The request of Maintenance.Snapshot."""
+    """Streams a snapshot of the member's database."""
 
 
 @message("etcdserverpb.SnapshotResponse")
 class SnapshotResponse:
-    """The response of Maintenance.Snapshot."""
+    """One chunk of a snapshot. `remaining_bytes` counts the database bytes still to be sent."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     remaining_bytes: int = uint64(2)
@@ -82,33 +82,33 @@ class SnapshotResponse:
 
 @message("etcdserverpb.DefragmentRequest")
 class DefragmentRequest:
-    """The request of Maintenance.Defragment."""
+    """Reclaims unused disk space in the member's database."""
 
 
 @message("etcdserverpb.DefragmentResponse")
 class DefragmentResponse:
-    """The response of Maintenance.Defragment."""
+    """Confirms that defragmentation has finished."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.MoveLeaderRequest")
 class MoveLeaderRequest:
-    """The request of Maintenance.MoveLeader."""
+    """Transfers leadership to the member `targetID`. Must be sent to the current leader."""
 
     targetID: int = uint64(1)
 
 
 @message("etcdserverpb.MoveLeaderResponse")
 class MoveLeaderResponse:
-    """The response of Maintenance.MoveLeader."""
+    """Confirms the leadership transfer."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
 
 
 @message("etcdserverpb.AlarmRequest")
 class AlarmRequest:
-    """The request of Maintenance.Alarm."""
+    """Lists, raises or clears alarms."""
 
     action: int = enumeration(1, AlarmAction)
     memberID: int = uint64(2)
@@ -125,7 +125,7 @@ class AlarmMember:
 
 @message("etcdserverpb.AlarmResponse")
 class AlarmResponse:
-    """The response of Maintenance.Alarm."""
+    """The alarms that were listed, raised or cleared."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     alarms: list[AlarmMember] = nested(2, lambda: AlarmMember, repeated=True)
@@ -133,7 +133,7 @@ class AlarmResponse:
 
 @message("etcdserverpb.DowngradeRequest")
 class DowngradeRequest:
-    """The request of Maintenance.Downgrade."""
+    """Validates, enables or cancels a downgrade to `version`."""
 
     action: int = enumeration(1, DowngradeAction)
     version: str = string(2)
@@ -141,7 +141,7 @@ class DowngradeRequest:
 
 @message("etcdserverpb.DowngradeResponse")
 class DowngradeResponse:
-    """The response of Maintenance.Downgrade."""
+    """The result of a downgrade request, with the current cluster version."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     version: str = string(2)
@@ -149,12 +149,16 @@ class DowngradeResponse:
 
 @message("etcdserverpb.StatusRequest")
 class StatusRequest:
-    """The request of Maintenance.Status."""
+    """Gets the status of the member that receives the request."""
 
 
 @message("etcdserverpb.StatusResponse")
 class StatusResponse:
-    """The response of Maintenance.Status."""
+    """A member's version, Raft progress and database size.
+
+    `dbSize` is the allocated size in bytes, and `dbSizeInUse` excludes free pages. `leader` is the leader's member ID,
+    or 0 if no leader is known.
+    """
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     version: str = string(2)
@@ -173,7 +177,7 @@ class StatusResponse:
 
 @message("etcdserverpb.DowngradeInfo")
 class DowngradeInfo:
-    """The earlier version that the cluster goes back to, if `enabled`."""
+    """Whether a downgrade is in progress, and its target version."""
 
     enabled: bool = boolean(1)
     targetVersion: str = string(2)

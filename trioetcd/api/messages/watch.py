@@ -1,4 +1,4 @@
-"""The Watch service."""
+"""Messages of the Watch service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class FilterType(IntEnum):
 
 @message("etcdserverpb.WatchRequest")
 class WatchRequest:
-    """The request of Watch.Watch."""
+    """A request on a watch stream. Set exactly one field."""
 
     create_request: WatchCreateRequest | None = nested(1, lambda: WatchCreateRequest, oneof="request_union")
     cancel_request: WatchCancelRequest | None = nested(2, lambda: WatchCancelRequest, oneof="request_union")
@@ -27,7 +27,12 @@ class WatchRequest:
 
 @message("etcdserverpb.WatchCreateRequest")
 class WatchCreateRequest:
-    """A watcher to create on the stream."""
+    """Starts watching a key or a range of keys.
+
+    `start_revision` is inclusive, and 0 selects only future changes. If `watch_id` is 0, the server assigns an ID.
+    `progress_notify` requests periodic empty responses while there are no events. `fragment` allows the server to split
+    large responses.
+    """
 
     key: bytes = bytes_(1)
     range_end: bytes = bytes_(2)
@@ -41,19 +46,23 @@ class WatchCreateRequest:
 
 @message("etcdserverpb.WatchCancelRequest")
 class WatchCancelRequest:
-    """A watcher to cancel."""
+    """Cancels one watch on the stream."""
 
     watch_id: int = int64(1)
 
 
 @message("etcdserverpb.WatchProgressRequest")
 class WatchProgressRequest:
-    """A request for the revision up to which the stream's watchers have received all events."""
+    """Requests the revision up to which all watches on the stream are current."""
 
 
 @message("etcdserverpb.WatchResponse")
 class WatchResponse:
-    """The response of Watch.Watch."""
+    """A batch of events, a progress notification, or a notice that a watch was created or canceled.
+
+    If the watch was canceled because its history was compacted, `compact_revision` is the oldest available revision.
+    `fragment` is true if the batch continues in the next response.
+    """
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     watch_id: int = int64(2)
