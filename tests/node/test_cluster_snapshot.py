@@ -324,3 +324,18 @@ async def test_a_received_state_that_the_log_overtook_goes_with_the_next_snapsho
         await cluster.wait_converged()
         names = member.filesystem.list_directory(member.config.data_dir / "member")
         assert [name for name in names if name.startswith("db")] == ["db"]
+
+
+async def test_a_snapshot_reaches_a_member_whose_disk_pauses_for_longer_than_the_network_timeout(
+    autojump_clock: MockClock,
+) -> None:
+    async with one_far_behind(wal_segment_bytes=4 << 20) as (cluster, behind):
+        leader = await cluster.wait_leader()
+        for number in range(6):
+            await leader.client.put(f"large{number}", bytes(500_000))
+        behind.thread_seconds = 7
+        cluster.heal()
+        await trio.sleep(30)
+        assert behind.parts.driver.status().commit >= leader.parts.applier.applied_index
+        behind.thread_seconds = 0
+        await cluster.wait_converged()

@@ -88,7 +88,9 @@ class Link:
         """The fields of every request to this peer."""
         return write_headers(self.local, to=self.peer_id)
 
-    async def connect(self, *, receive_seconds: float = IO_SECONDS) -> tuple[GuardedStream, str]:
+    async def connect(
+        self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
+    ) -> tuple[GuardedStream, str]:
         """A stream to the peer, and the name of its host; raises `PeerFailure`, and then the next URL is next.
 
         The failure is `PeerGone` when nobody listened at any of the URLs when last they were tried.
@@ -114,7 +116,7 @@ class Link:
             failure = PeerGone if self._refusing.issuperset(self._urls) else PeerFailure
             raise failure(f"{url} cannot be reached: {describe(error)}") from error
         self._refusing.clear()
-        return GuardedStream(stream, receive_seconds=receive_seconds, send_seconds=IO_SECONDS), host_header(url)
+        return GuardedStream(stream, receive_seconds=receive_seconds, send_seconds=send_seconds), host_header(url)
 
     def _put_last(self, url: str) -> None:
         # Only if it is still first: several tasks may have failed at it together.
@@ -122,9 +124,11 @@ class Link:
             self._urls = (*self._urls[1:], url)
 
     @asynccontextmanager
-    async def connection(self, *, receive_seconds: float = IO_SECONDS) -> AsyncIterator[ClientConnection]:
+    async def connection(
+        self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
+    ) -> AsyncIterator[ClientConnection]:
         """An HTTP connection to the peer; what the network does to it within the block becomes `PeerFailure`."""
-        stream, host = await self.connect(receive_seconds=receive_seconds)
+        stream, host = await self.connect(receive_seconds=receive_seconds, send_seconds=send_seconds)
         try:
             yield ClientConnection(stream, host=host)
         except NETWORK_ERRORS as error:

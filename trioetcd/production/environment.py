@@ -28,8 +28,8 @@ from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.unsynced_filesystem import UnsyncedFileSystem
 
-THREADS_MAX: Final = 8
-"""Threads for blocking work other than WAL writes."""
+THREADS_MAX: Final = 32
+"""Threads for blocking work other than WAL writes. Some must stay free for logins while the disk is stalled."""
 
 
 def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
