@@ -146,7 +146,7 @@ class _Tree:
         )
         self._transport = self._make_transport()
         self._lease_forwarder = LeaseForwarder(transport=self._transport)
-        durations = Durations()
+        durations = Durations(environment.stopwatch)
         self._parts = Parts(
             config=config,
             environment=environment,
@@ -235,6 +235,7 @@ class _Tree:
 
     def _make_measures(self) -> MemberMeasures:
         return MemberMeasures(
+            config=self._config,
             recovered=self._recovered,
             parts=self._parts,
             peers=partial(peer_metrics, self._transport),

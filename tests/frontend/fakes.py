@@ -173,6 +173,9 @@ class FakeMember:
         if self.read_error is not None and not serializable:
             raise self.read_error
 
+    def count_check(self, page: str, name: str, *, ok: bool) -> None:
+        pass
+
     def count_health(self, *, ok: bool) -> None:
         self.told_healthy.append(ok)
 

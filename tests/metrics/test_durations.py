@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
+from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
+
 from trioetcd.metrics.durations import Histogram
+from trioetcd.metrics.histograms import family_text
+
+
+def exported(name: str, histogram: Histogram) -> list[Sample]:
+    (family,) = text_string_to_metric_families(family_text(name, "text", {"": histogram}))
+    return family.samples
 
 
 def test_fine_buckets_add_up_to_those_of_etcd() -> None:
     histogram = Histogram(first_bound_seconds=0.001, bounds=3)
     for seconds in (0.00001, 0.0003, 0.001, 0.0012, 0.002, 0.003, 0.004, 0.1):
         histogram.observe(seconds)
-    samples = {one.labels["le"]: one.value for one in histogram.family("name", "text").samples if "le" in one.labels}
+    samples = {one.labels["le"]: one.value for one in exported("name", histogram) if "le" in one.labels}
     assert samples == {"0.001": 3, "0.002": 5, "0.004": 7, "+Inf": 8}
 
 
 def test_a_family_may_have_another_unit() -> None:
     histogram = Histogram(first_bound_seconds=0.1, bounds=2)
     histogram.observe(0.15)
-    samples = {one.labels.get("le"): one.value for one in histogram.family("name", "text", units_a_second=1000).samples}
+    samples = {one.labels.get("le"): one.value for one in exported("name_milliseconds", histogram)}
     assert {"100": 0, "200": 1, "+Inf": 1}.items() <= samples.items()
     assert 150 in samples.values()
 

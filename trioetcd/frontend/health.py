@@ -88,8 +88,9 @@ READYZ: Final = (
 class ChecksPage:
     """`/livez`, `/readyz`, and each of their checks by itself."""
 
-    def __init__(self, member: FrontendMember, checks: Sequence[Check]) -> None:
+    def __init__(self, member: FrontendMember, path: str, checks: Sequence[Check]) -> None:
         self._member = member
+        self._page = path.removeprefix("/")
         self._checks = checks
 
     async def answer(self, query: str) -> Answer:
@@ -103,6 +104,7 @@ class ChecksPage:
                 continue
             failure = await check.failure(self._member)
             lines.append(f"[-]{check.name} failed: {failure}\n" if failure else f"[+]{check.name} ok\n")
+            self._member.count_check(self._page, check.name, ok=not failure)
             ok = ok and not failure
         report = "".join(lines)
         if not ok:

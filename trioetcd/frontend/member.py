@@ -70,6 +70,10 @@ class FrontendMember(Protocol):
         """Read one key as a client would, permissions apart; raises ApiError when that fails."""
         ...
 
+    def count_check(self, page: str, name: str, *, ok: bool) -> None:
+        """Record the result of one check of `livez` or `readyz`."""
+        ...
+
     def count_health(self, *, ok: bool) -> None:
         """Count one answer of `/health`."""
         ...

@@ -71,9 +71,9 @@ def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHand
         "/health": HealthHandler(cors, _PLAIN, HealthPage(member).answer),
     }
     for path, rows in checks.items():
-        pages[path] = HealthHandler(cors, TEXT, ChecksPage(member, rows).answer)
+        pages[path] = HealthHandler(cors, TEXT, ChecksPage(member, path, rows).answer)
         for row in rows:
-            pages[f"{path}/{row.name}"] = HealthHandler(cors, TEXT, ChecksPage(member, (row,)).answer)
+            pages[f"{path}/{row.name}"] = HealthHandler(cors, TEXT, ChecksPage(member, path, (row,)).answer)
     return pages
 
 

@@ -78,7 +78,7 @@ class StreamRpc:
         ended = self._clock_in(context)
         try:
             async with self._open_call(context) as call:
-                pump = Pump(rpc=self._rpc, call=call, wire=wire, started=self._calls.started, ended=ended)
+                pump = Pump(rpc=self._rpc, call=call, wire=wire, calls=self._calls, ended=ended)
                 return await pump.run(timeout_seconds)
         except ApiError as error:  # of the opening: a running call's errors end with its pump
             self._calls.started()
@@ -108,10 +108,10 @@ class Pump:
     """
 
     def __init__(
-        self, *, rpc: Rpc, call: StreamingCall, wire: Wire, started: Callable[[], None], ended: Callable[[int], None]
+        self, *, rpc: Rpc, call: StreamingCall, wire: Wire, calls: RpcCalls, ended: Callable[[int], None]
     ) -> None:
         self._rpc = rpc
-        self._tell_started = started
+        self._calls = calls
         self._tell_ended = ended
         self._is_counted = False
         self._call = call
@@ -146,7 +146,7 @@ class Pump:
     def _count_started(self) -> None:
         if not self._is_counted:
             self._is_counted = True
-            self._tell_started()
+            self._calls.started()
 
     async def _carry(self, timeout_seconds: float | None) -> None:
         with trio.move_on_after(float("inf") if timeout_seconds is None else max(timeout_seconds, 0)) as deadline:
@@ -184,6 +184,7 @@ class Pump:
             self._gone = True
         except ApiError as error:
             self._refused = error
+            self._calls.stream_failures["receive"] += 1
         scope.cancel()
 
     def _send_nowait(self, answer: object) -> bool:
@@ -203,4 +204,5 @@ class Pump:
             self._error = error
         except _GONE:
             self._gone = True
+            self._calls.stream_failures["send"] += 1
         scope.cancel()

@@ -30,12 +30,14 @@ class UnaryRpc:
     Metrics count the calls that get as far as the service, as etcd's gRPC server does. Wires count the bytes.
     """
 
-    __slots__ = ("_method", "_monitor", "_rpc", "begin", "calls", "finish", "steps")
+    __slots__ = ("_latencies", "_method", "_monitor", "_rpc", "begin", "calls", "clock", "finish", "steps")
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls) -> None:
         self._rpc = rpc
         self._method: _Method | None = services.method(rpc)
         self.calls = calls
+        self.clock = calls.durations.clock
+        self._latencies = calls.durations.request
         self._monitor = calls.monitor
         self.steps = services.two_steps(rpc)
         if self.steps is not None:
@@ -68,11 +70,13 @@ class UnaryRpc:
             call = method(message, context)
         else:
             call = _call_with_timeout(method, message, context, timeout_seconds)
-        return await self._end(call if self._monitor is None else self._timed(self._monitor, call, message, context))
+        if self._monitor is not None:
+            call = self._timed(self._monitor, call, message, context)
+        return await self._end(call, self.clock())
 
     async def go_on(self, later: Later) -> object:
         """The response to a call that began inline and takes more than one turn; raises ApiError."""
-        return await self._end(later.make())
+        return await later.make()
 
     async def _timed(
         self, monitor: CallMonitor, call: Awaitable[object], message: object, context: CallContext
@@ -90,27 +94,34 @@ class UnaryRpc:
             monitor.ended(self._rpc, message, context, started=started, code=code, response=response)
         return response
 
-    def timed(self, later: Later, message: object, context: CallContext) -> Later:
-        """A call that takes more than one turn, made so that the monitor hears of it."""
+    def timed(self, later: Later, message: object, context: CallContext, began_at: float) -> Later:
+        """Wrap the rest of an inline call, so that its outcome is counted and reported to the monitor."""
         monitor = self._monitor
-        return later if monitor is None else Later(lambda: self._timed(monitor, later.make(), message, context))
+        if monitor is None:
+            return Later(lambda: self._end(later.make(), began_at))
+        return Later(lambda: self._end(self._timed(monitor, later.make(), message, context), began_at))
+
+    def handled(self, code: int, began_at: float) -> None:
+        """Record a call's outcome and latency."""
+        self.calls.handled_counts[code] += 1
+        self._latencies[code == _OK][self._rpc.name].observe(self.clock() - began_at)
 
     def slow(self, message: object, context: CallContext, seconds: float) -> None:
         """Tell the monitor of a call without a task that waited for so long."""
         if self._monitor is not None:
             self._monitor.note_slow(self._rpc, message, context, seconds)
 
-    async def _end(self, call: Awaitable[object]) -> object:
+    async def _end(self, call: Awaitable[object], began_at: float) -> object:
         """Await a call that was counted when it started, and count its outcome."""
         try:
             response = await call
         except ApiError as error:
-            self.calls.handled(error.code)
+            self.handled(error.code, began_at)
             raise
         except trio.Cancelled:
-            self.calls.handled(Code.CANCELED)
+            self.handled(Code.CANCELED, began_at)
             raise
-        self.calls.handled(Code.OK)
+        self.handled(Code.OK, began_at)
         return response
 
 
@@ -121,12 +132,13 @@ class InlineCall:
     unexpected errors are passed to `abort`.
     """
 
-    __slots__ = ("_context", "_message", "_rpc", "is_waiting")
+    __slots__ = ("_began_at", "_context", "_message", "_rpc", "is_waiting")
 
     def __init__(self, rpc: UnaryRpc, message: object, context: CallContext) -> None:
         self._rpc = rpc
         self._message = message
         self._context = context
+        self._began_at = rpc.clock()
         self.is_waiting = True
 
     def answer(self, response: object) -> None:
@@ -173,13 +185,13 @@ class InlineCall:
             try:
                 response = rpc.finish(self._message, self._context, value)
             except ApiError as error:
-                rpc.calls.handled(error.code)
+                rpc.handled(error.code, self._began_at)
                 self.refuse(error)
                 return
             if type(response) is Later:
-                self.answer_later(rpc.timed(response, self._message, self._context))
+                self.answer_later(rpc.timed(response, self._message, self._context, self._began_at))
             else:
-                rpc.calls.handled_counts[_OK] += 1
+                rpc.handled(_OK, self._began_at)
                 self.answer(response)
         except Exception as error:  # noqa: BLE001 # raised again in the connection's task
             self.abort(error)
@@ -192,7 +204,7 @@ class InlineCall:
         if not isinstance(error, ApiError):
             self.abort(error)
             return
-        self._rpc.calls.handled(error.code)
+        self._rpc.handled(error.code, self._began_at)
         try:
             self.refuse(error)
         except Exception as unexpected:  # noqa: BLE001 # raised again in the connection's task
@@ -209,7 +221,7 @@ class InlineCall:
         """Abandon the call because its client is gone. A write may still be applied."""
         if self.is_waiting:
             self.is_waiting = False
-            self._rpc.calls.handled(Code.CANCELED)
+            self._rpc.handled(Code.CANCELED, self._began_at)
 
 
 class ObservedCall(InlineCall):

@@ -1,8 +1,7 @@
 """Metrics, under etcd's names, in Prometheus' text format.
 
 Most values are read from the member at each scrape (`MetricsSource`), so a counter costs no more than an integer.
-Only durations are recorded as they happen (`Durations`), and only for work that is done once per batch (a sync, an
-engine write), not for each request.
+Only durations are recorded as they happen (`Durations`).
 
 A registry belongs to its member: several members in one process do not mix.
 """
@@ -14,6 +13,7 @@ from typing import Final
 
 from trioetcd.metrics.durations import Durations
 from trioetcd.metrics.handling import HandlingTimes
+from trioetcd.metrics.histograms import histograms_text
 from trioetcd.metrics.rpcs import CODE_NAMES, UNKNOWN_VERSION, CallMonitor, RpcCalls, RpcCounters
 from trioetcd.metrics.source import (
     ROUND_TRIP_BOUNDS_SECONDS,
@@ -51,16 +51,17 @@ class Metrics:
 
     def __init__(self, *, source: MetricsSource, durations: Durations | None = None) -> None:
         self.durations = durations or Durations()
-        self.rpcs = RpcCounters()
+        self.rpcs = RpcCounters(self.durations)
         self.handling = HandlingTimes()
         self._source = source
         self._member_text: Callable[[], bytes] | None = None
 
     def text(self) -> bytes:
-        """The exposition, of content type `CONTENT_TYPE`: the values of now, two or three milliseconds of work."""
+        """Return the current values, in the format of `CONTENT_TYPE`."""
         if self._member_text is None:
             # Prometheus' client takes 10 ms to import, for which no start should wait.
             from trioetcd.metrics.registry import member_text  # noqa: PLC0415
 
-            self._member_text = member_text(self._source, self.durations)
-        return self._member_text() + self.rpcs.text() + self.handling.text()
+            self._member_text = member_text(self._source)
+        histograms = histograms_text(self.durations, self._source.network_metrics().peers)
+        return self._member_text() + histograms + self.rpcs.text() + self.handling.text()

@@ -3,8 +3,7 @@
 Dashboards and alerts depend on the names, and on the types where etcd chose odd ones: its `_total` gauges are gauges
 here too, and its counters without `_total` keep their names (which Prometheus' client would otherwise change).
 
-There is no family that nothing fills: what has no counterpart here (v2, the proxy, Go), and what no dashboard or alert
-reads, is left out.
+Metrics without a counterpart here, such as those of Go and bbolt, are omitted instead of being exported as zero.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from trioetcd.metrics.source import (
     NetworkMetrics,
     PeerMetrics,
     ProcessMetrics,
+    Series,
     ServerMetrics,
     StoreMetrics,
 )
@@ -46,6 +46,7 @@ SERVER_GAUGES: Final = (
     Row("etcd_server_proposals_committed_total", "Consensus proposals committed.", lambda s: s.commit_index),
     Row("etcd_server_proposals_applied_total", "Consensus proposals applied.", lambda s: s.applied_index),
     Row("etcd_server_proposals_pending", "Pending proposals to commit.", lambda s: s.proposals_pending),
+    Row("etcd_server_snapshot_apply_in_progress_total", "1 while installing.", lambda s: s.is_applying_snapshot),
     Row("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", lambda s: s.quota_bytes),
 )
 
@@ -70,6 +71,12 @@ STORE_GAUGES: Final = (
     Row("etcd_debugging_mvcc_watcher_total", "Watchers.", lambda s: s.watchers),
     Row("etcd_debugging_mvcc_slow_watcher_total", "Unsynced slow watchers.", lambda s: s.slow_watchers),
     Row("etcd_debugging_mvcc_pending_events_total", "Pending events to be sent.", lambda s: s.pending_events),
+    Row(
+        "etcd_debugging_mvcc_db_compaction_last",
+        "Unix time of the last compaction.",
+        lambda s: s.last_compaction_unix_seconds,
+    ),
+    Row("etcd_debugging_store_watchers", "Active v2 watchers.", lambda s: s.v2_watchers),
     Row("etcd_debugging_auth_revision", "The current revision of the auth store.", lambda s: s.auth_revision),
     Row("etcd_mvcc_db_total_size_in_bytes", "Size of the database in bytes.", lambda s: s.size_bytes),
     Row("etcd_mvcc_db_total_size_in_use_in_bytes", "Of it, in use.", lambda s: s.size_in_use_bytes),
@@ -86,6 +93,8 @@ STORE_COUNTERS: Final = (
     Row("etcd_debugging_mvcc_range_total", "Ranges seen by this member.", lambda s: s.ranges),
     Row("etcd_debugging_mvcc_events_total", "Events sent by this member.", lambda s: s.events),
     Row("etcd_debugging_mvcc_db_compaction_keys_total", "Keys compacted.", lambda s: s.compacted_keys),
+    Row("etcd_debugging_store_expires_total", "Expired v2 keys.", lambda s: s.v2_counts.get("expireCount", 0)),
+    Row("etcd_debugging_store_watch_requests_total", "v2 watch requests.", lambda s: s.v2_counts.get("watches", 0)),
     Row("etcd_debugging_lease_granted_total", "Granted leases.", lambda s: s.leases_granted),
     Row("etcd_debugging_lease_renewed_total", "Renewed leases seen by the leader.", lambda s: s.leases_renewed),
     Row("etcd_debugging_lease_revoked_total", "Revoked leases.", lambda s: s.leases_revoked),
@@ -110,6 +119,13 @@ PEER_COUNTERS: Final = (
     ("From", Row("etcd_network_snapshot_receive_failures", "Not received.", lambda p: p.snapshots_receive_failed)),
 )
 
+_V2_ACTIONS: Final = {
+    "reads": {"get": "gets"},
+    "writes": {"set": "sets"}
+    | {name: name for name in ("create", "update", "delete", "compareAndSwap", "compareAndDelete")},
+}
+"""Maps each `action` label to its name in the v2 store's statistics."""
+
 
 def member_families(source: MetricsSource) -> Iterator[Metric]:
     """Every family that is read from the member, with its values of now."""
@@ -130,6 +146,12 @@ def counter(name: str, documentation: str, labels: tuple[str, ...] = ()) -> Metr
 def _server(server: ServerMetrics) -> Iterator[Metric]:
     yield from _gauges(SERVER_GAUGES, server)
     yield from _counters(SERVER_COUNTERS, server)
+    yield _gauge("etcd_network_known_peers", "1 for each cluster member.", ("Local", "Remote"), server.known_peers)
+    yield _gauge("etcd_debugging_server_alarms", "1 for each active alarm.", ("server_id", "alarm_type"), server.alarms)
+    yield _gauge("etcd_server_feature_enabled", "1 if the feature gate is on.", ("name", "stage"), server.features)
+    yield _gauge("etcd_server_healthcheck", "1 if the check last passed.", ("type", "name"), server.check_results)
+    yield _counter("etcd_server_healthchecks_total", "Checks run.", ("type", "name", "status"), server.check_counts)
+    yield _counter("etcd_server_learner_promote_failures", "Failed promotions.", ("Reason",), server.promotion_failures)
     yield _info("etcd_server_id", "Server or member ID in hexadecimal format.", "server_id", f"{server.member_id:x}")
     yield _info("etcd_server_version", "Which version is running.", "server_version", SERVER_VERSION)
     if server.cluster_version is not None:
@@ -140,6 +162,11 @@ def _server(server: ServerMetrics) -> Iterator[Metric]:
 def _store(store: StoreMetrics) -> Iterator[Metric]:
     yield from _gauges(STORE_GAUGES, store)
     yield from _counters(STORE_COUNTERS, store)
+    for kind, actions in _V2_ACTIONS.items():
+        failed: Series = {(action,): store.v2_counts.get(f"{name}Fail", 0) for action, name in actions.items()}
+        total = {key: count + store.v2_counts.get(f"{actions[key[0]]}Success", 0) for key, count in failed.items()}
+        yield _counter(f"etcd_debugging_store_{kind}_total", f"v2 {kind}.", ("action",), total)
+        yield _counter(f"etcd_debugging_store_{kind}_failed_total", f"Failed v2 {kind}.", ("action",), failed)
 
 
 def _network(network: NetworkMetrics, member_id: int) -> Iterator[Metric]:
@@ -147,6 +174,7 @@ def _network(network: NetworkMetrics, member_id: int) -> Iterator[Metric]:
         yield from _peer_counters(network.peers)
         yield from _connections(network.peers, member_id)
         yield _round_trips(network.peers)
+        yield from _snapshots_in_flight(network.peers)
 
 
 def _process(process: ProcessMetrics) -> Iterator[Metric]:
@@ -166,9 +194,26 @@ def _counters(rows: Iterable[Row], values: object) -> Iterator[Metric]:
 
 
 def _info(name: str, documentation: str, label: str, text: str) -> Metric:
-    family = GaugeMetricFamily(name, documentation, labels=(label,))
-    family.add_metric((text,), 1.0)
+    return _gauge(name, documentation, (label,), {(text,): 1})
+
+
+def _gauge(name: str, documentation: str, labels: tuple[str, ...], series: Series) -> Metric:
+    family = GaugeMetricFamily(name, documentation, labels=labels)
+    for values, value in series.items():
+        family.add_metric(values, float(value))
     return family
+
+
+def _counter(name: str, documentation: str, labels: tuple[str, ...], series: Series) -> Metric:
+    family = counter(name, documentation, labels)
+    for values, value in series.items():
+        family.add_sample(name, dict(zip(labels, values, strict=True)), float(value))
+    return family
+
+
+def _snapshots_in_flight(peers: tuple[PeerMetrics, ...]) -> Iterator[Metric]:
+    receives: Series = {(f"{p.peer_id:x}",): p.snapshot_receives.in_progress for p in peers if p.snapshot_receives}
+    yield _gauge("etcd_network_snapshot_receive_inflights_total", "Snapshots being received.", ("From",), receives)
 
 
 def _peer_counters(peers: tuple[PeerMetrics, ...]) -> Iterator[Metric]:

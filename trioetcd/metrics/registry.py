@@ -10,7 +10,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from trioetcd.metrics.durations import Durations
 from trioetcd.metrics.families import member_families
 from trioetcd.metrics.source import MetricsSource
 
@@ -21,10 +20,10 @@ _UNTYPED: Final = re.compile(rb"^(# TYPE etcd_\S+) untyped$", re.MULTILINE)
 _WHOLE: Final = re.compile(rb"( -?[0-9]+|le=\"[0-9]+)\.0(?=[\"\n])")
 
 
-def member_text(source: MetricsSource, durations: Durations) -> Callable[[], bytes]:
+def member_text(source: MetricsSource) -> Callable[[], bytes]:
     """A function that returns the exposition of a member's values of now, and of its process."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_MemberCollector(source, durations))
+    registry.register(_MemberCollector(source))
     ProcessCollector(registry=registry)
     return lambda: _WHOLE.sub(rb"\1", _UNTYPED.sub(rb"\1 counter", generate_latest(registry)))
 
@@ -32,14 +31,12 @@ def member_text(source: MetricsSource, durations: Durations) -> Callable[[], byt
 class _MemberCollector(Collector):
     """Reads the member when it is asked to."""
 
-    def __init__(self, source: MetricsSource, durations: Durations) -> None:
+    def __init__(self, source: MetricsSource) -> None:
         self._source = source
-        self._durations = durations
 
     def collect(self) -> Iterator[Metric]:
         """Every family of this member."""
         yield from member_families(self._source)
-        yield from self._durations.families()
 
     def describe(self) -> list[Metric]:
         """Return no families: a registry would else collect once to learn the names, before the member is there."""

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS, Rpc
+from trioetcd.metrics.durations import Durations
 
 CODE_NAMES: Final = {
     code: "OK" if code is Code.OK else "".join(part.capitalize() for part in code.name.split("_")) for code in Code
@@ -31,7 +32,10 @@ _MESSAGES_SENT: Final = "grpc_server_msg_sent_total"
 _REQUESTS: Final = "etcd_server_client_requests_total"
 _RECEIVED_BYTES: Final = "etcd_network_client_grpc_received_bytes_total"
 _SENT_BYTES: Final = "etcd_network_client_grpc_sent_bytes_total"
+_STREAM_FAILURES: Final = "etcd_network_server_stream_failures_total"
+_STREAM_APIS: Final = {"Watch": "watch", "LeaseKeepAlive": "lease-keepalive"}
 _HELP: Final = {
+    _STREAM_FAILURES: "Streams that ended because a request was invalid or a response could not be sent.",
     _REQUESTS: "The total number of client requests per client version.",
     _RECEIVED_BYTES: "The total number of bytes of the messages received from clients, as they came: in JSON.",
     _SENT_BYTES: "The total number of bytes of the messages sent to clients, as they left: in JSON.",
@@ -76,16 +80,20 @@ class RpcCalls:
     """The calls of one RPC, by clients of one version. A front end keeps the one of its route at hand."""
 
     __slots__ = (
+        "durations",
         "handled_counts",
         "monitor",
         "received_bytes",
         "sent_bytes",
         "started_count",
+        "stream_failures",
         "stream_messages_received",
         "stream_messages_sent",
     )
 
-    def __init__(self, monitor: CallMonitor | None = None) -> None:
+    def __init__(self, durations: Durations, monitor: CallMonitor | None) -> None:
+        self.durations = durations
+        self.stream_failures = {"receive": 0, "send": 0}
         self.monitor = monitor
         self.started_count = 0
         self.received_bytes = 0  # of messages, which errors are not
@@ -106,14 +114,15 @@ class RpcCalls:
 class RpcCounters:
     """The calls of every RPC of the table."""
 
-    def __init__(self) -> None:
+    def __init__(self, durations: Durations | None = None) -> None:
+        self._durations = durations or Durations()
         self._monitor: CallMonitor | None = None
         self._versions: dict[str, dict[str, RpcCalls]] = {}
         self._add_version(UNKNOWN_VERSION)
         self._handled_heads = {rpc.grpc_path: _handled_heads(rpc) for rpc in RPCS}
 
     def _add_version(self, version: str) -> dict[str, RpcCalls]:
-        calls = self._versions[version] = {rpc.grpc_path: RpcCalls(self._monitor) for rpc in RPCS}
+        calls = self._versions[version] = {rpc.grpc_path: RpcCalls(self._durations, self._monitor) for rpc in RPCS}
         return calls
 
     def of(self, rpc: Rpc, version: str = UNKNOWN_VERSION) -> RpcCalls:
@@ -153,6 +162,11 @@ class RpcCounters:
                 if count or version == UNKNOWN_VERSION:
                     yield f'{_REQUESTS}{{client_api_version="{_escaped(version)}",type="{kind}"}} {count}\n'
         rows = [(rpc, labels, [calls[rpc.grpc_path] for calls in self._versions.values()]) for rpc, labels in _LABELS]
+        yield _header(_STREAM_FAILURES)
+        for rpc, _, calls_of in rows:
+            for kind in ("receive", "send") if rpc.name in _STREAM_APIS else ():
+                count = sum(one.stream_failures[kind] for one in calls_of)
+                yield f'{_STREAM_FAILURES}{{API="{_STREAM_APIS[rpc.name]}",Type="{kind}"}} {count}\n'
         yield _header(_STARTED)
         for _, labels, calls_of in rows:
             yield f"{_STARTED}{{{labels}}} {sum(one.started_count for one in calls_of)}\n"

@@ -5,7 +5,16 @@ Units are in the names. "Since the start" means of the process: counters begin a
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Protocol
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple, Protocol
+
+from trioetcd.metrics.durations import Histogram
+
+_EMPTY: Final[Mapping[Any, int]] = MappingProxyType({})
+
+Series = Mapping[tuple[str, ...], float]
+"""A family's values by their label values. `families.py` has the label names."""
 
 ROUND_TRIP_BOUNDS_SECONDS: Final = tuple(0.0001 * 2**power for power in range(16))
 """Upper bounds of the histogram of a peer's round trips."""
@@ -31,6 +40,13 @@ class ServerMetrics(NamedTuple):
     learners_promoted: int = 0
     health_successes: int = 0
     health_failures: int = 0
+    is_applying_snapshot: bool = False
+    known_peers: Series = _EMPTY
+    alarms: Series = _EMPTY
+    features: Series = _EMPTY
+    check_results: Series = _EMPTY
+    check_counts: Series = _EMPTY
+    promotion_failures: Series = _EMPTY
     quota_bytes: int = 0
     """The limit for the database; 0 where there is no quota."""
 
@@ -59,6 +75,9 @@ class StoreMetrics(NamedTuple):
     auth_revision: int = 1
     size_bytes: int = 0
     size_in_use_bytes: int = 0
+    last_compaction_unix_seconds: float = 0.0
+    v2_counts: Mapping[str, int] = _EMPTY
+    v2_watchers: int = 0
     defragmentations: int = 0
     """1 while a defragmentation runs, else 0."""
 
@@ -77,6 +96,8 @@ class PeerMetrics(NamedTuple):
     snapshots_send_failed: int = 0
     snapshots_received: int = 0
     snapshots_receive_failed: int = 0
+    snapshot_sends: Histogram | None = None
+    snapshot_receives: Histogram | None = None
     round_trip_counts: tuple[int, ...] = (0,) * (len(ROUND_TRIP_BOUNDS_SECONDS) + 1)
     """Round trips by bucket of `ROUND_TRIP_BOUNDS_SECONDS`; the last count is of those above all bounds."""
     round_trip_sum_seconds: float = 0.0

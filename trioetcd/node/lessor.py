@@ -169,6 +169,7 @@ class Lessor:
 
     def _on_granted(self, lease: Lease) -> None:
         self._granted += 1
+        self._machine.durations.lease_ttl.observe(lease.ttl_seconds)
         if self.term is not None and not lease.expires_at:  # a promotion just now has set it already
             now = self._clock()
             lease.expires_at = now + lease.ttl_seconds

@@ -73,6 +73,7 @@ class Parts:
         self._work = Signal()
         self._ids = RequestIds(member_id=recovered.member_id, wall_seconds=environment.wall_seconds())
         self.machine = recovered.machine
+        self.durations = self.machine.durations = durations
         self.write_behind = WriteBehind(
             machine=self.machine,
             run_blocking=environment.run_blocking,
@@ -90,7 +91,7 @@ class Parts:
         )
         self.task_times = TaskTimes()
         self.compactor = Compactor(
-            machine=self.machine, clock=environment.stopwatch, observe=durations.compaction.observe
+            machine=self.machine, durations=durations, wall_seconds=environment.wall_seconds, log=environment.log
         )
         self.leaderless = LeaderlessStreams(
             leadership=self.leadership, election_timeout_seconds=config.election_timeout_ms / 1000
@@ -165,6 +166,7 @@ class Parts:
             hard_state=self._recovered.hard_state,
             work=self._work,
             stopwatch=self._environment.stopwatch,
+            observe_write=durations.wal_write.observe,
             observe_sync=observe_sync,
         )
 
@@ -206,8 +208,7 @@ class Parts:
             log_bytes_max=self._config.raft_log_bytes,
             engine_lock=self.engine_lock,
             run_blocking=self._environment.run_blocking,
-            clock=self._environment.stopwatch,
-            observe=durations.snapshot.observe,
+            durations=durations,
             log=self._environment.log,
         )
 

@@ -158,6 +158,7 @@ def make_services(
     leader_calls = LeaderCalls(leadership=parts.leadership, timeout_seconds=config.request_timeout_seconds)
     kv = KvService(
         machine=parts.machine,
+        durations=parts.durations,
         proposals=parts.proposals,
         reads=parts.reads,
         headers=headers,
@@ -168,6 +169,7 @@ def make_services(
     )
     watch = WatchService(
         machine=parts.machine,
+        durations=parts.durations,
         headers=headers,
         authenticator=parts.authenticator,
         leaderless=parts.leaderless,
@@ -245,6 +247,7 @@ def _make_auth(parts: Parts, headers: Headers, log: Logger) -> AuthService:
 def _make_maintenance(config: MemberConfig, parts: Parts, headers: Headers) -> MaintenanceService:
     return MaintenanceService(
         machine=parts.machine,
+        durations=parts.durations,
         driver=parts.driver,
         leadership=parts.leadership,
         membership=parts.membership,

@@ -23,6 +23,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Final, NamedTuple
 
 import trio
@@ -314,8 +315,10 @@ class PeerListener:
         if isinstance(headers, Answer):
             return headers
         is_received = False
+        peer = self._transport.peer(headers.from_)
         try:
-            refusal = await self._snapshots.receive(exchange.connection, sender=headers.from_)
+            with nullcontext() if peer is None else peer.link.counters.snapshot_receives.timing(trio.current_time):
+                refusal = await self._snapshots.receive(exchange.connection, sender=headers.from_)
             is_received = refusal is None
         finally:
             if (peer := self._transport.peer(headers.from_)) is not None:

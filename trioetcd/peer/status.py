@@ -14,6 +14,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.metrics import ROUND_TRIP_BOUNDS_SECONDS
+from trioetcd.metrics.durations import Histogram
 
 
 class RoundTrips(NamedTuple):
@@ -57,10 +58,12 @@ class PeerCounters:
     snapshots_failed: int = 0
     snapshots_received: int = 0
     snapshots_not_received: int = 0
+    snapshot_sends: Histogram = field(default_factory=lambda: Histogram(0.1, 10), compare=False)
+    snapshot_receives: Histogram = field(default_factory=lambda: Histogram(0.1, 10), compare=False)
     round_trips: RoundTrips = field(default_factory=RoundTrips)
 
     def copy(self) -> PeerCounters:
-        """The values as of now, which no longer change."""
+        """Return a copy of the counters. The snapshot histograms are shared."""
         return replace(self)
 
 

@@ -88,6 +88,12 @@ class StreamReader:
         link = self._link
         link.note_version(frames.response_headers)
         link.activity.up(self._kind.value)
+        link.log.info(
+            "established TCP streaming connection with remote peer",  # deployment scripts wait for this exact message
+            stream_reader_type=self._kind.value,
+            local_member_id=f"{link.local.member_id:x}",
+            remote_peer_id=f"{link.peer_id:x}",
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(frames.watch_silence, IO_SECONDS)
             while True:

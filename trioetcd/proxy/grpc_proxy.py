@@ -83,6 +83,9 @@ class ProxyView:
             if error.message not in _AUTH_REQUIRED:
                 raise
 
+    def count_check(self, page: str, name: str, *, ok: bool) -> None:
+        """Do nothing: the proxy has no health check metrics."""
+
     def count_health(self, *, ok: bool) -> None:
         """Do nothing: the proxy has no health check metrics."""
 

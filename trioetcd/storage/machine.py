@@ -19,6 +19,7 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
@@ -124,6 +125,7 @@ class StateMachine:
             TokenGranted: self._grant_token,
         }  # and those of the parts
         self.counts: Final = OpCounts()
+        self.durations = Durations()  # replaced by a running member's; the state never depends on its clock
         self._load(engine)
         self.watch_hub: Final = WatchHub(store=self.store)
 
@@ -314,7 +316,8 @@ class StateMachine:
 
     def _run(self, request: RaftRequest) -> object:
         """The result of one request. One that is refused has changed nothing."""
-        op = request.op
+        op, clock = request.op, self.durations.clock
+        started, succeeded = clock(), True
         try:
             if self.alarms.any:
                 self._refuse_for_alarms(op)
@@ -322,7 +325,10 @@ class StateMachine:
                 self.auth.check_request(request)
             return self._handlers[type(op)](op)
         except ApiError as refusal:
-            return refusal.with_traceback(None)  # whose frames hold the requests, and the results that hold it
+            succeeded = False
+            return refusal.with_traceback(None)  # the traceback's frames would form a cycle with the results
+        finally:
+            self.durations.apply[succeeded][type(op)].observe(clock() - started)
 
     def _end_batch(self) -> None:
         """Write what was changed, and tell watchers; while a large entry is written behind, that writes all."""

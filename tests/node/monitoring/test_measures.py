@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.metrics.test_etcd_parity import TESTED_SEPARATELY
 from trioetcd.api import messages as m
 from trioetcd.client import DeadlineExceeded
 from trioetcd.http11 import ClientConnection
@@ -49,6 +50,7 @@ async def test_answers_of_health_are_counted(autojump_clock: MockClock) -> None:
 
 
 NOT_FILLED_HERE = {
+    **dict.fromkeys(TESTED_SEPARATELY, "tests/metrics/test_etcd_parity.py"),
     "etcd_debugging_mvcc_pending_events_total": "everything is sent by the time it is looked at",
     "etcd_debugging_mvcc_slow_watcher_total": "nobody is slow",
     "etcd_disk_defrag_inflight": "it is over by the time it is looked at",
@@ -64,7 +66,13 @@ NOT_FILLED_HERE = {
 
 
 async def test_no_family_stays_at_zero_that_says_so_of_nothing(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
+    async with MemoryCluster(
+        3,
+        snapshot_count=5,
+        snapshot_catchup_entries=2,
+        initial_corrupt_check=True,
+        watch_progress_notify_interval_seconds=1,
+    ) as cluster:
         leader = await cluster.wait_leader()
         behind = cluster.others(leader)[0]
         await fall_behind_and_catch_up(cluster, leader, behind)
@@ -102,13 +110,17 @@ async def use_everything(member: MemoryMember) -> None:
     written = await client.call(m.TxnRequest(success=[_put(b"c"), _put(b"d")]))
     await client.delete("c")
     await client.compact(written.header.revision, physical=True)
-    await client.call(m.DefragmentRequest())
+    for request in (m.DefragmentRequest(), m.HashRequest(), m.HashKVRequest()):
+        await client.call(request)
+    async with client.snapshot() as pieces:
+        assert [piece async for piece in pieces]
     renewed = await client.lease_grant(60)
     await client.lease_keep_alive(renewed.ID)
     await client.lease_revoke(renewed.ID)
     await client.lease_grant(1)
     await trio.sleep(30)
-    async with client.watch("e") as watch:
+    async with client.watch("e", progress_notify=True) as watch:
+        await trio.sleep(3)
         await client.put("e", "1")
         await anext(watch)
 

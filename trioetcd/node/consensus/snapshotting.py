@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 import trio
 
 from trioetcd.log import Logger
+from trioetcd.metrics import Durations
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
@@ -72,7 +73,11 @@ class OutgoingSnapshot:
 class IncomingSnapshot:
     """Builds an engine from the leader's stream, in threads. Call `finish`, or `abort` after any failure."""
 
-    def __init__(self, *, open_receiver: Callable[[], Receiver], run_blocking: RunBlocking) -> None:
+    def __init__(
+        self, *, open_receiver: Callable[[], Receiver], run_blocking: RunBlocking, durations: Durations
+    ) -> None:
+        self._durations = durations
+        self._started = durations.clock()
         self._open_receiver = open_receiver
         self._run_blocking = run_blocking
         self._receiver: Receiver | None = None
@@ -86,7 +91,10 @@ class IncomingSnapshot:
             await _call(self._run_blocking, self._write)
 
     async def finish(self) -> None:
-        await self._run_blocking(lambda: self._write().finish())
+        durations = self._durations
+        with durations.received_snapshot_fsync.timing(durations.clock):
+            await self._run_blocking(lambda: self._write().finish())
+        durations.received_snapshot.observe(durations.clock() - self._started)
 
     async def abort(self) -> None:
         if self._receiver is not None:
@@ -118,11 +126,9 @@ class Snapshotter:
         log_bytes_max: int,
         engine_lock: trio.Lock,
         run_blocking: RunBlocking,
-        clock: Callable[[], float],
-        observe: Callable[[float], None],
+        durations: Durations,
         log: Logger,
     ) -> None:
-        """`observe` is told the seconds that each snapshot of this member took."""
         self._engine_folder = engine_folder
         self._files = files
         self._wal_writer = wal_writer
@@ -137,8 +143,9 @@ class Snapshotter:
         self._log_bytes = 0  # left in memory behind that snapshot
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
-        self._clock = clock
-        self._observe = observe
+        self._clock = durations.clock
+        self._durations = durations
+        self.is_installing = False
         self._log = log
         self._transfer_log_bytes = _TRANSFER_LOG_FACTOR * log_bytes_max
         self._transfers: dict[int, OutgoingSnapshot] = {}  # the latest, by follower
@@ -175,10 +182,11 @@ class Snapshotter:
 
         def save() -> None:
             make_durable()
-            self._files.save(metadata)
+            with self._durations.snapshot_fsync.timing(self._clock):
+                self._files.save(metadata)
 
         await self._run_blocking(save)
-        self._observe(self._clock() - started)
+        self._durations.snapshot.observe(self._clock() - started)
         return metadata
 
     @property
@@ -234,7 +242,7 @@ class Snapshotter:
         assert message.snapshot is not None
         self._wanted.set()
         open_receiver = partial(self._engine_folder.receive, message.snapshot.metadata.index)
-        return IncomingSnapshot(open_receiver=open_receiver, run_blocking=self._run_blocking)
+        return IncomingSnapshot(open_receiver=open_receiver, run_blocking=self._run_blocking, durations=self._durations)
 
     async def install(self, metadata: SnapshotMetadata, on_loaded: Callable[[], None]) -> None:
         """Replace the state with a received engine. Nothing may be applied meanwhile, but reads continue.
@@ -243,6 +251,7 @@ class Snapshotter:
         to a copy of the received engine first, which is when `on_loaded` is called, and to the original afterwards.
         """
         machine, folder, index = self._machine, self._engine_folder, metadata.index
+        self.is_installing = True
         self._log.info("applying snapshot", snapshot_index=index, applied_index=machine.applied.index)
         with closing(await _call(self._run_blocking, partial(folder.open_received, index))) as copy:
             scanned = await run_slices(machine.scan(copy))
@@ -262,4 +271,5 @@ class Snapshotter:
             await self._run_blocking(copy.settle)
         await self._run_blocking(folder.discard_copy)
         self._log_bytes = 0
+        self.is_installing = False
         self._log.info("applied snapshot", snapshot_index=index, revision=machine.store.revision)

@@ -63,6 +63,7 @@ class WalWriter:
         hard_state: HardState,
         work: Signal,
         stopwatch: Callable[[], float],
+        observe_write: Callable[[float], None],
         observe_sync: Callable[[float], None],
     ) -> None:
         self._wal = wal
@@ -70,6 +71,7 @@ class WalWriter:
         self._raft_log = raft_log
         self._work = work
         self._stopwatch = stopwatch
+        self._observe_write = observe_write
         self._observe_sync = observe_sync
         self.hard_state = hard_state  # the core's latest; written with every batch
         self.pending: WalBatch | None = None
@@ -138,10 +140,12 @@ class WalWriter:
             self._write_marker(metadata, hard_state._replace(commit=metadata.index))
         elif batch.local_snapshot is not None and batch.local_snapshot.index > self._wal.marker.index:
             self._write_marker(batch.local_snapshot, None)
-        self._wal.append(hard_state, batch.entries)
         started = self._stopwatch()
+        self._wal.append(hard_state, batch.entries)
+        written = self._stopwatch()
+        self._observe_write(written - started)
         self._wal.sync()
-        self._sync_seconds = self._stopwatch() - started
+        self._sync_seconds = self._stopwatch() - written
 
     def _write_marker(self, metadata: SnapshotMetadata, hard_state: HardState | None) -> None:
         self._wal.append_marker(WalSnapshot(metadata.index, metadata.term, metadata.conf_state), hard_state=hard_state)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
+from trioetcd.api import messages as m
+from trioetcd.config import MemberConfig
 from trioetcd.metrics import NetworkMetrics, PeerMetrics, ProcessMetrics, ServerMetrics, StoreMetrics
 from trioetcd.node.parts import Parts
 from trioetcd.node.startup.bootstrap import Recovered
@@ -16,11 +19,20 @@ class MemberMeasures:
     def __init__(
         self,
         *,
+        config: MemberConfig,
         recovered: Recovered,
         parts: Parts,
         peers: Callable[[], tuple[PeerMetrics, ...]],
         descriptors: DescriptorMonitor,
     ) -> None:
+        self._features: dict[tuple[str, ...], bool] = {
+            ("InitialCorruptCheck", "ALPHA"): config.initial_corrupt_check,
+            ("CompactHashCheck", "ALPHA"): config.compact_hash_check_interval_seconds is not None,
+            ("LeaseCheckpoint", "ALPHA"): config.lease_checkpoint_interval_seconds is not None,
+            ("LeaseCheckpointPersist", "ALPHA"): config.lease_checkpoint_interval_seconds is not None,
+        }
+        self._check_results: dict[tuple[str, ...], bool] = {}
+        self._check_counts: Counter[tuple[str, ...]] = Counter()
         self._recovered = recovered
         self._parts = parts
         self._peers = peers
@@ -33,6 +45,10 @@ class MemberMeasures:
         self._health_successes += ok
         self._health_failures += not ok
 
+    def count_check(self, page: str, name: str, *, ok: bool) -> None:
+        self._check_results[page, name] = ok
+        self._check_counts[page, name, "success" if ok else "error"] += 1
+
     def count_late_tick(self) -> None:
         """A tick came so late that the heartbeats of a leader, one to each peer, were not sent in time."""
         if self._parts.leadership.is_leader:
@@ -42,6 +58,7 @@ class MemberMeasures:
         """The member's own."""
         parts = self._parts
         proposals, reads = parts.proposals.status(), parts.reads.status()
+        local = f"{self._recovered.member_id:x}"
         return ServerMetrics(
             member_id=self._recovered.member_id,
             cluster_version=parts.machine.members.cluster_version,
@@ -60,6 +77,13 @@ class MemberMeasures:
             learners_promoted=parts.promotion.succeeded,
             health_successes=self._health_successes,
             health_failures=self._health_failures,
+            is_applying_snapshot=parts.snapshotter.is_installing,
+            known_peers={(local, f"{member.id:x}"): 1 for member in parts.machine.members.members()},
+            alarms={(f"{one.memberID:x}", m.AlarmType(one.alarm).name): 1 for one in parts.machine.alarms.get()},
+            features=self._features,
+            check_results=self._check_results,
+            check_counts=self._check_counts,
+            promotion_failures={(reason,): count for reason, count in parts.promotion.failures.items()},
             quota_bytes=parts.quota.limit_bytes or 0,
         )
 
@@ -91,6 +115,9 @@ class MemberMeasures:
             leases_expired=leases.expired,
             size_bytes=size_bytes,
             size_in_use_bytes=min(self._parts.machine.used_bytes, size_bytes),
+            last_compaction_unix_seconds=self._parts.compactor.last_finished_at,
+            v2_counts=self._parts.machine.v2.counts,
+            v2_watchers=self._parts.machine.v2.watchers,
             defragmentations=min(self._parts.defragmenter.running, 1),
         )
 

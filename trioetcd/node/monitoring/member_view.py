@@ -50,6 +50,9 @@ class MemberView:
         """Read one key as a client would, permissions apart; raises `ApiError` when that fails."""
         await self.services.kv.probe(serializable=serializable)
 
+    def count_check(self, page: str, name: str, *, ok: bool) -> None:
+        self._measures.count_check(page, name, ok=ok)
+
     def count_health(self, *, ok: bool) -> None:
         """Count one answer of `/health`."""
         self._measures.count_health(ok=ok)

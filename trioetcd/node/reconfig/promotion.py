@@ -7,6 +7,7 @@ authenticated the client, proposes the change like any other membership change.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable
 from typing import Final
 
@@ -35,6 +36,7 @@ class Promotion:
         self._reconfiguration = reconfiguration
         self._check = check
         self.succeeded = 0
+        self.failures: Counter[str] = Counter()  # by error message
 
     async def promote_as_leader(self, member_id: int) -> tuple[Member, ...]:
         """Promote a learner as the leader, for an authorized client, and return the new membership.
@@ -61,9 +63,13 @@ class Promotion:
         return await self._propose(member_id)
 
     async def _propose(self, member_id: int) -> tuple[Member, ...]:
-        members = await self._reconfiguration.change(
-            ConfChangeType.ADD_NODE, Member(member_id), admit=self._check.may_promote, is_promote=True
-        )
+        try:
+            members = await self._reconfiguration.change(
+                ConfChangeType.ADD_NODE, Member(member_id), admit=self._check.may_promote, is_promote=True
+            )
+        except ApiError as error:
+            self.failures[error.message] += 1
+            raise
         self.succeeded += 1
         return members
 
@@ -75,4 +81,5 @@ class Promotion:
             raise NotPrimary("this member does not lead")
         learner = status.progress.get(member_id)
         if learner is not None and learner.match < READY_SHARE * own.match:
+            self.failures[ErrorKind.LEARNER_NOT_READY.message] += 1
             raise ApiError.of(ErrorKind.LEARNER_NOT_READY)

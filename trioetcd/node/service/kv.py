@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar, cast
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.sliced import is_sliced
+from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext, Later, WouldBlock, whole
 from trioetcd.node.consensus.proposals import Proposals
@@ -49,6 +50,7 @@ class KvService:
         proposals: Proposals,
         reads: LinearizableReads,
         headers: Headers,
+        durations: Durations,
         authenticator: Authenticator,
         compactor: Compactor,
         quota: Quota,
@@ -58,6 +60,7 @@ class KvService:
         self._proposals = proposals
         self._reads = reads
         self._headers = headers
+        self._durations = durations
         self._authenticator = authenticator
         self._compactor = compactor
         self._quota = quota
@@ -81,10 +84,27 @@ class KvService:
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
         """The second step of `range`."""
         self._authenticator.check_read(context, request)
-        response = read_range(self._machine.store, request, context.encoding)
+        durations = self._durations
+        started = durations.clock()
+        try:
+            response = read_range(self._machine.store, request, context.encoding)
+        except ApiError:
+            durations.range[False].observe(durations.clock() - started)
+            raise
         if isinstance(response, Unfinished):
-            return Later(partial(self._continue_read, response, read_range, request, context))
+            return Later(partial(self._continue_range, response, request, context, started))
+        durations.range[True].observe(durations.clock() - started)
         self._headers.complete(response.header)
+        return response
+
+    async def _continue_range(
+        self, unfinished: object, request: object, context: CallContext, started: float
+    ) -> object:
+        response = None
+        try:
+            response = await self._continue_read(unfinished, read_range, request, context)
+        finally:
+            self._durations.range[response is not None].observe(self._durations.clock() - started)
         return response
 
     async def _continue_read(

@@ -9,6 +9,7 @@ from typing import Final, cast
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.config.version import SERVER_VERSION
+from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.driver import RaftDriver
@@ -41,6 +42,7 @@ class MaintenanceService:
         membership: MembershipView,
         proposals: Proposals,
         headers: Headers,
+        durations: Durations,
         authenticator: Authenticator,
         defragmenter: Defragmenter,
         leader_transfer: LeaderTransfer,
@@ -53,6 +55,7 @@ class MaintenanceService:
         self._membership = membership
         self._proposals = proposals
         self._headers = headers
+        self._durations = durations
         self._authenticator = authenticator
         self._defragmenter = defragmenter
         self._leader_transfer = leader_transfer
@@ -107,12 +110,14 @@ class MaintenanceService:
 
     async def hash(self, _: m.HashRequest, __: CallContext) -> m.HashResponse:
         """Hash everything replicated; equal on all members that have applied the same."""
-        result = await hash_state(self._machine)
+        with self._durations.hash.timing(self._durations.clock):
+            result = await hash_state(self._machine)
         return m.HashResponse(header=self._headers.current(), hash=result)
 
     async def hash_kv(self, request: m.HashKVRequest, _: CallContext) -> m.HashKVResponse:
         """Hash the keys as of a revision, 0 being now; equal on all members, and to etcd's own for the same history."""
-        result = await hash_keys(self._machine, request.revision, for_clients=True)
+        with self._durations.hash_kv.timing(self._durations.clock):
+            result = await hash_keys(self._machine, request.revision, for_clients=True)
         return m.HashKVResponse(
             header=self._headers.current(),
             hash=result.hash,
@@ -125,12 +130,13 @@ class MaintenanceService:
         from trioetcd.node.maintenance.snapshot_stream import snapshot_blobs  # noqa: PLC0415 # no start waits for it
 
         await wait_written(self._machine)
-        _, view = self._machine.view()
+        view = self._machine.view()[1]
         with view:
             try:
-                async with aclosing(snapshot_blobs(view, self._storage_version())) as blobs:
-                    async for blob in blobs:
-                        yield blob
+                with self._durations.backup.timing(self._durations.clock):
+                    async with aclosing(snapshot_blobs(view, self._storage_version())) as blobs:
+                        async for blob in blobs:
+                            yield blob
             except EngineClosed as error:
                 raise ApiError(
                     Code.UNAVAILABLE, "etcdserver: the state was replaced by the leader's meanwhile: ask again"

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
+from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
@@ -48,6 +49,7 @@ class WatchSession:
         *,
         machine: StateMachine,
         headers: Headers,
+        durations: Durations,
         authenticator: Authenticator,
         context: CallContext,
         fragment_bytes_max: int,
@@ -55,9 +57,12 @@ class WatchSession:
         self._authenticator = authenticator
         self._context = context
         self._headers = headers
+        self._durations = durations
         self._fragment_bytes_max = fragment_bytes_max
         self._queued = Signal()
         self._pieces: Iterator[WatchDelivery] = iter(())  # of a delivery that is split, each made when it is sent
+        self._sending: WatchDelivery | None = None  # its send is complete when the next message is requested
+        self._sending_since = 0.0
         self._is_leaderless = False
         self._stream = WatchStream(machine.watch_hub, self._note_queued)
         self._is_awaited = False  # a task waits in `receive`, and has not been woken
@@ -123,8 +128,21 @@ class WatchSession:
         held, self._held = self._held, None
         if held is not None:
             return held
-        delivery = self._next()
+        now = self._durations.clock()
+        if self._sending is not None:
+            self._record_send(self._sending, now - self._sending_since)
+        self._sending_since = now
+        delivery = self._sending = self._next()
         return None if delivery is None else WatchMessage(self._headers.at(delivery.revision), delivery)
+
+    def _record_send(self, delivery: WatchDelivery, seconds: float) -> None:
+        if delivery.events:
+            self._durations.watch_events.observe(seconds)
+            self._durations.watch_per_event.observe(seconds / len(delivery.events))
+        elif delivery.created or delivery.canceled:
+            self._durations.watch_control.observe(seconds)
+        else:
+            self._durations.watch_progress.observe(seconds)
 
     def end_leaderless(self) -> None:
         """The stream asked for a leader, and there is none."""
@@ -161,12 +179,14 @@ class WatchService:
         *,
         machine: StateMachine,
         headers: Headers,
+        durations: Durations,
         authenticator: Authenticator,
         leaderless: LeaderlessStreams,
         fragment_bytes_max: int,
     ) -> None:
         self._machine = machine
         self._headers = headers
+        self._durations = durations
         self._authenticator = authenticator
         self._leaderless = leaderless
         self._fragment_bytes_max = fragment_bytes_max
@@ -177,6 +197,7 @@ class WatchService:
         session = WatchSession(
             machine=self._machine,
             headers=self._headers,
+            durations=self._durations,
             authenticator=self._authenticator,
             context=context,
             fragment_bytes_max=self._fragment_bytes_max,

@@ -7,6 +7,8 @@ from typing import Final
 
 import trio
 
+from trioetcd.log import Logger
+from trioetcd.metrics import Durations
 from trioetcd.node.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
@@ -14,11 +16,15 @@ PAUSE_SECONDS: Final = 0.002  # as long as a slice takes; with etcd's 10 ms, rem
 
 
 class Compactor:
-    def __init__(self, *, machine: StateMachine, clock: Callable[[], float], observe: Callable[[float], None]) -> None:
-        """`observe` is told the seconds that each compaction took."""
+    def __init__(
+        self, *, machine: StateMachine, durations: Durations, wall_seconds: Callable[[], float], log: Logger
+    ) -> None:
         self._machine = machine
-        self._clock = clock
-        self._observe = observe
+        self._durations = durations
+        self._wall_seconds = wall_seconds
+        self._log = log
+        self._started = 0.0  # of the compaction in progress
+        self.last_finished_at = 0.0  # Unix time
         self._scheduled = Signal()
         self._waiters = trio.lowlevel.ParkingLot()
 
@@ -38,15 +44,31 @@ class Compactor:
         self.wake()
         while True:
             await self._scheduled.wait()
-            started, is_pending = self._clock(), self._machine.store.compaction.is_pending
+            self._started = self._durations.clock()
             while self._step():  # it paces work, it waits for nothing
                 self._waiters.unpark_all()  # a stream of new compactions may keep this loop running
                 await trio.sleep(PAUSE_SECONDS)
-            if is_pending:
-                self._observe(self._clock() - started)
             self._waiters.unpark_all()
 
     def _step(self) -> bool:
         """Hash a slice of the keys, or remove one; return whether more remains."""
-        store = self._machine.store
-        return store.compaction_hashes.step() or store.compaction.step()
+        store, durations = self._machine.store, self._durations
+        started, finished = durations.clock(), store.compaction.finished_revision
+        if store.compaction_hashes.step():
+            durations.compaction_db_pause.observe(durations.clock() - started)
+            return True
+        if not store.compaction.is_pending:
+            return False
+        with durations.compaction_index_pause.timing(durations.clock):
+            has_more = store.compaction.step()
+        if store.compaction.finished_revision > finished:
+            self._report(store.compaction.finished_revision)
+        return has_more
+
+    def _report(self, revision: int) -> None:
+        now = self._durations.clock()
+        took, self._started = now - self._started, now
+        self._durations.compaction.observe(took)
+        self.last_finished_at = self._wall_seconds()
+        # Deployment scripts wait for this exact message.
+        self._log.info("finished scheduled compaction", compact_revision=revision, took=f"{took:.3f}s")

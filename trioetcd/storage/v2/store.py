@@ -288,6 +288,7 @@ class V2Store(Part):
         If the history has a matching event, the watcher receives that event immediately and no others. As in etcd, this
         applies even to streaming watches.
         """
+        self.counts["watches"] += 1
         path = clean(path)
         watcher = Watcher(path, recursive=recursive, stream=stream, since=since or self.index + 1, wake=wake)
         event = self._history.find(path, recursive=recursive, since=watcher.since, newest=self.index)
