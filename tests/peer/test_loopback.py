@@ -72,7 +72,7 @@ async def test_urls_that_cannot_be_dialled() -> None:
     dialer = TcpDialer()
     with pytest.raises(OSError, match="needs TLS"):
         await dialer.dial("https://127.0.0.1:1")
-    with pytest.raises(OSError, match="names no host"):
+    with pytest.raises(OSError, match="has no host"):
         await dialer.dial("http://")
     for host in ("127.0.0.1", "localhost"):  # one address, and where there is IPv6 two
         with pytest.raises(ConnectionRefusedError, match="all attempts to connect"):

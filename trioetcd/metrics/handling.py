@@ -1,4 +1,4 @@
-"""Handling times of each RPC (`--metrics=extensive`), in Prometheus' usual buckets."""
+"""Per-RPC latency histograms (`--metrics=extensive`), using the default Prometheus buckets."""
 
 from __future__ import annotations
 
@@ -25,13 +25,12 @@ class HandlingTimes:
         self._times: dict[str, tuple[list[int], list[float]]] = {}
 
     def observe(self, rpc: Rpc, seconds: float) -> None:
-        """Record one call."""
         counts, total = self._times.setdefault(labels_of(rpc), ([0] * (len(_BOUNDS_SECONDS) + 1), [0.0]))
         counts[bisect_left(_BOUNDS_SECONDS, seconds)] += 1
         total[0] += seconds
 
     def text(self) -> bytes:
-        """The family in the text format; nothing while no call was observed."""
+        """Render the histograms in the text format. The result is empty until a call is observed."""
         return "".join(self._lines()).encode()
 
     def _lines(self) -> Iterator[str]:

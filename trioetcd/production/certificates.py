@@ -1,4 +1,4 @@
-"""Makes the TLS server and client of a member from its flags, and its self-signed certificates."""
+"""Builds a member's TLS servers and client from its configuration, generating certificates if requested."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trioetcd.tls.server import TlsServer
 
 
 class MemberTls(NamedTuple):
-    """TLS of one member, where it is asked for."""
+    """A member's TLS endpoints. Each is None if it does not use TLS."""
 
     clients: TlsServer | None
     peers: TlsServer | None
@@ -28,7 +28,7 @@ class MemberTls(NamedTuple):
 def member_tls(
     config: MemberConfig, *, filesystem: FileSystem, wall_seconds: Callable[[], float], log: Logger
 ) -> MemberTls:
-    """Read the certificates, and make those that are to be made. Raises `ConfigError` and `OSError`."""
+    """Load the configured certificates or generate self-signed ones. Raises `ConfigError` or `OSError`."""
     folder = config.data_dir / CERTIFICATES
     maker = CertificateMaker(filesystem, datetime.fromtimestamp(wall_seconds(), UTC), log)
     clients = peers = dialling = None
@@ -50,12 +50,12 @@ def _secure(urls: Sequence[Url]) -> list[Url]:
 
 
 def _is_given(config: TlsConfig) -> bool:
-    """True if there is something to connect with: the others' URLs may become secure later."""
+    """Return whether any TLS setting is present. Peers may switch to TLS URLs while this member is running."""
     return any((config.own, config.dialling, config.trusted_ca, config.is_automatic))
 
 
 class CertificateMaker:
-    """Completes what `--auto-tls` and `--peer-auto-tls` leave to the program."""
+    """Generates self-signed certificates for `--auto-tls` and `--peer-auto-tls`."""
 
     def __init__(self, filesystem: FileSystem, now: datetime, log: Logger) -> None:
         self._filesystem = filesystem
@@ -63,7 +63,7 @@ class CertificateMaker:
         self._log = log
 
     def complete(self, config: TlsConfig, flag: str, folder: Path, urls: Sequence[Url]) -> TlsConfig:
-        """The configuration with a certificate: the one that was given, the one made before, or a new one."""
+        """Return `config` with a certificate, reusing or generating a self-signed one if none was configured."""
         if config.own is not None:
             if config.is_automatic:
                 self._log.warning(
@@ -72,24 +72,24 @@ class CertificateMaker:
             return replace(config, is_automatic=False)
         pair = KeyPair(NamedFile(flag, folder / "cert.pem"), NamedFile(flag, folder / "key.pem"))
         if not self._is_usable(pair):
-            self._make(pair, folder, urls, config.self_signed_years)
+            self._generate(pair, folder, urls, config.self_signed_years)
         return replace(config, own=pair)
 
     def _is_usable(self, pair: KeyPair) -> bool:
         if not all(self._filesystem.exists(file.path) for file in pair):
             return False
-        from trioetcd.tls.self_signed import is_valid_at  # noqa: PLC0415 # its libraries load for 0.1 s
+        from trioetcd.tls.self_signed import is_valid_at  # noqa: PLC0415 # takes 0.1 s to import
 
         return is_valid_at(pair.certificate.path.read_bytes(), self._now)
 
-    def _make(self, pair: KeyPair, folder: Path, urls: Sequence[Url], years: int) -> None:
+    def _generate(self, pair: KeyPair, folder: Path, urls: Sequence[Url], years: int) -> None:
         from trioetcd.tls.self_signed import make_self_signed  # noqa: PLC0415 # see above
 
         check_owner(self._filesystem, folder.parent.parent, self._log)
         hosts = dict.fromkeys("localhost" if url.is_path else url.host for url in urls)
         made = make_self_signed(hosts, years=years, now=self._now)
         self._filesystem.make_directory(folder)
-        for file in pair:  # the certificate goes first and comes last: so it is there only together with its key
+        for file in pair:  # Delete the certificate first and write it last, so that it never exists without its key.
             if self._filesystem.exists(file.path):
                 self._filesystem.unlink(file.path)
         self._write(pair.key.path, made.key)

@@ -8,16 +8,16 @@ import trio
 
 
 class PlainClock(trio.abc.Clock):
-    """The system's monotonic clock, read without a call of Python's.
+    """The system's monotonic clock, read without a Python-level call.
 
-    Trio's own adds a random offset, which triples the instructions. Each write and each turn of the loop read it.
+    Trio's default clock adds a random offset, which triples the cost. Every write and event loop iteration reads the
+    clock.
     """
 
     current_time = staticmethod(time.perf_counter)
 
     def start_clock(self) -> None:
-        """Do nothing: it runs already."""
+        """Do nothing, because the system clock is always running."""
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """The seconds until `deadline`."""
         return deadline - time.perf_counter()

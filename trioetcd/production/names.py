@@ -1,4 +1,4 @@
-"""Names of hosts, as the machine resolves them."""
+"""Hostname resolution using the system resolver."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import trio
 
 
 async def resolve(host: str) -> frozenset[str]:
-    """The addresses of a host, of either family. Raises `OSError` where there are none."""
+    """Return a host's IPv4 and IPv6 addresses. Raises `OSError` if resolution fails."""
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except UnicodeError as error:  # a label above 63 bytes
-        raise OSError(f"{host!r:.100} is no name of a host: {error}") from error
+    except UnicodeError as error:  # for example, a DNS label longer than 63 bytes
+        raise OSError(f"{host!r:.100} is not a valid hostname: {error}") from error
     return frozenset(str(address[0]).partition("%")[0] for *_, address in found)

@@ -1,4 +1,4 @@
-"""The processor time that this process may use: its CPU affinity and the quota of its cgroups."""
+"""Detects CPU limits imposed by affinity or cgroup quotas."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 
 def is_processor_scarce() -> bool:
-    """True if there is one processor alone, or a quota, as containers with a limit have."""
+    """Return whether the process is limited to one CPU or has a CPU quota."""
     count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     return count == 1 or has_quota()
 
 
 def has_quota(*, membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> bool:
-    """True if a cgroup of this process, or one around it, bounds its processor time.
+    """Return whether this process's cgroup or any ancestor has a CPU quota.
 
-    Version 2 says so in `cpu.max` ("max 100000" is no bound), version 1 in `cpu.cfs_quota_us` (-1 is none). In a
-    container the path may be the host's and not exist there; then the root is the container's own group.
+    cgroup v2 uses `cpu.max` ("max" means unlimited), and v1 uses `cpu.cfs_quota_us` (-1 means unlimited). Inside a
+    container, the listed path may exist only on the host, in which case the root is the container's own cgroup.
     """
     for line in _read(membership).splitlines():
         _, controllers, path = line.split(":", 2)
@@ -40,7 +40,7 @@ def has_quota(*, membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> bo
 
 
 def _read(path: Path) -> str:
-    """The content of a kernel file; empty if it does not exist."""
+    """Return a file's contents, or an empty string if it cannot be read."""
     try:
         return path.read_text()
     except OSError:

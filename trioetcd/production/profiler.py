@@ -1,7 +1,7 @@
-"""Samples what the event loop does, for `--enable-pprof`: a signal for each 10 ms of processor time looks at the stack.
+"""A sampling CPU profiler for `--enable-pprof`, which records the stack every 10 ms of CPU time.
 
-The handler runs in the main thread, between two steps of Python, so it sees the code that runs there. Time in C code
-counts for the line that called it; waiting does not count at all.
+The signal handler runs in the main thread between bytecodes, so it samples the event loop. Time in C code is attributed
+to the calling line, and idle time is not counted.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ class Profiler:
         self._stacks: Counter[tuple[tuple[CodeType, int], ...]] | None = None
 
     async def sample(self, seconds: float) -> Counter[tuple[CodeLocation, ...]]:
-        """Count how often each stack was seen, innermost first. Raises `ProfilerBusy` while another profile is made."""
+        """Return sample counts by stack, innermost frame first. Raises `ProfilerBusy` if a profile is running."""
         if self._stacks is not None:
             raise ProfilerBusy
         stacks: Counter[tuple[tuple[CodeType, int], ...]] = Counter()
         self._stacks = stacks
-        before = signal.signal(signal.SIGPROF, self._note)
+        before = signal.signal(signal.SIGPROF, self._record_stack)
         signal.setitimer(signal.ITIMER_PROF, PERIOD_SECONDS, PERIOD_SECONDS)
         try:
             await trio.sleep(seconds)
@@ -35,9 +35,9 @@ class Profiler:
             signal.setitimer(signal.ITIMER_PROF, 0)
             signal.signal(signal.SIGPROF, before)
             self._stacks = None
-        return Counter({tuple(_place(*step) for step in stack): count for stack, count in stacks.items()})
+        return Counter({tuple(_location(*step) for step in stack): count for stack, count in stacks.items()})
 
-    def _note(self, _number: int, frame: FrameType | None) -> None:
+    def _record_stack(self, _number: int, frame: FrameType | None) -> None:
         steps = []
         while frame is not None:
             steps.append((frame.f_code, frame.f_lineno))
@@ -46,5 +46,5 @@ class Profiler:
             self._stacks[tuple(steps)] += 1
 
 
-def _place(code: CodeType, line: int) -> CodeLocation:
+def _location(code: CodeType, line: int) -> CodeLocation:
     return CodeLocation(code.co_qualname, code.co_filename, line, code.co_firstlineno)

@@ -1,4 +1,4 @@
-"""The network of a machine: TCP, TLS over it, and sockets at paths."""
+"""Listening and dialing over TCP and Unix sockets, with optional TLS."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ Listener = trio.abc.Listener[trio.SocketStream]
 
 _LOOPBACK: Final = "127.0.0.1"
 _BACKLOG: Final = 65_535
-"""Above every limit: the kernel cuts it to the most that it allows."""
+"""The kernel caps this at its configured maximum."""
 
 
 class TcpNetwork:
-    """Listens over TCP, and at paths; with `tls` also at https and unixs URLs."""
+    """Listens on TCP and Unix sockets. https and unixs URLs require `tls`."""
 
     def __init__(self, *, tls: TlsServer | None = None, shares_ports: bool = False) -> None:
-        """With `shares_ports` other processes may listen at the same ports, if they say so as well."""
+        """`shares_ports` sets SO_REUSEPORT on the listening sockets."""
         self._tls = tls
         self._shares_ports = shares_ports
 
     async def listen(self, urls: Sequence[Url]) -> Sequence[Listener]:
-        """Listen at every URL, once at each place. Raises `OSError` naming the URL when an address cannot be had.
+        """Listen on each distinct address in `urls`. Raises `OSError`, naming the URL, if binding fails.
 
-        `localhost` is 127.0.0.1 alone, as it is for etcd; `0.0.0.0` and `[::]` are the addresses of both families. One
-        place may have an http and an https URL.
+        As in etcd, `localhost` means only 127.0.0.1. `0.0.0.0` and `[::]` both listen on IPv4 and IPv6. An http URL and
+        an https URL may share an address.
         """
         listeners: list[Listener] = []
         taken: set[tuple[str, int]] = set()
@@ -55,7 +55,7 @@ class TcpNetwork:
         return listeners
 
     def _secured(self, listeners: Sequence[Listener], urls: Sequence[Url]) -> Sequence[Listener]:
-        """The listeners of one place, for all URLs that name it."""
+        """Wrap an address's listeners in TLS if any of its URLs requires it."""
         if not any(url.is_secure for url in urls):
             return listeners
         assert self._tls is not None, "the configuration has certificates for secure URLs"
@@ -67,7 +67,7 @@ async def _listen(url: Url, *, shares_ports: bool) -> Sequence[Listener]:
     if url.is_path:
         return [UnixListener(url.host, backlog=_BACKLOG)]
     if url.is_unspecified and socket.has_dualstack_ipv6():
-        # Trio opens one for each family, which for port 0 are two ports.
+        # Trio would open one socket per address family, which gives two different ports for port 0.
         return [_listen_at(("::", url.port), socket.AF_INET6, shares_ports=shares_ports, dualstack_ipv6=True)]
     host = _LOOPBACK if url.host == "localhost" else url.host
     if shares_ports:
@@ -87,28 +87,27 @@ def _listen_at(
 
 
 class TcpDialer:
-    """Dials `http://host:port` and `unix://path`, and with `tls` `https://host:port` and `unixs://path`."""
+    """Connects to http and unix URLs, and also to https and unixs URLs if `tls` is given."""
 
     def __init__(self, *, tls: TlsClient | None = None) -> None:
         self._tls = tls
 
     async def dial(self, url: str) -> trio.abc.Stream:
-        """A connected stream; raises `OSError`, also for text that is no URL. The caller bounds the time.
+        """Connect to `url`. The caller is responsible for the timeout.
 
-        It is `ConnectionRefusedError` where every address of the host says that nobody listens.
+        Raises `OSError` on failure, including for an invalid URL. The error is `ConnectionRefusedError` if all of the
+        host's addresses refuse the connection.
         """
         try:
             return await self._dial(url)
-        except ValueError as error:  # of `urlsplit`, its port, and the resolver, which takes no label above 63 bytes
+        except ValueError as error:  # an invalid URL or port, or a DNS label longer than 63 bytes
             raise OSError(f"{url!r:.100} cannot be dialled: {error}") from error
 
     async def _dial(self, url: str) -> trio.abc.Stream:
         parts = urlsplit(url)
         is_secure = parts.scheme in SCHEMES_OF_TLS
         if is_secure and self._tls is None:
-            raise OSError(
-                f"{url} needs TLS; add --peer-trusted-ca-file, and certificates where the others ask for them"
-            )
+            raise OSError(f"{url} needs TLS; add --peer-trusted-ca-file, and a client certificate if peers require one")
         if parts.scheme in SCHEMES_OF_PATHS:
             host = "localhost"
             stream = await trio.open_unix_socket(parse_url(url).host)
@@ -116,18 +115,18 @@ class TcpDialer:
             host = parts.hostname
             stream = await connect(host, parts.port or (443 if is_secure else 80))
         else:
-            raise OSError(f"{url!r} names no host to dial")
+            raise OSError(f"{url!r} has no host to dial")
         if is_secure and self._tls is not None:
             return await self._tls.secure(stream, host=host)
         return LeanSocketStream.take_over(stream)
 
 
 async def connect(host: str, port: int) -> trio.SocketStream:
-    """Connect; raises `OSError`, which is `ConnectionRefusedError` where nobody listens at any address of the host."""
+    """Open a TCP connection. Raises `ConnectionRefusedError` if every address refuses it, or another `OSError`."""
     try:
         return await trio.open_tcp_stream(host, port)
     except OSError as error:
-        cause = error.__cause__  # where Trio tells how each address failed: a group, or the one error
+        cause = error.__cause__  # Trio reports the per-address failures as a group or a single error
         causes = cause.exceptions if isinstance(cause, BaseExceptionGroup) else (cause,)
         if all(isinstance(one, ConnectionRefusedError) for one in causes):
             raise ConnectionRefusedError(str(error)) from error

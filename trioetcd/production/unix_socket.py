@@ -1,4 +1,4 @@
-"""Listening at a path of the file system, for `unix://` URLs."""
+"""Unix socket listeners for `unix://` URLs."""
 
 from __future__ import annotations
 
@@ -12,23 +12,22 @@ from typing import Final
 import trio
 
 PATH_BYTES_MAX: Final = 107
-"""The longest path of a socket: Linux has 108 bytes for it, with a zero at the end. Python's error for a longer one has
-no number."""
+"""Linux allows 108 bytes, including the trailing NUL. Python's own error for a longer path has no errno."""
 
 
 class UnixListener(trio.abc.Listener[trio.SocketStream]):
-    """Listens at a path, and removes it when it closes.
+    """Listens on a Unix socket and removes the socket file on close.
 
-    A socket that a killed process has left there is replaced. One that answers is not: etcd would take its path.
+    A stale socket left by a killed process is replaced. Unlike etcd, this never replaces a socket that is in use.
     """
 
     def __init__(self, path: str, *, backlog: int) -> None:
-        """Raises `OSError`; EADDRINUSE when somebody listens there, or a file is in the way."""
+        """Raises `OSError`, with EADDRINUSE if the path is an active socket or another kind of file."""
         self._path = Path(path)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             if len(os.fsencode(path)) > PATH_BYTES_MAX:
-                raise OSError(errno.ENAMETOOLONG, f"a socket's path has at most {PATH_BYTES_MAX} bytes")
+                raise OSError(errno.ENAMETOOLONG, f"a Unix socket path must be at most {PATH_BYTES_MAX} bytes")
             _remove_stale(self._path)
             sock.bind(path)
             sock.listen(backlog)
@@ -40,12 +39,11 @@ class UnixListener(trio.abc.Listener[trio.SocketStream]):
             raise
 
     async def accept(self) -> trio.SocketStream:
-        """Wait for a connection."""
         return await self._listener.accept()
 
     async def aclose(self) -> None:
-        """Close it and remove the path, unless that is another's by now."""
-        with suppress(OSError):  # it is gone, or its directory is
+        """Close the listener and remove the socket file, unless another process has replaced it."""
+        with suppress(OSError):  # the file or its directory was already removed
             if self._path.stat().st_ino == self._inode:
                 self._path.unlink()
         await self._listener.aclose()
@@ -61,4 +59,4 @@ def _remove_stale(path: Path) -> None:
         except ConnectionRefusedError:
             path.unlink()
         except BlockingIOError:
-            return  # its queue is full: somebody listens
+            return  # the backlog is full, so the socket is in use

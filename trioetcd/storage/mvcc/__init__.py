@@ -1,1 +1,1 @@
-"""Multi-version storage: every change of a key is kept under its revision until it is compacted."""
+"""MVCC storage: every change to a key is retained under its revision until it is compacted."""

@@ -23,7 +23,7 @@ def _empty() -> _Generation:
 
 
 class RecordCache:
-    """Caches about `bytes_max` of what `read` returns for a revision, or of its encodings."""
+    """Caches up to about `bytes_max` bytes of records and their encodings, calling `read` on a miss."""
 
     __slots__ = ("_half_bytes", "_old", "_read", "_young", "_young_bytes")
 

@@ -17,7 +17,7 @@ from trioetcd.storage.mvcc.reader import has_filters
 from trioetcd.storage.mvcc.versions import Versions, end_of
 
 MAX_TXN_OPS: Final = 128
-"""etcd's default of `--max-txn-ops`."""
+"""etcd's default for `--max-txn-ops`."""
 
 NESTING_MAX: Final = 128
 """Limit on nested transactions. etcd's only limit is `--max-txn-ops`, but the codecs recurse."""
@@ -62,7 +62,7 @@ class KeySpans:
 
 
 def check_range(request: m.RangeRequest) -> None:
-    """Refuse a range without a key, or with an unknown sort order or target, as etcd after 3.5.1 does."""
+    """Reject a range without a key, or with an unknown sort order or target, as etcd after 3.5.1 does."""
     if not request.key:
         raise ApiError.of(ErrorKind.EMPTY_KEY)
     if request.sort_target not in _SORT_TARGETS or request.sort_order not in _SORT_ORDERS:
@@ -70,7 +70,7 @@ def check_range(request: m.RangeRequest) -> None:
 
 
 def check_streamed(request: m.RangeRequest) -> None:
-    """Refuse the options that etcd's RangeStream does not support."""
+    """Reject the options that etcd's RangeStream does not support."""
     if request.sort_order and (request.sort_target != m.SortTarget.KEY or request.sort_order != m.SortOrder.ASCEND):
         raise ApiError(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
     if has_filters(request):
@@ -78,7 +78,7 @@ def check_streamed(request: m.RangeRequest) -> None:
 
 
 def check_put(request: m.PutRequest) -> None:
-    """Refuse a put without a key, or with what it says to ignore."""
+    """Reject a put that has no key, or that supplies a value or lease together with its `ignore_` option."""
     if not request.key:
         raise ApiError.of(ErrorKind.EMPTY_KEY)
     if request.ignore_value and request.value:
@@ -88,13 +88,13 @@ def check_put(request: m.PutRequest) -> None:
 
 
 def check_delete_range(request: m.DeleteRangeRequest) -> None:
-    """Refuse a deletion without a key."""
+    """Reject a deletion without a key."""
     if not request.key:
         raise ApiError.of(ErrorKind.EMPTY_KEY)
 
 
 def check_txn(request: m.TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> bool:
-    """Refuse a transaction with too many operations, with one that is refused itself, or that changes a key twice.
+    """Reject a transaction that has too many operations, has an invalid operation or modifies a key twice.
 
     Returns whether its cost depends on the stored data, in which case a write also needs `check_work`.
     """
@@ -108,7 +108,7 @@ def check_txn(request: m.TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> bool:
 def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[bool, bool]:
     """Check each operation. Return whether a branch has two writes, and whether the cost depends on the data.
 
-    The longest of the three lists counts; a nested transaction has what this one leaves.
+    The longest of `compare`, `success` and `failure` counts against `max_ops`. Nested transactions get the remainder.
     """
     ops = max(len(request.compare), len(request.success), len(request.failure))
     if ops > max_ops or not nesting_left:
@@ -122,10 +122,10 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
     for branch in (request.success, request.failure):
         has_written = False
         for op in branch:
-            asked = op.request_range
-            if asked is not None:
-                check_range(asked)
-                if asked.range_end:
+            range_request = op.request_range
+            if range_request is not None:
+                check_range(range_request)
+                if range_request.range_end:
                     depends_on_data = True
                 continue
             if op.request_put is not None:
@@ -139,7 +139,7 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
                 writes_twice |= inner[0]
                 depends_on_data |= inner[1]
             else:
-                raise ApiError.of(ErrorKind.KEY_NOT_FOUND)  # etcd's answer to an operation that is none
+                raise ApiError.of(ErrorKind.KEY_NOT_FOUND)  # etcd's error for an empty operation
             if has_written:
                 writes_twice = True
             has_written = True
@@ -147,11 +147,10 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
 
 
 def _check_keys(ops: Sequence[m.RequestOp]) -> tuple[set[bytes], KeySpans]:
-    r"""Refuse a branch that puts a key twice, or puts and deletes it; return what it puts and deletes, nested included.
+    r"""Reject a branch that puts a key twice, or both puts and deletes it. Return its put keys and deleted ranges.
 
-    The branches of a nested transaction exclude each other, so both may put a key that nobody else does. Deletions may
-    overlap. A range_end of `\0` is compared as it stands, so a deletion "from key on" is not found to overlap with
-    anything: so it is in etcd, where such a transaction is accepted.
+    Nested transactions are included. Their branches are mutually exclusive, so both may put the same key. Deletions may
+    overlap. Like etcd, this treats a `range_end` of `\0` literally, so an unbounded deletion never conflicts.
     """
     deletes = KeySpans()
     for op in ops:
@@ -168,7 +167,7 @@ def _check_keys(ops: Sequence[m.RequestOp]) -> tuple[set[bytes], KeySpans]:
 
 
 def _check_nested_keys(txn: m.TxnRequest, puts: set[bytes], deletes: KeySpans) -> None:
-    """Check a nested transaction against what is around it, and add its own keys to that."""
+    """Check a nested transaction against the enclosing branch's `puts` and `deletes`, and add its keys to them."""
     puts_then, deletes_then = _check_keys(txn.success)
     puts_else, deletes_else = _check_keys(txn.failure)
     for key in puts_then:
@@ -187,7 +186,7 @@ def _add_put(key: bytes, puts: set[bytes], deletes: KeySpans) -> None:
 
 
 def check_work(store: Versions, request: m.TxnRequest) -> None:
-    """Refuse a writing transaction that would stall every member."""
+    """Reject a writing transaction that would stall every member."""
     work = _Work(store)
     work.add_txn(request)
     if work.keys_read > KEYS_READ_MAX:

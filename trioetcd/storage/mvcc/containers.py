@@ -43,20 +43,20 @@ def untracked(items: list[T]) -> list[T]:
     return items
 
 
-class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
-    """A `SortedList` of `bytes`, whose parts are untracked, but for the one that an empty list begins with."""
+class SortedKeys(SortedList):  # type: ignore[misc] # sortedcontainers is untyped
+    """A `SortedList` of keys whose sublists (except the initial sublist of an empty list) are untracked."""
 
     DEFAULT_LOAD_FACTOR = 400
-    """A part has up to twice as many keys. With the library's 1,000, to move them is a quarter of an insertion."""
+    """A sublist holds up to twice this many keys. The library's default of 1,000 makes insertions slower."""
 
     def __init__(self, keys: Iterable[bytes] = ()) -> None:
         super().__init__(keys)
         for part in self._lists:
             _untrack(part)
-        self._common: set[int] = set()  # the ids of parts that another list may have too; it has the same set
+        self._common: set[int] = set()  # IDs of copy-on-write sublists; the lists that share them also share this set
 
     def between(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
-        """Return the first `limit` keys of [start, end). Slicing the parts is much faster than `irange`."""
+        """Return the first `limit` keys of [start, end). Slicing the sublists is much faster than `irange`."""
         lists = self._lists
         keys: list[bytes] = []
         for number in range(bisect_left(self._maxes, start), len(lists)):
@@ -69,7 +69,7 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         return keys
 
     def _expand(self, pos: int) -> None:
-        """`SortedList` calls this after an insertion, to split a long part and update its positional index."""
+        """`SortedList` calls this after an insertion, to split a long sublist and update its positional index."""
         if not self._index and len(self._lists[pos]) <= 2 * self._load:
             return
         parts = len(self._lists)
@@ -79,14 +79,14 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
 
     @classmethod
     def of_run(cls, keys: list[bytes]) -> SortedKeys:
-        """A list of keys that are in order."""
+        """Build a list from keys that are already sorted."""
         run = cls()
         if keys:
             run.add_run(keys)
         return run
 
     def every(self, step: int) -> list[bytes]:
-        """The first key and every `step`th behind it, without a walk over the others."""
+        """Return every `step`th key, starting with the first, without visiting the others."""
         keys: list[bytes] = []
         start = 0
         for part in self._lists:
@@ -95,9 +95,9 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         return keys
 
     def shared(self, low: int, high: int) -> SortedKeys:
-        """The keys between two places, at a cost for each part and not for each key.
+        """Return a copy-on-write slice [low, high), in time proportional to the number of sublists.
 
-        The two lists have their parts in common; so before this one changes, it has to `own` what it changes.
+        The two lists share sublists, so call `own` before modifying either.
         """
         run = SortedKeys()
         run._common = self._common
@@ -114,17 +114,17 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         return run
 
     def append_run(self, run: SortedKeys) -> None:
-        """Add keys that all come after those of this list; the run is not to be used any more."""
+        """Append `run`, whose keys must all sort after this list's keys. Do not use `run` afterward."""
         self._lists += run._lists
         self._maxes += run._maxes
         self._len += run._len
         del self._index[:]
 
     def own(self, first: bytes, last: bytes) -> None:
-        """Have no part in common with another list where keys between these two are about to be added or removed.
+        """Copy any shared sublists that an insertion or removal between `first` and `last` could modify.
 
-        A part that gets short is joined to the one before it, so that is copied too. A part is copied once: that
-        touches each of its keys, which took 0.15 ms where they were not in the processor's cache.
+        This includes the preceding sublist, because a short sublist is merged into its predecessor. Copying touches
+        every key, so each sublist is copied only once.
         """
         common = self._common
         if not common:
@@ -133,11 +133,11 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         for part in range(max(0, bisect_left(maxes, first) - 1), min(len(lists), bisect_left(maxes, last) + 1)):
             shared = lists[part]
             if id(shared) in common:
-                common.remove(id(shared))  # the other list has it for itself now
+                common.remove(id(shared))  # the other list is now the sole owner
                 lists[part] = untracked(shared[:])
 
     def remove_run(self, keys: list[bytes]) -> None:
-        """Remove keys that follow each other in this list: 0.02 us each, where `remove` takes 1."""
+        """Remove consecutive keys. This is much faster than calling `remove` for each."""
         lists, maxes = self._lists, self._maxes
         part = bisect_left(maxes, keys[0])
         start = bisect_left(lists[part], keys[0])
@@ -157,16 +157,16 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
         del self._index[:]
 
     def remove_some(self, keys: list[bytes]) -> None:
-        """Remove keys that are in order: at once if no others are between them."""
+        """Remove sorted keys, in bulk if they are consecutive."""
         if len(keys) > 1 and self.bisect_right(keys[-1]) - self.bisect_left(keys[0]) == len(keys):
             self.remove_run(keys)
         else:
             for key in keys:
-                self.own(key, key)  # after each join another part is the one before
+                self.own(key, key)  # a merge can change which sublist is the predecessor
                 self.remove(key)
 
     def add_run(self, keys: list[bytes]) -> None:
-        """Add keys that are in order, and not in this list: at once if none of this list is between them."""
+        """Add new, sorted keys, in bulk if no existing key falls between them."""
         lists, maxes = self._lists, self._maxes
         part = min(bisect_left(maxes, keys[0]), max(0, len(lists) - 1))
         present = lists[part] if lists else []
@@ -186,10 +186,10 @@ class SortedKeys(SortedList):  # type: ignore[misc] # it has no types
 
 
 def sort_in_slices(keys: Iterable[bytes], lasts: Sequence[bytes], keys_max: int) -> Steps[SortedKeys]:
-    """Put very many keys in order, some `keys_max` a step.
+    """Sort many keys incrementally, about `keys_max` per step.
 
-    `lasts` are keys in order that part the others into groups of about one size. Each key goes to its group, and the
-    groups are sorted: 0.7 us a key, where runs that are merged take 1.8.
+    `lasts` holds sorted boundary keys that divide the input into buckets of similar size. Sorting each bucket is more
+    than twice as fast as merging sorted runs.
     """
     groups: list[list[bytes]] = [[] for _ in range(len(lasts) + 1)]
     left = iter(keys)

@@ -1,14 +1,14 @@
-"""Counts a member's store operations since the start of the process, for metrics, as etcd does."""
+"""Store operation counters for metrics, counted the same way as in etcd."""
 
 from __future__ import annotations
 
 
 class OpCounts:
-    """Plain integers that only grow; no state depends on them, and a snapshot that replaces the state leaves them.
+    """Operation counts since process start. They are not replicated and survive snapshot installation.
 
-    A range is counted for each range that is answered, each guard that is looked at, and each write that needs what
-    the key had. A deletion is one however many keys it finds. A transaction is counted when it does more than one
-    operation, in a request of whatever kind. `put_bytes` are those of keys and values.
+    `ranges` counts range reads, evaluated comparisons and writes that read the previous value. `deletes` counts
+    operations rather than keys. `txns` counts any request that performs more than one operation. `put_bytes` includes
+    both keys and values.
     """
 
     __slots__ = ("compacted_keys", "deletes", "put_bytes", "puts", "ranges", "txns")

@@ -1,11 +1,10 @@
-"""Deletions of very many keys: in effect at once, and finished in slices.
+"""Large deletions, which take effect immediately and are completed in the background.
 
-A deletion decides nothing by what it finds, so its outcome is known before its work is done: which keys, and the
-revision of each tombstone. So it counts from the moment it is applied: `IndexInDeletion` hides its keys from readers.
-Index and engine follow in slices, with reads and smaller writes in between.
+The keys to delete and their tombstone revisions are known up front, so `IndexInDeletion` can hide the keys from readers
+as soon as the request is applied. The index and the engine are then updated in slices, interleaved with other requests.
 
-Nor are the keys of a range copied: the deletion shares the parts of the index's sorted list, and `IndexInDeletion`
-copies a part before it changes it. So a million keys are gone in less than a millisecond.
+A deletion shares the index's sublists copy-on-write instead of copying the keys, so applying it takes less than a
+millisecond even for a million keys.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION
 
 
 class PendingDeletion:
-    """The keys of one deletion that are still in the index, in order.
+    """The sorted keys of a deletion that do not have tombstones in the index yet.
 
-    Each has a revision for its tombstone: the first has `first`, and each has 2 more than the one before it.
+    The tombstone of `keys[i]` has the packed revision `first + 2 * i`.
     """
 
     __slots__ = ("first", "is_of_lease", "keys", "returned")
@@ -31,20 +30,20 @@ class PendingDeletion:
     def __init__(self, keys: SortedKeys, first: int, *, is_of_lease: bool) -> None:
         self.keys = keys
         self.is_of_lease = is_of_lease
-        self.first = first  # a number of `mvcc.revision`
-        self.returned = SortedSet()  # those that were put again since
+        self.first = first  # a packed revision (see revision.py)
+        self.returned = SortedSet()  # keys that were recreated after the deletion
 
     @property
     def main(self) -> int:
-        """The revision of the deletion."""
+        """The main revision of the deletion."""
         return self.first >> MAIN_SHIFT
 
     def revision_of(self, place: int) -> int:
-        """The revision of the tombstone of `keys[place]`."""
+        """Return the tombstone revision for `keys[place]`."""
         return self.first + 2 * place
 
     def find(self, key: bytes) -> int | None:
-        """The place of a key that is to be hidden."""
+        """Return the key's position in `keys`, or None if this deletion does not hide it."""
         place: int = self.keys.bisect_left(key)
         is_hidden = place < len(self.keys) and self.keys[place] == key and key not in self.returned
         return place if is_hidden else None
@@ -55,16 +54,16 @@ class PendingDeletion:
         return hidden - _count(self.returned, key, end) if self.returned else hidden
 
     def touches(self, key: bytes, end: bytes | None) -> bool:
-        """True if any key of a range is among them, put again or not."""
+        """Return whether the deletion includes any key in the range, even a recreated key."""
         return _count(self.keys, key, end) > 0
 
     def among(self, first: bytes, last: bytes) -> set[bytes]:
-        """The hidden keys from one key to another, both counted."""
+        """Return the hidden keys from `first` to `last`, inclusive."""
         low, high = self.keys.bisect_left(first), self.keys.bisect_right(last)
         return set(self.keys.islice(low, high)).difference(self.returned)
 
     def take(self, keys_max: int) -> tuple[list[bytes], list[bytes], int]:
-        """Take the next keys out: all of them, those that were not put again, and the revision of the first."""
+        """Remove the next keys. Return them, the subset that was not recreated, and the first tombstone revision."""
         keys = left = list(self.keys.islice(0, keys_max))
         rev = self.first
         self.keys.own(keys[0], keys[-1])
@@ -83,7 +82,7 @@ def _count(keys: SortedKeys | SortedSet, key: bytes, end: bytes | None) -> int:
 
 
 def _without(deletions: Sequence[PendingDeletion], keys: list[bytes]) -> list[bytes]:
-    """The keys that are not hidden, of some that follow each other in the index."""
+    """Filter the hidden keys out of a run of consecutive index keys."""
     hidden = sum([one.count(keys[0], keys[-1] + b"\0") for one in deletions]) if keys else 0
     if not hidden:
         return keys
@@ -94,7 +93,7 @@ def _without(deletions: Sequence[PendingDeletion], keys: list[bytes]) -> list[by
 
 
 class IndexInDeletion(KeyIndex):
-    """The index of the same keys, without those of pending deletions. It shares everything with that index."""
+    """A view of a `KeyIndex` that shares its data but hides the keys of pending deletions."""
 
     def __init__(self, index: KeyIndex) -> None:
         self._newest, self._earlier = index._newest, index._earlier  # noqa: SLF001 # it is the same index
@@ -104,11 +103,10 @@ class IndexInDeletion(KeyIndex):
 
     @property
     def live_count(self) -> int:
-        """See `KeyIndex`."""
         return self.count_live(b"", None)
 
     def add(self, key: bytes, rev: int) -> int:
-        """See `KeyIndex`. A key whose deletion is pending gets its tombstone first."""
+        """Add a revision, first inserting the key's tombstone if its deletion is pending."""
         for one in self.deletions:
             place = one.find(key)
             if place is not None:
@@ -121,12 +119,10 @@ class IndexInDeletion(KeyIndex):
         return super().add(key, rev)
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
-        """See `KeyIndex`."""
         self._live.own(keys[0], keys[-1])
         super().add_tombstones(keys, revs)
 
     def newest(self, key: bytes) -> int:
-        """See `KeyIndex`."""
         return NO_REVISION if self.is_hidden(key) else super().newest(key)
 
     def before(self, key: bytes, position: int) -> int:
@@ -138,11 +134,9 @@ class IndexInDeletion(KeyIndex):
         return any(one.first < position and one.find(key) is not None for one in self.deletions)
 
     def count_live(self, key: bytes, end: bytes | None) -> int:
-        """See `KeyIndex`."""
         return super().count_live(key, end) - sum(one.count(key, end) for one in self.deletions)
 
     def live(self, key: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
-        """See `KeyIndex`."""
         found: list[bytes] = []
         for run in self._visible(self._live, *bounds(self._live, key, end), self.deletions):
             if isinstance(run, list):
@@ -157,9 +151,9 @@ class IndexInDeletion(KeyIndex):
     def _visible(
         self, keys: SortedKeys, low: int, high: int, hiding: Sequence[PendingDeletion]
     ) -> Iterator[tuple[int, int] | list[bytes]]:
-        """Iterate over the keys between two places that are not hidden: in lists, or the places of many at once.
+        """Yield the visible keys at positions [low, high), as lists of keys or as (low, high) spans.
 
-        `hiding` are the deletions that may have hidden any of them.
+        `hiding` lists the deletions that may affect these keys.
         """
         spans = [(low, high)]
         while spans:
@@ -171,7 +165,7 @@ class IndexInDeletion(KeyIndex):
             if not any(one.count(first, end) for one in hiding):
                 yield low, high
             elif not self.count_live(first, end):
-                continue  # there is nothing in it, however long it is
+                continue  # the entire span is hidden
             elif high - low <= SortedKeys.DEFAULT_LOAD_FACTOR:
                 gone = set().union(*[one.among(first, last) for one in hiding])
                 yield [key for key in keys.islice(low, high) if key not in gone]
@@ -186,21 +180,21 @@ class IndexInDeletion(KeyIndex):
         return shared
 
     def left_of_lease(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Those of the keys attached to a lease that are not hidden."""
+        """Return a lease's attached keys, excluding hidden keys."""
         if isinstance(keys, SortedKeys):
-            hiding = [one for one in self.deletions if not one.is_of_lease]  # a key has one lease, and this one is left
+            # revoking another lease cannot have deleted this lease's keys
+            hiding = [one for one in self.deletions if not one.is_of_lease]
             return self._share_visible(keys, 0, len(keys), hiding)
         return [key for key in keys if not self.is_hidden(key)]
 
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
-        """See `KeyIndex`."""
         return self._share_visible(self._live, *bounds(self._live, key, end), self.deletions)
 
     def _without_pending(self, run: list[bytes], position: int, /) -> list[bytes]:
         return _without([one for one in self.deletions if one.first < position], run)
 
     def add_next_tombstones(self, one: PendingDeletion, keys_max: int) -> tuple[list[bytes], list[bytes], int]:
-        """Give the next keys of a deletion their tombstones; return what `PendingDeletion.take` does."""
+        """Add tombstones for a deletion's next keys, and return the result of `PendingDeletion.take`."""
         keys, left, rev = one.take(keys_max)
         revisions = range(rev, rev + 2 * len(keys), 2)
         if len(left) == len(keys):

@@ -16,7 +16,7 @@ from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
 from trioetcd.varint import HIGHS, varint
 
 EncodedKv = bytes
-"""An encoded version: protobuf, with the tag and length that it has in a `RangeResponse`, or JSON."""
+"""A `KeyValue` encoded as JSON, or as protobuf including its `RangeResponse` field tag and length."""
 
 _JSON: Final = b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d","value":"%b"}'
 
@@ -39,7 +39,7 @@ def protobuf_of(record: bytes) -> bytes:
 
 
 def json_of(record: bytes) -> bytes:
-    """The JSON of a version that is no tombstone."""
+    """Encode a record that is not a tombstone."""
     create, mod, version, lease, key_bytes = read_head(record)
     value_at = HEAD_BYTES + key_bytes
     value = record[value_at:]
@@ -49,4 +49,4 @@ def json_of(record: bytes) -> bytes:
 
 
 ENCODERS: Final[tuple[Callable[[bytes], EncodedKv], ...]] = (protobuf_of, json_of)
-"""The encoders, by `Encoding`."""
+"""The encoders, indexed by `Encoding`."""

@@ -1,7 +1,7 @@
-"""A key's versions as etcd has them in its database: for its hashes, and for snapshots that its tools read.
+"""Converts records to etcd's database format, for compatible hashes and snapshots.
 
-key      8 bytes main revision | "_" | 8 bytes sub revision | "t" for a tombstone
-value    mvccpb.KeyValue in protobuf; of a tombstone the key alone
+key      8-byte main revision | "_" | 8-byte sub revision | "t" for a tombstone
+value    a protobuf mvccpb.KeyValue; a tombstone contains only the key
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from trioetcd.varint import varint
 
 @lru_cache(1024)
 def _sub_of(change: bytes) -> bytes:
-    """The end of etcd's key, for the end of the engine's: the place of a change within its request."""
+    """Convert the sub revision and tombstone bit of an engine key to etcd's key suffix."""
     number = int.from_bytes(change, "big")
     return b"_" + (number >> 1).to_bytes(8, "big") + (b"t" if number & TOMBSTONE else b"")
 
 
 def etcd_records(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over keys and values of etcd's database, for records of the engine."""
+    """Yield the etcd key and value for each engine record."""
     join = b"".join
     for record, raw in records:
         create, mod, version, lease, key_bytes = read_head(raw)
@@ -30,7 +30,7 @@ def etcd_records(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes
         key = raw[HEAD_BYTES:end]
         record_key = record[1:9] + _sub_of(record[9:])
         if not version:
-            # Without a key it is etcdutl's mark of a revision (`etcd_files/state.py`), which has no bytes.
+            # An empty key is etcdutl's revision marker (see `etcd_files/state.py`), which has an empty value.
             yield record_key, key and join((b"\x0a", varint(key_bytes), key))
             continue
         modified = varint(mod)

@@ -1,15 +1,15 @@
-"""The order in which etcd leaves versions that compare equal.
+"""Reproduces the order in which etcd returns items with equal sort keys.
 
-etcd sorts a range with Go's `sort.Sort`, which is not stable, so where versions are equal the order of its answer is
-what that algorithm makes of their order by key. The releases of Go up to 1.18, which built etcd 3.4 and 3.5.1,
-sort like this (after J. L. Bentley and M. D. McIlroy, "Engineering a Sort Function", 1993):
+etcd uses Go's `sort.Sort`, which is not stable, so the order of ties depends on the algorithm. etcd 3.4 and 3.5.1 were
+built with the algorithm that Go used through 1.18 (after J. L. Bentley and M. D. McIlroy, "Engineering a Sort
+Function", 1993):
 
-    up to 12 elements   one pass that exchanges elements six apart, then an insertion sort
-    more                quicksort around a median of three (of nine above 40), in which what equals the pivot is
-                        gathered in the middle once it looks frequent; heapsort where it recurses too deep
+    up to 12 elements   one Shell sort pass with a gap of 6, then insertion sort
+    more                quicksort with a median-of-three pivot (ninther above 40 elements), three-way
+                        partitioning when duplicates are frequent, and heapsort if recursion gets too deep
 
-An order with equals in it is the same as in etcd up to `FOLLOWED_MAX` elements: beyond
-those it would hold up the member (20 milliseconds for ten thousand), and equals stay in the order of their keys.
+Ties match etcd's order for up to `FOLLOWED_MAX` elements. Larger inputs would block the event loop for too long, so
+their ties stay in key order.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _SMALL_MAX: Final = 12
 _GAP: Final = 6
 _NINTHER_MIN: Final = 41
 FOLLOWED_MAX: Final = 10_000
-_RARE_MAX: Final = 5  # so few above the pivot: by the choice of the pivot, then others equal it
+_RARE_MAX: Final = 5  # fewer elements than this above the pivot imply that it has duplicates
 
 
 def go_sorted(items: list[T], *, key: Callable[[T], Any], descending: bool) -> list[T]:
-    """The items in order, as a new list."""
+    """Return a new sorted list, breaking ties as Go does."""
     ordered = sorted(items, key=key, reverse=descending)
     if len(items) <= _GAP or len(items) > FOLLOWED_MAX:
         return ordered
@@ -40,14 +40,13 @@ def go_sorted(items: list[T], *, key: Callable[[T], Any], descending: bool) -> l
 
 
 class _Sorter:
-    """Sorts positions by their ranks, exchange by exchange as Go does it. Ranges are half open: [low, high)."""
+    """Sorts by rank using exactly the same swaps as Go. Ranges are half-open: [low, high)."""
 
     def __init__(self, ranks: list[int]) -> None:
         self._ranks = ranks
-        self.order = list(range(len(ranks)))  # position -> which of the given elements stands there
+        self.order = list(range(len(ranks)))  # current position -> original index
 
     def sort(self) -> None:
-        """Sort all."""
         self._quicksort(0, len(self._ranks), 2 * len(self._ranks).bit_length())
 
     def _swap(self, one: int, other: int) -> None:
@@ -62,7 +61,7 @@ class _Sorter:
                 return
             depth -= 1
             below, above = self._partition(low, high)
-            if below - low < high - above:  # the smaller side first: neither sees the other
+            if below - low < high - above:  # recurse into the smaller side
                 self._quicksort(low, below, depth)
                 low = above
             else:
@@ -81,7 +80,7 @@ class _Sorter:
                 index -= 1
 
     def _partition(self, low: int, high: int) -> tuple[int, int]:
-        """Move what is below the pivot to its left and what is above to its right; where these two parts end."""
+        """Partition around a pivot. Return the end of the lower part and the start of the upper part."""
         middle = (low + high) // 2
         self._choose_pivot(low, middle, high)
         ranks = self._ranks
@@ -129,7 +128,7 @@ class _Sorter:
                 self._swap(target, one)
 
     def _probe(self, middle: int, high: int, equals: int, above: int, pivot: int) -> tuple[int, int, bool]:
-        """Look at three elements: if two of them equal the pivot, it is taken to be frequent."""
+        """Sample three elements, and report frequent duplicates if at least two equal the pivot."""
         ranks = self._ranks
         found = 0
         if ranks[high - 1] <= pivot:
@@ -146,7 +145,7 @@ class _Sorter:
         return equals, above, found > 1
 
     def _gather(self, start: int, equals: int, pivot: int) -> int:
-        """Move what equals the pivot, of [start, equals), to the end of it; where that begins then."""
+        """Move elements equal to the pivot to the end of [start, equals), and return the index where they start."""
         ranks = self._ranks
         while True:
             while start < equals and ranks[equals - 1] >= pivot:

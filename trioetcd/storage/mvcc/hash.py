@@ -1,18 +1,14 @@
-"""HashKV: one number for what the keys were at a revision, equal on all members, and equal to etcd's for one history.
+"""HashKV: a checksum of the keyspace at a revision, identical across members and compatible with etcd.
 
-CRC-32C over, in this order:
+The hash is a CRC-32C of etcd's bucket name ("key"), followed by the key and value of each record up to the revision, in
+revision order and in etcd's format (`etcd_records.py`).
 
-    "key"                                                 the name of etcd's bucket
-    for each record up to the revision, in order of revisions:
-        key and value                                     as etcd has them in its database (`etcd_records.py`)
+The hash does not depend on how far a compaction has progressed. A record at or below the compact revision is included
+only if a compaction at the hashed revision would keep it. As in etcd, if such a compaction would keep nothing, all
+records kept by the last compaction are included.
 
-What compaction leaves is what counts, not how far it has come: of the records up to the compact revision only those
-that a compaction at the hashed revision would keep. (etcd's quirk is kept too: if that would keep nothing at all, then
-all that the last compaction leaves.)
-
-So a compaction at a revision changes its hash. Members that come to the compaction at different times have to agree all
-the same, so the hash of before is made once more before anything is removed, and is the answer from then on, until a
-restart (`CompactionHashes`).
+Compacting at a revision therefore changes its hash, but members that compact at different times must still agree.
+`CompactionHashes` computes the pre-compaction hash before any record is removed, and serves it until the next restart.
 """
 
 from __future__ import annotations
@@ -31,11 +27,11 @@ from trioetcd.storage.mvcc.versions import Versions
 
 _BUCKET: Final = b"key"
 _HASHES_KEPT: Final = 10
-"""As many as etcd keeps."""
+"""The same number as in etcd."""
 
 
 class HashKv(NamedTuple):
-    """A hash, the revision it is of, and the compact revision that it depends on."""
+    """A hash, with the revision and compact revision at which it was computed."""
 
     hash: int
     revision: int
@@ -43,62 +39,62 @@ class HashKv(NamedTuple):
 
 
 class CompactionHashes:
-    """The hashes of the last compacted revisions, each as it was before."""
+    """The pre-compaction hashes of recently compacted revisions."""
 
     def __init__(self, store: Versions) -> None:
         self._store = store
-        self._made: dict[int, HashKv] = {}
-        self._due: dict[int, int] = {}  # revisions, and the compact revision before each
+        self._hashes: dict[int, HashKv] = {}
+        self._due: dict[int, int] = {}  # revision -> previous compact revision
         self._steps: Steps[HashKv] | None = None
 
     def schedule(self, revision: int, compacted: int) -> None:
-        """A revision is compacted; the one before it was `compacted`."""
+        """Schedule hashing for a compaction at `revision`. `compacted` is the previous compact revision."""
         self._due[revision] = compacted
 
     def step(self) -> bool:
-        """Do the next slice; return whether there was one. Until there is none, nothing is to be removed."""
+        """Hash one slice, or return False if no work remains. Compaction must not remove records until then."""
         if not self._due:
             return False
         revision, compacted = next(iter(self._due.items()))
         if self._store.written_revision < revision:
-            return True  # a large deletion is still on its way to the engine
+            return True  # a large deletion is still being written to the engine
         if self._steps is None:
             self._steps = _hash(self._store, revision, compacted, is_compacting=True)
         try:
             next(self._steps)
         except StopIteration as end:
-            self._made[revision] = end.value
+            self._hashes[revision] = end.value
             del self._due[revision]
             self._steps = None
-            if len(self._made) > _HASHES_KEPT:
-                del self._made[min(self._made)]
+            if len(self._hashes) > _HASHES_KEPT:
+                del self._hashes[min(self._hashes)]
         return True
 
     def answer(self, revision: int) -> Steps[HashKv]:
-        """The hash that clients are told, 0 (or less) being now. Raises COMPACTED and FUTURE_REV."""
+        """Return the hash for a HashKV request (0 or less means the latest). Raises COMPACTED or FUTURE_REV."""
         while revision in self._due:
             self.step()
             yield
-        if revision in self._made:
-            return self._made[revision]
+        if revision in self._hashes:
+            return self._hashes[revision]
         revision = yield from _wait_written(self._store, revision)
         return (yield from _hash(self._store, revision, self._store.compact_revision))
 
 
 def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
-    """The hash by which members compare themselves, 0 (or less) being now. Writes between slices do no harm.
+    """Compute the hash used for corruption checks between members. A revision of 0 or less means the latest.
 
-    It depends on the state alone, not on what a member did since its start. It is that of earlier versions: those count
-    a deletion at the compact revision, which etcd leaves out.
+    The result depends only on replicated state and is unaffected by writes between slices. For compatibility with older
+    releases, it includes tombstones at the compact revision, which etcd omits.
 
-    Raises COMPACTED and FUTURE_REV, the former also later, when history up to the revision is given up meanwhile.
+    Raises FUTURE_REV, or COMPACTED if the revision is compacted before hashing finishes.
     """
     revision = yield from _wait_written(store, revision)
     return (yield from _hash(store, revision, store.compact_revision, counts_last_deletion=True))
 
 
 def _wait_written(store: Versions, revision: int) -> Steps[int]:
-    """The revision that is meant, once the engine has all its records."""
+    """Resolve the requested revision and wait until the engine has all of its records."""
     if revision <= 0:
         return store.written_revision
     store.check_revision(revision)
@@ -110,7 +106,7 @@ def _wait_written(store: Versions, revision: int) -> Steps[int]:
 def _hash(
     store: Versions, revision: int, compacted: int, *, counts_last_deletion: bool = False, is_compacting: bool = False
 ) -> Steps[HashKv]:
-    """The hash at a revision when history is compacted up to `compacted`."""
+    """Compute the hash at `revision`, given the compact revision `compacted`."""
     any_kept = compacted < 0 or (yield from _any_lived(store, revision))
     if is_compacting and not any_kept:  # a compaction keeps the deletions at its revision
         any_kept = any(revision_of_record(record) & TOMBSTONE for record, _ in store.records(revision, revision))
@@ -139,7 +135,7 @@ def _hash(
 
 
 def _extend(crc: int, records: list[tuple[bytes, bytes]]) -> int:
-    from trioetcd.storage.mvcc.etcd_records import etcd_records  # noqa: PLC0415 # no start waits for its tables
+    from trioetcd.storage.mvcc.etcd_records import etcd_records  # noqa: PLC0415 # deferred to speed up startup
 
     extended: int = google_crc32c.extend(crc, b"".join(chain.from_iterable(etcd_records(records))))
     return extended
@@ -154,7 +150,7 @@ def _any_lived(store: Versions, revision: int) -> Generator[None, None, bool]:
 
 
 def _is_kept(store: Versions, rev: int, raw: bytes, kept_at: int | None, compacted: int) -> bool:
-    """True if a record from the compacted part of history counts."""
+    """Return whether the hash includes a record at or below the compact revision."""
     key = key_of(raw)
     if kept_at is not None:
         return store.index.at(key, kept_at) == rev
@@ -162,5 +158,5 @@ def _is_kept(store: Versions, rev: int, raw: bytes, kept_at: int | None, compact
 
 
 def hash_kv(store: Versions, revision: int = 0) -> HashKv:
-    """As `hash_in_slices`, in one go."""
+    """Run `hash_in_slices` to completion."""
     return run_whole(hash_in_slices(store, revision))

@@ -1,12 +1,11 @@
-"""The ordered index of keys: which revisions a key has, and which keys a range holds.
+"""The in-memory key index, which maps keys to revisions and supports range scans.
 
-Two dicts hold the revisions (numbers of `mvcc.revision`): the newest of each key, and the earlier ones of those keys
-that have any. Two sorted lists hold the keys: those that live now, and those whose newest revision is a tombstone. So
-the common questions (the newest revision of a key, the number of keys in a range now) never look at history, and a
-compaction looks only at keys that have something to remove.
+Two dicts hold packed revisions (`revision.py`): each key's latest revision, and its earlier revisions if it has any.
+Two sorted lists hold the keys: live keys, and dead keys whose latest revision is a tombstone. Lookups and counts at the
+current revision therefore never touch history, and compaction visits only keys that have history.
 
-Keys and numbers are no containers, and lists of them are untracked, so the cyclic garbage collector looks at nothing
-but one pointer a key that has earlier revisions. The dicts are sharded (`containers.py`).
+The lists are untracked, so the cyclic garbage collector visits only one pointer for each key with history. The dicts
+are sharded. See `containers.py` for both techniques.
 """
 
 from __future__ import annotations
@@ -25,21 +24,20 @@ from trioetcd.storage.mvcc.sort_runs import drain
 T = TypeVar("T")
 
 FROM_KEY = b"\0"
-"""As the end of a range: all keys from its first one on."""
+"""The `range_end` that selects all keys from the start key onward."""
 
 
 class KeyIndex:
-    """Every retained revision of every key. Ranges are [key, end); an `end` of None is beyond the last key."""
+    """All retained revisions of all keys. Ranges are [key, end), and an `end` of None is unbounded."""
 
     def __init__(self) -> None:
         self._newest: Shards[int] = empty_shards()
-        self._earlier: Shards[list[int]] = empty_shards()  # ascending; each list has at least one
+        self._earlier: Shards[list[int]] = empty_shards()  # each list is ascending and nonempty
         self._live = SortedKeys()
-        self._dead = SortedKeys()  # _live and _dead together are all keys
+        self._dead = SortedKeys()  # every key is in exactly one of _live and _dead
 
     @property
     def live_count(self) -> int:
-        """Number of keys that live now."""
         return len(self._live)
 
     # -- changes
@@ -64,7 +62,7 @@ class KeyIndex:
         return before
 
     def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
-        """Give keys that live, and are in order, their tombstones."""
+        """Add tombstones for `keys`, which must be live and sorted."""
         newest, earlier = self._newest, self._earlier
         for key, rev in zip(keys, revs, strict=True):
             shard = crc32(key) % SHARDS
@@ -76,7 +74,7 @@ class KeyIndex:
     # -- reads
 
     def newest(self, key: bytes) -> int:
-        """The revision at which the key has its value now; NO_REVISION if it has none."""
+        """Return the revision of a key's current value, or NO_REVISION."""
         rev = self._newest[crc32(key) % SHARDS].get(key, NO_REVISION)
         return NO_REVISION if rev & TOMBSTONE else rev
 
@@ -86,7 +84,7 @@ class KeyIndex:
         return (key in self._newest[shard]) + len(self._earlier[shard].get(key, ()))
 
     def sample(self, count: int) -> tuple[list[bytes], int]:
-        """About so many keys, spread evenly over those that live, and how many each of them stands for."""
+        """Return about `count` evenly spaced live keys, and the number of keys that each represents."""
         each = max(1, len(self._live) // count)
         return self._live.every(each), each
 
@@ -103,16 +101,16 @@ class KeyIndex:
         return NO_REVISION if rev & TOMBSTONE else rev
 
     def count_live(self, key: bytes, end: bytes | None) -> int:
-        """Count the keys of the range that live now; costs no walk."""
+        """Count the live keys in a range without scanning it."""
         low, high = bounds(self._live, key, end)
         return high - low
 
     def live(self, key: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
-        """The keys of the range that live now, in order; at most `limit` if that is not 0."""
+        """Return the live keys in a range, in order. A `limit` of 0 means no limit."""
         return self._live.between(key, end, limit or len(self._live))
 
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
-        """As `live`, at once for any number of keys; an `IndexInDeletion` has to do all writes from then on."""
+        """Return the live keys in a range, copy-on-write. Later writes must go through an `IndexInDeletion`."""
         return self._live.shared(*bounds(self._live, key, end))
 
     def scan(
@@ -151,7 +149,7 @@ class KeyIndex:
         keys = live
         if dead:
             keys = live + dead
-            keys.sort()  # two runs in order, which is what the sort is best at
+            keys.sort()  # merging two sorted runs takes linear time
         newest, earlier = self._newest, self._earlier
         revs: list[int] = []
         for one in keys:
@@ -166,10 +164,10 @@ class KeyIndex:
     # -- compaction
 
     def compactable(self) -> Iterator[bytes]:
-        """Iterate over the keys that a compaction has to look at: all others have one value, and nothing else.
+        """Yield the keys that have history or a tombstone.
 
-        The index may change meanwhile. A dead key that is put before the walk comes to it has earlier revisions then:
-        so the dead are first.
+        The index may change during iteration. Dead keys come first, so that a key recreated before it is visited is
+        still found among the keys with history.
         """
         start = b""
         while dead := list(islice(self._dead.irange(start), SortedKeys.DEFAULT_LOAD_FACTOR)):
@@ -179,10 +177,10 @@ class KeyIndex:
             yield from list(earlier)
 
     def compact(self, key: bytes, main: int) -> list[int]:
-        """Forget what a compaction at `main` removes of the key; return it.
+        """Remove and return the revisions of `key` that a compaction at `main` discards.
 
-        Kept are all changes at `main` and after it (who watches from there has to see them, deletions too), and what
-        was the key's value at `main` if an earlier change made it.
+        The key's value as of `main` is kept. So are all changes at or after `main`, including deletions, because a
+        watch may start there.
         """
         shard = crc32(key) % SHARDS
         newest = self._newest[shard].get(key, NO_REVISION)
@@ -198,7 +196,7 @@ class KeyIndex:
         return revs[:kept_from]
 
     def is_kept(self, key: bytes, rev: int, main: int) -> bool:
-        """True if a compaction at `main` leaves this revision, whether or not it has come to the key yet."""
+        """Return whether `rev` survives a compaction at `main`, regardless of the compaction's progress."""
         return rev >> MAIN_SHIFT >= main or self.at(key, main) == rev
 
     def _keep(self, shard: int, key: bytes, revs: list[int]) -> None:
@@ -210,17 +208,17 @@ class KeyIndex:
             del self._newest[shard][key]
             self._dead.remove(key)
 
-    # -- open
+    # -- loading
 
     @classmethod
     def build(cls, records: Iterator[tuple[bytes, int]], keys_max: int | None = None) -> Steps[KeyIndex]:
-        """An index of (key, revision) pairs in ascending order of revision; the keys are sorted once, at the end.
+        """Build an index from (key, revision) pairs in ascending revision order.
 
-        So many keys a step; in one step without `keys_max`.
+        Each step handles `keys_max` keys, or all keys if it is None. The keys are sorted once, at the end.
         """
         index = cls()
         newest, earlier = index._newest, index._earlier
-        live: list[bytes] = untracked([])  # in the order of their creation, which often is nearly theirs
+        live: list[bytes] = untracked([])  # in creation order, which is often nearly sorted
         dead: list[bytes] = untracked([])
         tombstones = 0
         for run in _runs(records, keys_max):
@@ -255,11 +253,11 @@ def _runs(items: Iterator[T], items_max: int | None) -> Iterable[Iterable[T]]:
 
 
 def _sort(keys: list[bytes], keys_max: int | None) -> Steps[SortedKeys]:
-    """Put very many keys in order, slice by slice, in groups between those of a sample; `keys` is used up."""
+    """Sort keys incrementally with a sample sort. Consumes `keys`."""
     if keys_max is None:
         return SortedKeys(keys)
     stride = max(1, keys_max // 4)
-    # Not at equal distances: keys may have come in turns, and the sample would have those of one kind alone.
+    # Sample at irregular intervals, because interleaved writes to several prefixes would bias a fixed stride.
     places = (number * stride + number * number % stride for number in range(len(keys) // stride))
     sample = sorted([keys[place] for place in places])
     return (yield from sort_in_slices(drain(keys), sample, keys_max))
@@ -274,7 +272,7 @@ def _append(earlier: dict[bytes, list[int]], key: bytes, rev: int) -> None:
 
 
 def bounds(keys: SortedKeys, key: bytes, end: bytes | None) -> tuple[int, int]:
-    """The places of a range's keys in a sorted list."""
+    """Return the start and end positions of a key range in a sorted list."""
     low: int = keys.bisect_left(key)
     high: int = len(keys) if end is None else keys.bisect_left(end)
     return low, max(low, high)

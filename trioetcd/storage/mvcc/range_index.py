@@ -1,11 +1,10 @@
-"""Finds the ranges that hold a key: asked at every put, with thousands of ranges, most of which do not.
+"""An interval index that finds the watched ranges containing a key. Every put queries it.
 
-Ranges with an end are kept in an array sorted by start, read as a balanced search tree, each node of which knows the
-greatest end below it: branches that end before the key, or start after it, are not entered. The array is rebuilt only
-when enough ranges have come or gone; the few newest ranges wait beside it. Ranges without an end are sorted by start
-alone.
+Bounded ranges are stored in an array sorted by start, which is treated as a balanced search tree. Each node records the
+maximum end in its subtree, so searches skip subtrees that cannot contain the key. The array is rebuilt only after
+enough changes; until then, new ranges are searched linearly. Unbounded ranges are sorted by start.
 
-Equal ranges share one entry, so that a thousand watchers of one prefix are one range here.
+Identical ranges share one entry, however many watchers they have.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ _RECENT_MAX: Final = 64
 class _Node(NamedTuple):
     start: bytes
     end: bytes
-    end_max: bytes  # of this node and all below it
+    end_max: bytes  # maximum end in this subtree
 
 
 class RangeIndex(Generic[T]):
-    """A set of (range, member). A range is [start, end), or with an end of None everything from start on."""
+    """A set of (range, member) pairs. A range is [start, end), and an end of None is unbounded."""
 
     def __init__(self) -> None:
         self._bounded: dict[tuple[bytes, bytes], dict[T, None]] = {}
         self._unbounded: SortedDict = SortedDict()  # start: ordered set of members
         self._nodes: list[_Node] = []
-        self._placed: set[tuple[bytes, bytes]] = set()  # what is in _nodes, gone or not
-        self._starts: list[bytes] = []  # of the nodes
-        self._end_max_up_to: list[bytes] = []  # of each node and all before it: most keys are ruled out by one look
+        self._placed: set[tuple[bytes, bytes]] = set()  # ranges in _nodes, including removed ranges
+        self._starts: list[bytes] = []  # the start of each node
+        self._end_max_up_to: list[bytes] = []  # running maximum of ends; rules out most keys with one lookup
         self._recent: dict[tuple[bytes, bytes], None] = {}  # in _bounded, not in _nodes
         self._gone = 0  # in _nodes, not in _bounded
 
@@ -43,7 +42,6 @@ class RangeIndex(Generic[T]):
         return bool(self._bounded) or bool(self._unbounded)
 
     def add(self, start: bytes, end: bytes | None, member: T) -> None:
-        """Add a member to a range."""
         if end is None:
             self._unbounded.setdefault(start, {})[member] = None
             return
@@ -59,7 +57,6 @@ class RangeIndex(Generic[T]):
         members[member] = None
 
     def remove(self, start: bytes, end: bytes | None, member: T) -> None:
-        """Take a member out of the range that it was added to."""
         if end is None:
             members = self._unbounded[start]
             del members[member]
@@ -78,7 +75,7 @@ class RangeIndex(Generic[T]):
                     self._rebuild()
 
     def find(self, key: bytes) -> list[T]:
-        """The members whose ranges hold the key."""
+        """Return the members whose ranges contain `key`."""
         found: list[T] = []
         for start, end in self._recent:
             if start <= key < end:
@@ -92,7 +89,7 @@ class RangeIndex(Generic[T]):
         return found
 
     def _find_in_tree(self, key: bytes, found: list[T]) -> None:
-        """The nodes in [low, high) are a tree whose root is the middle one."""
+        """Search the implicit tree, in which the root of [low, high) is the middle node."""
         stack = [(0, len(self._nodes))]
         while stack:
             low, high = stack.pop()

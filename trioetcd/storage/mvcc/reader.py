@@ -36,7 +36,7 @@ from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
 T = TypeVar("T")
 
 HELD_BYTES_MAX: Final = 256 << 20
-"""The most that one response may hold in memory: a pointer per key, plus the values if it is sorted by value."""
+"""The memory limit for one response: a pointer per key, plus the values if it is sorted by value."""
 _POINTER_BYTES: Final = 8
 _SCAN_AHEAD: Final = 16
 """Keys scanned beyond a limit, since some may not have existed at the position."""

@@ -1,14 +1,14 @@
-"""A revision as one number, and as the engine's key.
+"""Packed revisions and their engine keys.
 
-etcd's revision is a pair: main, one for each request that changes keys, and sub, the place of a change within that
-request. Here both are one int, so that an index of a million keys holds a million small ints and compares them as such:
+An etcd revision is a pair. The main revision increases with each request that modifies keys, and the sub revision
+numbers the changes within that request. Packing both into one int saves memory and speeds up comparisons:
 
     main << 32 | sub << 1 | tombstone        in the engine: prefix, then the 12 bytes of that number, big-endian
 
-Two changes never share main and sub, so the tombstone mark in the last bit does not disturb the order.
+Each (main, sub) pair is unique, so the tombstone bit does not affect ordering.
 
-A *position* is a point between two changes, given as the number of the next one. A read at a position sees exactly the
-revisions below it. Unlike a main revision, it can name the state in the middle of a transaction.
+A *position* is a point between two changes, given as the packed revision of the next change. A read at a position sees
+exactly the revisions below it. Unlike a main revision, it can identify the state in the middle of a transaction.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from trioetcd.storage.schema import REVISION_PREFIX
 MAIN_SHIFT: Final = 32
 TOMBSTONE: Final = 1
 NO_REVISION: Final = 0
-STEP: Final = 2  # from one change of a request to the next
+STEP: Final = 2  # the difference between consecutive packed revisions in one request
 _SUB_MASK: Final = 2**32 - 1
 
 
 def revision(main: int, sub: int, *, tombstone: bool = False) -> int:
-    """The number of a revision."""
+    """Pack a revision into one integer."""
     return main << MAIN_SHIFT | sub << 1 | tombstone
 
 
 def main_of(rev: int) -> int:
-    """The main part: what clients call the revision."""
+    """Return the main revision, which is the revision that clients see."""
     return rev >> MAIN_SHIFT
 
 
 def sub_of(rev: int) -> int:
-    """The place of the change within its request."""
+    """Return the sub revision: the index of the change within its request."""
     return (rev & _SUB_MASK) >> 1
 
 
@@ -50,15 +50,15 @@ def changes_between(before: int, after: int) -> int:
 
 
 def record_key(rev: int) -> bytes:
-    """The engine's key of a revision."""
+    """Return the engine key for a packed revision."""
     return REVISION_PREFIX + rev.to_bytes(12)
 
 
 def revision_of_record(key: bytes) -> int:
-    """The revision of an engine's key."""
+    """Return the packed revision in an engine key."""
     return int.from_bytes(key[1:], "big")
 
 
 def first_record_of(main: int) -> bytes:
-    """The engine's key from which the records of main revision `main` begin."""
+    """Return the smallest engine key for the main revision `main`."""
     return record_key(main << MAIN_SHIFT)

@@ -1,4 +1,4 @@
-"""The look through all records of an engine, from which index, revision and leases are rebuilt."""
+"""The scan of all engine records that rebuilds the index, the current revision and the leases."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 
 FIRST_REVISION: Final = 1
-"""The revision of a store that was never written to; the first write makes revision 2."""
+"""The revision of a new store. The first write has revision 2."""
 
 
 class Scanned(NamedTuple):
-    """The outcome: the index of keys, the newest revision and the leases."""
+    """The in-memory state rebuilt by a scan."""
 
     keys: KeyIndex
     revision: int
@@ -30,7 +30,7 @@ class Scanned(NamedTuple):
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
-    """Scan, `keys_max` keys a step; in one step, and faster, without that."""
+    """Scan the engine, `keys_max` keys per step. Omitting the limit is faster but blocks for longer."""
     leases = LeaseTable()
     for lease in load_leases(engine):
         leases.add(lease)
@@ -44,7 +44,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
 
 
 def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
-    """Give the leases their keys: in order, which is how they keep them."""
+    """Attach keys to their leases in sorted order, which is how leases store them."""
     keys = index.live(b"", None, keys_max or 0) if any(leased) else []
     while keys:
         for key in keys:
@@ -61,14 +61,14 @@ class _Seen:
 
 
 def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
-    """The keys and revisions of all records. A start waits for each of them, so no function is called for one."""
+    """Yield each record's key and revision. This loop dominates startup time, so helper calls are inlined."""
     rev, number_of, read = seen.newest, int.from_bytes, read_lease
     has_leases = bool(leases)
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
-        rev = number_of(record[1:], "big")  # `revision_of_record`
+        rev = number_of(record[1:], "big")  # inlined `revision_of_record`
         lease_id, key_bytes = read(raw)
         key = raw[HEAD_BYTES : HEAD_BYTES + key_bytes]
-        if lease_id and (lease := leases.find(lease_id)):  # else it was revoked, and a tombstone follows
+        if lease_id and (lease := leases.find(lease_id)):  # a missing lease was revoked; a tombstone follows
             leased[crc32(key) % SHARDS][key] = lease
         elif has_leases:
             leased[crc32(key) % SHARDS].pop(key, None)

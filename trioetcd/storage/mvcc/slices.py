@@ -33,7 +33,7 @@ UNLIMITED: Final = SliceSize(keys=sys.maxsize, records=sys.maxsize, size_bytes=s
 
 
 class Allowance:
-    """The reading that may still be done in the current step."""
+    """The remaining read budget for the current step."""
 
     __slots__ = ("keys", "records", "size_bytes")
 

@@ -1,4 +1,4 @@
-"""Putting very many items in order, slice by slice: they come in runs, each is sorted, and then all are merged."""
+"""An incremental merge sort for large results."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from trioetcd.storage.mvcc.go_sort import FOLLOWED_MAX, go_sorted
 from trioetcd.storage.mvcc.slices import Steps
 
 _SELECTED_MAX: Final = 1_000
-"""Up to this limit the first items are selected run by run, without sorting the rest."""
+"""Up to this limit, the top items are selected from each run instead of merging all runs."""
 
-_MERGED_A_SLICE: Final = 2_000
+_MERGED_PER_SLICE: Final = 2_000
 
 
 def sort_runs(
@@ -25,9 +25,9 @@ def sort_runs(
     result: Callable[[Any], Any] | None = None,
     limit: int = 0,
 ) -> Steps[list[Any]]:
-    """Put items in order that come in runs, `count` altogether; with a `limit`, the first so many alone.
+    """Sort `count` items supplied in runs, keeping only the first `limit` if it is nonzero.
 
-    The order is that of `go_sorted`. What is returned is what `result` makes of the items.
+    The order matches `go_sorted`. If `result` is given, it is applied to each returned item.
     """
     if count <= FOLLOWED_MAX:
         items: list[Any] = []
@@ -52,13 +52,13 @@ def sort_runs(
         merged = map(result, merged)
     wanted = limit or count
     while len(first) < wanted:
-        first += islice(merged, min(_MERGED_A_SLICE, wanted - len(first)))
+        first += islice(merged, min(_MERGED_PER_SLICE, wanted - len(first)))
         yield
     return first
 
 
 def drain(run: list[Any]) -> Iterator[Any]:
-    """Iterate over a list that is taken apart meanwhile: to free a million items at once takes 0.2 s."""
+    """Yield items while removing them from the list, to avoid a long pause from freeing them all together."""
     run.reverse()
     while run:
         yield run.pop()

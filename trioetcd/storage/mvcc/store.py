@@ -1,4 +1,4 @@
-"""The store as the services see it: ranges, read-only transactions, hashes."""
+"""The MVCC store interface used by the services."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from trioetcd.storage.mvcc.versions import Versions
 
 
 class MvccStore(Versions):
-    """Questions to the store, between two batches. See `Versions` for what a batch does to it."""
+    """Adds range and hash queries to `Versions`. Call them only between apply batches."""
 
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self.compaction_hashes = CompactionHashes(self)
 
     def compact(self, main: int) -> None:
-        """See `Versions`; `compaction_hashes.step` comes before `compaction.step`."""
+        """Schedule a compaction. `compaction_hashes.step` must finish before `compaction.step` runs."""
         compacted = self.compact_revision
         super().compact(main)
         self.compaction_hashes.schedule(main, compacted)
@@ -30,5 +30,5 @@ class MvccStore(Versions):
         return m.RangeResponse(None, list(response.kvs), response.more, response.count)
 
     def hash_kv(self, revision: int = 0) -> HashKv:
-        """Hash what the keys were at a revision, 0 being now, as members do. Raises COMPACTED and FUTURE_REV."""
+        """Return the corruption check hash at a revision (0 for the latest). Raises COMPACTED or FUTURE_REV."""
         return hash_kv(self, revision)

@@ -1,4 +1,4 @@
-"""Finds the keys that fill the database, estimated from a sample of them."""
+"""Estimates which key prefixes use the most space, by sampling keys."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.versions import Versions
 
 _SAMPLE_KEYS: Final = 10_000
-_KEYS_A_STEP: Final = 100
+_KEYS_PER_STEP: Final = 100
 _PARTS: Final = 2
 
 
 class Usage(NamedTuple):
-    """About how many bytes the versions of all keys with a prefix take."""
+    """The estimated size of all versions of the keys under a prefix."""
 
     prefix: bytes
     size_bytes: int
 
 
 def estimate_usage(store: Versions, largest: int) -> Steps[list[Usage]]:
-    """The prefixes that take most, history included. Reads some thousand records, so many keys a step."""
+    """Return the `largest` prefixes by estimated size, including history."""
     sizes: Counter[bytes] = Counter()
     sample, each = store.index.sample(_SAMPLE_KEYS)
-    for start in range(0, len(sample), _KEYS_A_STEP):
-        for key in sample[start : start + _KEYS_A_STEP]:
+    for start in range(0, len(sample), _KEYS_PER_STEP):
+        for key in sample[start : start + _KEYS_PER_STEP]:
             rev = store.index.newest(key)
-            if rev:  # else it was deleted meanwhile
+            if rev:  # the key may have been deleted between steps
                 sizes[prefix_of(key)] += each * store.index.versions_of(key) * len(store.record(rev))
         yield
     return [Usage(prefix, size_bytes) for prefix, size_bytes in sizes.most_common(largest)]
 
 
 def prefix_of(key: bytes) -> bytes:
-    """The first two parts of a key between slashes, with the slash behind them: `/registry/pods/`, `app/config/`."""
+    """Return a key's first two path components with the trailing slash, such as `/registry/pods/`."""
     end = 0
     for _ in range(_PARTS + key.startswith(b"/")):
         found = key.find(b"/", end)

@@ -1,8 +1,8 @@
-"""Keys, their versions, and the revision: what the store does to them and what it can look up.
+"""The core of the MVCC store: key versions and the current revision.
 
-A request changes keys by `put` and `delete_range`; `commit` makes those changes one revision (or none, if nothing
-changed). Reads between them see the changes made so far. Nothing here waits or writes: the bytes gather in
-`PendingWrites`, the changes in a list for the watchers, and `StateMachine.apply` writes and publishes them.
+A request calls `put` and `delete_range`, then `commit` to group its changes into one revision. A request that changes
+nothing creates no revision. Reads within a request see its earlier changes. Records accumulate in `PendingWrites` and
+watch events in `changes`, until `StateMachine.apply` flushes and publishes them.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from trioetcd.storage.mvcc.slices import SliceSize
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32
-"""The part of a slice that is rather deleted at once: every look at a key goes through all pending deletions."""
+"""Deletions up to 1/32 of a slice are never deferred, because each pending deletion slows down every lookup."""
 
 
 Change = tuple[m.KeyValue, int]
@@ -53,15 +53,15 @@ Change = tuple[m.KeyValue, int]
 
 
 class RecordView:
-    """Records as they are now, whatever is compacted later. To be closed, or forgotten."""
+    """A point-in-time view of the records, unaffected by compaction. Released when closed or garbage collected."""
 
     def __init__(self, view: View, pending: Mapping[bytes, bytes | None], slice_size: SliceSize) -> None:
         self.slice_size = slice_size
         self._view = view
-        self._pending = dict(pending)  # the entry that is being applied; mostly there is none
+        self._pending = dict(pending)  # unflushed writes of the entry being applied, if any
 
     def record(self, rev: int) -> bytes:
-        """The record of a revision of the index."""
+        """Return the record for a packed revision."""
         key = record_key(rev)
         raw = self._view.get(key) or self._pending.get(key)
         if raw is None:
@@ -69,15 +69,14 @@ class RecordView:
         return raw
 
     def close(self) -> None:
-        """Close the view of the engine."""
         self._view.close()
 
 
 class Versions:
-    """The versions of all keys.
+    """The retained versions of all keys.
 
-    Revisions in this interface are main revisions. `compact_revision` is -1 before the first compaction, as etcd's
-    is: that decides which odd revisions (0, negative ones) are refused as compacted.
+    Revisions are main revisions unless named `rev`. As in etcd, `compact_revision` is -1 before the first compaction,
+    which determines whether zero and negative revisions are rejected as compacted.
     """
 
     def __init__(
@@ -107,7 +106,7 @@ class Versions:
         """The total size of the records found at startup and written since. Compaction does not reduce it."""
         self._in_deletion: IndexInDeletion | None = None
         self.unwritten_from: int | None = None
-        """The first revision that the engine does not have yet, while a large deletion is written behind."""
+        """The first revision missing from the engine while a large deletion is written in the background."""
         self.keys_left = math.inf
         """How many more keys this step may delete or compare. Larger deletions are left to `finish_deletions`."""
         self.revision = max(scanned.revision, self.compaction.revision)
@@ -117,7 +116,7 @@ class Versions:
         self.journal = KeyJournal(self.position)
         self.compaction.resume(self.index)
 
-    # -- where it stands
+    # -- revisions
 
     @property
     def written_revision(self) -> int:
@@ -126,7 +125,7 @@ class Versions:
 
     @property
     def compact_revision(self) -> int:
-        """The revision up to which history is compacted; -1 if never. Reads at it are answered, before it refused."""
+        """The revision of the last compaction, or -1 if there was none. Reads before it are rejected."""
         return self.compaction.revision
 
     # -- writes
@@ -170,7 +169,7 @@ class Versions:
             self._delete_now(self.index.live(key, end_of(range_end)))
 
     def _is_deferred(self, count: int) -> bool:
-        """True if the deletion of so many keys is too much for this step."""
+        """Return whether deleting `count` keys is too much work for the current step."""
         return count > max(self.keys_left, self.slice_size.deletions // _PENDING_COST)
 
     def _delete_now(self, keys: Sequence[bytes]) -> None:
@@ -197,13 +196,13 @@ class Versions:
 
     @property
     def pending_deletions(self) -> Sequence[PendingDeletion]:
-        """The large deletions that are in effect and not finished."""
+        """Large deletions that have taken effect but are not fully written."""
         return () if self._in_deletion is None else self._in_deletion.deletions
 
     def finish_deletions(self, batch: LargeBatch) -> Iterator[None]:
-        """Finish the pending deletions, slice by slice: leases, index, and the records, which go into `batch`.
+        """Complete pending deletions in slices, updating leases and the index and adding tombstones to `batch`.
 
-        More may come meanwhile. The index is that of before, with all done, once `end_deletion` is called.
+        New deletions may be added between steps. Call `end_deletion` once the batch is committed.
         """
         while self._in_deletion is not None and (deletions := self._in_deletion.deletions):
             index, deletion = self._in_deletion, deletions[0]
@@ -219,13 +218,13 @@ class Versions:
             del deletions[0]
 
     def fall_behind(self) -> None:
-        """The engine gets what is done from now on later, until `end_deletion`. Nothing is compacted meanwhile."""
+        """Mark subsequent revisions as unwritten and pause compaction until `end_deletion`."""
         if self.unwritten_from is None:
             self.unwritten_from = self.revision + 1
             self.compaction.is_paused = True
 
     def end_deletion(self) -> None:
-        """The deletions are finished, and the engine has them."""
+        """Restore the plain index and resume compaction, once the engine has all deletions."""
         self.unwritten_from = self._leases.without_deleted = None
         self.compaction.is_paused = False
         if self._in_deletion is not None:
@@ -244,13 +243,13 @@ class Versions:
             self.changes.append((m.KeyValue(key, 0, main), previous))
 
     def commit(self) -> int:
-        """End a request: what it changed is one revision. Returns the revision that the store is at now."""
+        """Commit the current request's changes as one revision, and return the store's revision."""
         self.revision = self.position - 1 >> MAIN_SHIFT
         self.position = self.revision + 1 << MAIN_SHIFT
         return self.revision
 
     def take_changes(self) -> list[Change]:
-        """The changes since the last call that were kept, in order, for the watchers."""
+        """Return and clear the changes collected for watchers."""
         changes, self.changes = self.changes, []
         return changes
 
@@ -261,16 +260,16 @@ class Versions:
         return self.get_at(key, self.revision + 1)
 
     def record_view(self) -> RecordView:
-        """A consistent view of the records as they are now."""
+        """Return a point-in-time view of the records."""
         return RecordView(self._engine.view(), self._writes.pending, self.slice_size)
 
     def get_at(self, key: bytes, main: int) -> m.KeyValue | None:
-        """The version that a key had at a revision that is not compacted."""
+        """Return a key's version as of a main revision, which must not be compacted."""
         rev = self.index.before(key, main + 1 << MAIN_SHIFT)
         return decode_record(self.record(rev)) if rev else None
 
     def load(self, rev: int) -> m.KeyValue:
-        """The version written at a revision of the index."""
+        """Return the version stored at a packed revision."""
         return decode_record(self.cache.load(rev))
 
     def _read(self, rev: int) -> bytes:
@@ -280,23 +279,23 @@ class Versions:
         return raw
 
     def check_revision(self, main: int) -> None:
-        """Raise COMPACTED or FUTURE_REV unless a read at revision `main` (> 0) can be answered."""
+        """Raise COMPACTED or FUTURE_REV unless revision `main` (> 0) is readable."""
         if main > self.revision:
             raise ApiError.of(ErrorKind.FUTURE_REV)
         if main < self.compact_revision:
             raise ApiError.of(ErrorKind.COMPACTED)
 
     def records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
-        """Every record from main revision `first` to `last` as the engine has it, in order.
+        """Iterate over the raw engine records from main revision `first` to `last`, inclusive.
 
-        Reads the engine alone: not to be used between a change and its `flush`.
+        This bypasses `PendingWrites`, so do not call it while changes are unflushed.
         """
         return self._engine.range(first_record_of(first), first_record_of(last + 1))
 
     # -- compaction
 
     def compact(self, main: int) -> None:
-        """Give up history before revision `main`; what that removes is removed by `compaction.step`."""
+        """Compact the history before revision `main`. `compaction.step` removes it later."""
         if main <= self.compact_revision:
             raise ApiError.of(ErrorKind.COMPACTED)
         if main > self.revision:
@@ -325,5 +324,5 @@ def _missing(rev: int) -> LookupError:
 
 
 def end_of(range_end: bytes) -> bytes | None:
-    r"""The end of a range as the index wants it: None for etcd's `\0`, which stands for "from key on"."""
+    r"""Convert a request's `range_end` to an index bound: `\0` becomes None (unbounded)."""
     return None if range_end == FROM_KEY else range_end

@@ -1,7 +1,7 @@
-"""Deliveries of a watch stream, in the order in which they are to be sent.
+"""Watch events and the responses that carry them.
 
-Events are shared: one object for all watchers that want it, with a place for each encoding of it, so that each event is
-encoded once a wire format however many streams send it.
+All watchers of a change share one event object that caches its encodings, so each event is encoded only once per wire
+format.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _DELETE: Final = int(m.EventType.DELETE)
 
 
 class SharedEvent:
-    """One change of one key. Never changed, but for its encodings, which front ends set when one is first needed.
+    """A change to one key. Immutable once queued, except that front ends fill in its encodings on first use.
 
-    `prev_kv` is there for watchers that want it; it is None for a key that was just created, and where history before
-    the change is compacted.
+    `prev_kv` is loaded only if a watcher requested it. It is None if the key was just created or its previous version
+    was compacted.
     """
 
     __slots__ = (
@@ -39,7 +39,7 @@ class SharedEvent:
     )
 
     def __init__(self, kv: m.KeyValue, prev_kv: m.KeyValue | None = None) -> None:
-        self.kv = kv  # of a deletion, key and mod revision
+        self.kv = kv  # for a deletion, only the key and mod revision are set
         self.prev_kv: m.KeyValue | None = None
         self.event = m.Event(_PUT if kv.create_revision else _DELETE, kv)
         self.json: bytes | None = None
@@ -60,22 +60,20 @@ class SharedEvent:
 
     @property
     def mod_revision(self) -> int:
-        """The revision of the change."""
         return self.kv.mod_revision
 
     def message(self, *, with_prev: bool) -> m.Event:
-        """The event as a watcher is told it."""
+        """Return the API message, optionally including the previous version."""
         if not with_prev or self.prev_kv is None:
             return self.event
         return m.Event(self.event.type, self.event.kv, self.prev_kv)
 
 
 class WatchDelivery(NamedTuple):
-    """One response of a stream: a watcher created or canceled, its events, or (with nothing of these) its progress.
+    """One response on a watch stream: a creation, a cancellation, events or a progress notification.
 
-    `revision` is for the header; 0 means that etcd leaves it out. `may_split` says that the watcher asked for
-    fragments; `fragment` that this is one, and more follow. `prev_kv` says whether the events are to be told with what
-    was before.
+    `revision` goes in the header, and is 0 where etcd omits it. `may_split` means that the watcher accepts fragments,
+    and `fragment` that more fragments follow. `prev_kv` means that events include their previous versions.
     """
 
     watch_id: int
@@ -91,11 +89,11 @@ class WatchDelivery(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """About what it takes in memory."""
+        """The approximate memory used by this delivery."""
         return _OVERHEAD_BYTES + sum(event.size_bytes for event in self.events)
 
     def response(self, header: m.ResponseHeader) -> m.WatchResponse:
-        """The message to send, under a header that has cluster, member and term."""
+        """Build the response. `header` must already have the cluster ID, member ID and term."""
         header.revision = self.revision
         return m.WatchResponse(
             header=header,

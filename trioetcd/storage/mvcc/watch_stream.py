@@ -1,4 +1,4 @@
-"""One client's watch stream: its watchers, and what waits to be sent to it, in order and bounded."""
+"""A client's watch stream."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ BYTES_MAX: Final = 10 << 20
 AUTO_ID: Final = 0
 
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
-_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"  # of a negative one; etcd's from 3.5.24 on
+# etcd 3.5.24 and later return this for a negative start revision.
+_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
 
 class WatchStream:
-    """One client's watchers, and what waits to be sent to it, in order.
+    """A client's watchers and its bounded queue of outgoing responses.
 
-    `wake` is called when the queue begins to hold something; the sender then takes until None. The queue of a stream
-    that is not read holds at most `events_max` deliveries and events or `bytes_max`, and what one revision may add to
-    that. Answers to requests are queued without regard to that: the reader of requests should wait while there is no
-    `has_room`.
+    `wake` is called when the queue becomes nonempty, and the sender then calls `take` until it returns None. The queue
+    is limited by `events_max` and `bytes_max`, which one revision may exceed. Responses to client requests bypass the
+    limits, so stop reading requests while `has_room` is false.
     """
 
     def __init__(
@@ -45,17 +45,17 @@ class WatchStream:
         self._events_max = events_max
         self._bytes_max = bytes_max
         self._watchers: dict[int, Watcher] = {}
-        self._left_behind: set[int] = set()  # IDs that compaction ended: taken, as with etcd, until they are canceled
+        self._compacted_ids: set[int] = set()  # as in etcd, these IDs stay reserved until the client cancels them
         self._next_id = 0
         self._queue: deque[tuple[WatchDelivery, int]] = deque()  # with its size in bytes
         self._queued_events = 0  # a delivery without events counts as one
         self._queued_bytes = 0
         hub.add_stream(self)
 
-    # -- what the client asks
+    # -- client requests
 
     def create(self, request: m.WatchCreateRequest) -> None:
-        """Create a watcher; the answer is queued: created, or created and canceled with the reason."""
+        """Create a watcher and queue a `created` response, which is also `canceled` if the request is invalid."""
         revision = self._hub.store.revision
         reason = self._refusal(request)
         if reason:
@@ -76,7 +76,7 @@ class WatchStream:
         return _DUPLICATE_ID if request.watch_id != AUTO_ID and self._is_taken(request.watch_id) else ""
 
     def _is_taken(self, watch_id: int) -> bool:
-        return watch_id in self._watchers or watch_id in self._left_behind
+        return watch_id in self._watchers or watch_id in self._compacted_ids
 
     def _auto_id(self) -> int:
         while self._is_taken(self._next_id):
@@ -85,50 +85,50 @@ class WatchStream:
         return self._next_id - 1
 
     def refuse(self, reason: str) -> None:
-        """Answer the creation of a watcher that is not to be (an empty range, a permission that is not there)."""
+        """Queue a response that rejects a create request, for example because permission was denied."""
         revision = self._hub.store.revision
         self.push(WatchDelivery(INVALID_ID, revision, created=True, canceled=True, cancel_reason=reason))
 
     def cancel(self, watch_id: int) -> None:
-        """End a watcher; an unknown ID is ignored, as in etcd."""
+        """Cancel a watcher. As in etcd, an unknown ID is ignored."""
         watcher = self._watchers.pop(watch_id, None)
         if watcher is not None:
             self._hub.remove(watcher)
-        elif watch_id in self._left_behind:
-            self._left_behind.remove(watch_id)
+        elif watch_id in self._compacted_ids:
+            self._compacted_ids.remove(watch_id)
         else:
             return
         self.push(WatchDelivery(watch_id, self._hub.store.revision, canceled=True))
 
     def request_progress(self) -> None:
-        """Queue the store's revision under ID -1, once all watchers have been told everything up to it."""
+        """Queue a progress notification with watch ID -1 once all watchers are synced."""
         self._hub.request_progress(self)
 
     def notify_progress(self) -> None:
-        """Tell the watchers that asked for it, and had nothing to hear since the last call, how far they are.
+        """Queue progress notifications for watchers that requested them and had no events since the last call.
 
-        A stream that has yet to send something is left alone.
+        Nothing is queued if the stream has unsent responses.
         """
         revision = self._hub.store.revision
         quiet = not self._queue
         for watcher in self._watchers.values():
-            if watcher.progress_notify and watcher.idle and quiet and self._has_told_up_to(watcher, revision):
+            if watcher.progress_notify and watcher.idle and quiet and self._can_report_progress(watcher, revision):
                 self.push(WatchDelivery(watcher.id, revision))
             watcher.idle = True
 
     def close(self) -> None:
-        """End all watchers, and drop what waits to be sent."""
+        """Remove all watchers and discard unsent responses."""
         for watcher in self._watchers.values():
             self._hub.remove(watcher)
         self._watchers.clear()
         self._queue.clear()
         self._hub.remove_stream(self)
-        self._wake = _ignore  # its owner knows this stream: leave no cycle to the collector
+        self._wake = _ignore  # break the reference cycle with the stream's owner
 
-    # -- what is sent
+    # -- sending
 
     def take(self) -> WatchDelivery | None:
-        """The next thing to send; None if there is nothing, until `wake` is called."""
+        """Dequeue the next response, or return None if the queue is empty."""
         if not self._queue:
             return None
         had_room = self.has_room
@@ -142,41 +142,34 @@ class WatchStream:
 
     @property
     def has_room(self) -> bool:
-        """True if the queue may take more events."""
         return self._queued_events < self._events_max and self._queued_bytes < self._bytes_max
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if every watcher has been told (or the queue holds) everything up to the store's revision."""
         revision = self._hub.store.revision
-        return all(self._has_told_up_to(watcher, revision) for watcher in self._watchers.values())
+        return all(self._can_report_progress(watcher, revision) for watcher in self._watchers.values())
 
     @property
     def watcher_count(self) -> int:
-        """Number of watchers on the stream."""
         return len(self._watchers)
 
     @property
     def events_pending(self) -> int:
-        """Number of events that wait to be sent."""
         return sum(len(delivery.events) for delivery, _ in self._queue)
 
-    # -- for the hub
+    # -- `Receiver` methods used by the hub
 
     def watchers(self) -> Iterator[Watcher]:
-        """The stream's watchers, in the order in which they were created."""
         return iter(self._watchers.values())
 
-    def _has_told_up_to(self, watcher: Watcher, revision: int) -> bool:
-        """A watcher that starts in the future is told of no progress before its start: it would resume from there."""
+    def _can_report_progress(self, watcher: Watcher, revision: int) -> bool:
+        """Return False before a future start revision, because clients resume from the reported progress."""
         return self._hub.is_synced(watcher) and watcher.next_revision <= revision + 1
 
     def room(self) -> Room:
-        """The room that is left in the queue."""
         return Room(self._events_max - self._queued_events, self._bytes_max - self._queued_bytes)
 
     def admits(self, events: Sequence[SharedEvent]) -> bool:
-        """True if the queue takes these events: it has room, and they fit or are of one revision."""
         if not self.has_room:
             return False
         if events[0].mod_revision == events[-1].mod_revision:
@@ -185,7 +178,6 @@ class WatchStream:
         return self._queued_events + len(events) <= self._events_max and self._queued_bytes + size <= self._bytes_max
 
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
-        """Queue events of one watcher; `revision` is the store's."""
         watcher.idle = False
         self.push(
             WatchDelivery(
@@ -194,14 +186,12 @@ class WatchStream:
         )
 
     def cancel_compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
-        """End a watcher whose next revision is compacted."""
         del self._watchers[watcher.id]
-        self._left_behind.add(watcher.id)
+        self._compacted_ids.add(watcher.id)
         self._hub.remove(watcher)
         self.push(WatchDelivery(watcher.id, 0, canceled=True, compact_revision=compact_revision, cancel_reason=reason))
 
     def push(self, delivery: WatchDelivery) -> None:
-        """Queue something to send."""
         was_empty = not self._queue
         size_bytes = delivery.size_bytes
         self._queue.append((delivery, size_bytes))
@@ -212,4 +202,4 @@ class WatchStream:
 
 
 def _ignore() -> None:
-    """Nobody takes any more."""
+    """Do nothing. This replaces `wake` after the stream is closed."""

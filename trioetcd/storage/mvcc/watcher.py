@@ -1,4 +1,4 @@
-"""A watcher, what it wants, and what it needs of the stream that it belongs to."""
+"""Watchers, their index by key, and the stream interface that they require."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 
 class Room:
-    """The room that is left in a stream's queue."""
+    """The remaining capacity of a stream's queue."""
 
     __slots__ = ("_bytes", "_events")
 
@@ -21,62 +21,60 @@ class Room:
         self._bytes = size_bytes
 
     def take(self, event: SharedEvent) -> bool:
-        """Count an event. Return False if the queue should take nothing after the event's revision."""
+        """Account for an event. Return False if the queue is now full and must not accept later revisions."""
         self._events -= 1
         self._bytes -= event.size_bytes
         return self._events > 0 and self._bytes > 0
 
 
 class Receiver(Protocol):
-    """A stream, as the hub sees it."""
+    """The interface that the hub requires of a watch stream."""
 
     @property
     def has_room(self) -> bool:
-        """True if the queue may take more events."""
+        """Whether the queue can accept more events."""
         ...
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if every watcher has been told (or the queue holds) everything up to the store's revision."""
+        """Whether all events up to the store's revision have been queued or sent."""
         ...
 
     @property
-    def watcher_count(self) -> int:
-        """Number of watchers on the stream."""
-        ...
+    def watcher_count(self) -> int: ...
 
     @property
     def events_pending(self) -> int:
-        """Number of events that wait to be sent."""
+        """The number of queued events."""
         ...
 
     def watchers(self) -> Iterator[Watcher]:
-        """The stream's watchers, in the order in which they were created."""
+        """Iterate over the stream's watchers in creation order."""
         ...
 
     def room(self) -> Room:
-        """The room that is left in the queue."""
+        """Return the queue's remaining capacity."""
         ...
 
     def admits(self, events: Sequence[SharedEvent]) -> bool:
-        """True if the queue takes these events: it has room, and they fit or are of one revision."""
+        """Return whether the queue accepts these events. A single revision is accepted unless the queue is full."""
         ...
 
     def push(self, delivery: WatchDelivery) -> None:
-        """Queue something to send."""
+        """Queue a response."""
 
     def notify_progress(self) -> None:
-        """Tell the idle watchers that asked for it how far they are."""
+        """Queue progress notifications for idle watchers that requested them."""
 
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
-        """Queue events of one watcher; `revision` is the store's."""
+        """Queue a watcher's events. `revision` is the store's current revision."""
 
     def cancel_compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
-        """End a watcher whose next revision is compacted."""
+        """Cancel a watcher whose next revision has been compacted."""
 
 
 class Watcher:
-    """One watch. Synced: it has been told (or its stream's queue holds) all it wants up to the store's revision."""
+    """A watch on a key or range, with its options and its position in the history."""
 
     __slots__ = (
         "fragment",
@@ -99,7 +97,7 @@ class Watcher:
         self.key = request.key or b"\0"
         self.is_exact = not request.range_end
         self.range_end = end_of(request.range_end)
-        self.next_revision = next_revision  # synced: hears of nothing before; unsynced: has heard of all before
+        self.next_revision = next_revision  # earlier changes were already delivered or precede the start
         self.no_put = m.FilterType.NOPUT in request.filters
         self.no_delete = m.FilterType.NODELETE in request.filters
         self.prev_kv = request.prev_kv
@@ -108,17 +106,17 @@ class Watcher:
         self.idle = True  # nothing was sent since the last `notify_progress`
 
     def wants(self, kv: m.KeyValue) -> bool:
-        """True if the filters let the change pass."""
+        """Return whether a change passes the watcher's event type filters."""
         return not (self.no_put if kv.create_revision else self.no_delete)
 
 
 class WatcherSet:
-    """Watchers by what they watch."""
+    """Watchers indexed by key and range."""
 
     def __init__(self, watchers: Sequence[Watcher] = ()) -> None:
         self._exact: dict[bytes, dict[Watcher, None]] = {}
         self._ranges: RangeIndex[Watcher] = RangeIndex()
-        self.has_any = False  # for each write: `bool` of a set and its index takes ten times the instructions
+        self.has_any = False  # cached because every write checks it
         for watcher in watchers:
             self.add(watcher)
 
@@ -126,7 +124,6 @@ class WatcherSet:
         return self.has_any
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher."""
         if watcher.is_exact:
             self._exact.setdefault(watcher.key, {})[watcher] = None
         else:
@@ -134,7 +131,6 @@ class WatcherSet:
         self.has_any = True
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher."""
         if watcher.is_exact:
             same_key = self._exact[watcher.key]
             del same_key[watcher]
@@ -145,7 +141,7 @@ class WatcherSet:
         self.has_any = bool(self._exact) or bool(self._ranges)
 
     def of(self, key: bytes) -> list[Watcher]:
-        """The watchers of a key."""
+        """Return the watchers whose key or range matches `key`."""
         found = list(self._exact.get(key, ()))
         if self._ranges:
             found.extend(self._ranges.find(key))
