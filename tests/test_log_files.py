@@ -97,7 +97,7 @@ def test_lines_go_to_the_journal_with_their_priority(tmp_path: Path, monkeypatch
         return opened[-1]
 
     monkeypatch.setattr("trioetcd.log.Journal", connect)
-    with pytest.raises(ConfigError, match="there is no journal here"):
+    with pytest.raises(ConfigError, match="cannot connect to the journal"):
         open_sink(["systemd/journal"])
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
         journal.bind(str(tmp_path / "socket"))

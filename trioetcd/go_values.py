@@ -20,5 +20,5 @@ def duration_seconds(text: str) -> float:
         return 0.0
     parts = _DURATION.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
-        raise ValueError(f"{text!r} is not a duration; expected one such as 10m, 1.5s or 100ms")
+        raise ValueError(f"{text!r} is not a duration; expected a value such as 10m, 1.5s or 100ms")
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)

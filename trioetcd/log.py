@@ -120,7 +120,7 @@ def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> Lo
         journal = Journal()
     except OSError as error:
         raise ConfigError(
-            f"--log-outputs={JOURNAL}: there is no journal here ({error.strerror}); log to stderr"
+            f"--log-outputs={JOURNAL}: cannot connect to the journal ({error.strerror}); use stderr instead"
         ) from error
     return _JournalSink(journal=journal, descriptors=descriptors, files=files)
 
@@ -129,8 +129,8 @@ def make_logger(config: LogConfig, *, sink: LogSink, now: Callable[[], datetime]
     """Create a logger. `now` returns the UTC time for the `ts` field."""
     import structlog  # noqa: PLC0415 # slow to import, and client commands do not need it
 
-    is_for_people = config.format == "console" or (config.format == "auto" and sink.is_terminal)
-    render = _render_console if is_for_people else _render_json
+    is_console = config.format == "console" or (config.format == "auto" and sink.is_terminal)
+    render = _render_console if is_console else _render_json
     wrapped = structlog.wrap_logger(
         sink,
         processors=[structlog.processors.format_exc_info, _stamp(now or _utc_now), render],
@@ -181,7 +181,7 @@ def open_file(path: Path, *, flag: str, rotation: Rotation | None = None, follow
     try:
         return LogFile(path, rotation=rotation, follows=follows)
     except OSError as error:
-        raise ConfigError(f"--{flag}={path} cannot be opened ({error.strerror}); name a file that can") from error
+        raise ConfigError(f"--{flag}={path} cannot be opened ({error.strerror}); specify a writable file") from error
 
 
 def _utc_now() -> datetime:

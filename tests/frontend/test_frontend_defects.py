@@ -53,7 +53,7 @@ async def test_a_defect_ends_one_connection(member: FakeMember, tmp_path: Path) 
     log = tmp_path / "log"
     await ask(member, log, contains_defects=True, ask_again=True)
     [line] = log.read_text().splitlines()
-    assert "a defect ended the connection of a client" in line
+    assert "closed a client connection after an internal error" in line
     assert "KeyError: 'of this request'" in line
     with pytest.RaisesGroup(pytest.RaisesExc(KeyError), flatten_subgroups=True):
         await ask(member, log, contains_defects=False)

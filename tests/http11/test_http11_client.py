@@ -87,7 +87,7 @@ async def test_the_request_streams_while_the_response_does() -> None:
 async def test_a_large_body_is_refused_by_its_bound() -> None:
     client, server = make_pair()
     await server.send_all(b"HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n01234567890")
-    with pytest.raises(BadResponse, match="more than the 10 bytes"):
+    with pytest.raises(BadResponse, match="exceeds the limit of 10 bytes"):
         await client.request("GET", "/", response_bytes_max=10)
     assert not client.reusable
 

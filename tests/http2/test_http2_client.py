@@ -110,9 +110,9 @@ def test_a_limit_of_streams_is_kept() -> None:
 @pytest.mark.parametrize(
     ("data", "says"),
     [
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "this is no HTTP/2"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "not HTTP/2"),
         (f.settings({}) + f.frame(f.DATA, 0, 1, b"x" * 20_000), "a frame of 20000 bytes"),
-        (f.settings({}) + f.frame(f.PUSH_PROMISE, 0, 1, b""), "a frame of type 5"),
+        (f.settings({}) + f.frame(f.PUSH_PROMISE, 0, 1, b""), "unexpected frame of type 5"),
         (f.settings({}) + f.frame(f.HEADERS, 0, 1, b"") + f.frame(f.DATA, 0, 1, b""), "interrupted"),
         (f.settings({}) + f.frame(f.HEADERS, f.END_HEADERS, 1, b"\xff\xff\xff\xff\xff"), ""),
     ],

@@ -10,9 +10,9 @@ from typing import Final
 
 import pybase64
 
-_STRANGER: Final = re.compile(rb"[^A-Za-z0-9+/\r\n]")
+_INVALID_BYTE: Final = re.compile(rb"[^A-Za-z0-9+/\r\n]")
 _NEWLINES: Final = b"\r\n"
-_KNOWN: Final = bytes(byte for byte in range(256) if not _STRANGER.match(bytes((byte,))))
+_KNOWN: Final = bytes(byte for byte in range(256) if not _INVALID_BYTE.match(bytes((byte,))))
 _PIECE_BYTES: Final = 65_536
 _PAD: Final = 0x3D
 _FROM_URLS: Final = bytes.maketrans(b"-_+/", b"+/!!")
@@ -49,9 +49,9 @@ def decode_any(text: bytes) -> bytes:
 
 
 def _decode_raw(text: bytes) -> bytes:
-    stranger = _first_stranger(text)
-    if stranger is not None:
-        raise Base64Error(stranger)
+    invalid = _first_invalid(text)
+    if invalid is not None:
+        raise Base64Error(invalid)
     text = text.translate(None, _NEWLINES)
     if len(text) % 4 == 1:
         raise Base64Error(len(text) - 1)
@@ -65,13 +65,13 @@ def _decode_padded(text: bytes) -> bytes:
     return pybase64.b64decode(text.translate(None, _NEWLINES), None, validate=True)
 
 
-def _first_stranger(text: bytes) -> int | None:
+def _first_invalid(text: bytes) -> int | None:
     """Return the offset of the first byte outside the base64 alphabet, or None."""
     for start in range(0, len(text), _PIECE_BYTES):
         piece = text[start : start + _PIECE_BYTES]
         if piece.translate(None, _KNOWN):  # five times faster than the regular expression
-            found = _STRANGER.search(piece)
-            assert found is not None, "a stranger is left"
+            found = _INVALID_BYTE.search(piece)
+            assert found is not None, "the piece contains an invalid byte"
             return start + found.start()
     return None
 
@@ -86,11 +86,11 @@ def _is_plain(text: bytes) -> bool:
 
 def _first_error(text: bytes) -> int | None:
     """Return the offset at which Go's decodeQuantum would fail, or None."""
-    stranger = _first_stranger(text)
-    position = len(text) if stranger is None else stranger
+    invalid = _first_invalid(text)
+    position = len(text) if invalid is None else invalid
     newlines = text.count(b"\r", 0, position) + text.count(b"\n", 0, position)
     in_quantum = (position - newlines) % 4
-    if stranger is None:
+    if invalid is None:
         return position - in_quantum if in_quantum else None
     if text[position] != _PAD or in_quantum < 2:
         return position

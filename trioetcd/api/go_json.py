@@ -64,7 +64,7 @@ def end_of(text: bytes, start: int) -> int:
             depth -= 1
         if depth == 0:
             return token.end()
-    raise AssertionError("a checked container has an end")
+    raise AssertionError("validated JSON has no unclosed containers")
 
 
 class _Frame:
@@ -95,7 +95,7 @@ def parse(text: bytes, shape: Shape | None) -> Raw:
     position = 1
     while frames:
         token = _TOKEN.match(text, position)
-        assert token is not None, "a checked value goes on until its last container ends"
+        assert token is not None, "validated JSON has no unclosed containers"
         word = token.group(1)
         position = token.end()
         frame = frames[-1]

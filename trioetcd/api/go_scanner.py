@@ -173,7 +173,7 @@ class Scanner:
         while position < end:
             if state == "string":
                 plain = PLAIN_TEXT.match(data, position, end)
-                assert plain is not None, "the pattern matches the empty text"
+                assert plain is not None, "the pattern matches the empty string"
                 position = plain.end()
                 if position == end:
                     break

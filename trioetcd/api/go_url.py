@@ -48,7 +48,7 @@ def normalise_peer_url(text: str) -> str:
     address, _, fragment = text.strip().partition("#")
     found = _URL.fullmatch(address)
     if found is None or _CONTROL.search(text.strip()) or _BAD_ESCAPE.search(fragment):
-        raise BadPeerUrls(f"{text!r} is no URL without a path; expected http://HOST:PORT")
+        raise BadPeerUrls(f"{text!r} is not a valid peer URL; expected http://HOST:PORT without a path")
     scheme = found["scheme"].lower()
     if scheme not in _SCHEMES:
         raise BadPeerUrls(f"the scheme of {text!r} must be one of {', '.join(sorted(_SCHEMES))}")
@@ -78,13 +78,13 @@ def _escaped_host(name: str, text: str) -> str:
     """Validate and escape a host name. Only non-ASCII bytes and `%` may be percent-encoded."""
     plain = re.sub(r"%(25|[89a-fA-F][0-9a-fA-F])", "", name)
     if not _HOST_PLAIN.fullmatch(plain):
-        raise BadPeerUrls(f"the host of {text!r} has characters that no host has")
+        raise BadPeerUrls(f"the host of {text!r} contains invalid characters")
     return quote(unquote_to_bytes(name), safe=_HOST_SAFE)
 
 
 def _user(user: str, text: str) -> str:
     if not _USER_PLAIN.fullmatch(user) or _BAD_ESCAPE.search(user):
-        raise BadPeerUrls(f"the user of {text!r} has characters that must be escaped")
+        raise BadPeerUrls(f"the user info of {text!r} has characters that must be escaped")
     name, colon, password = user.partition(":")
     return quote(unquote_to_bytes(name), safe=_USER_SAFE) + colon + quote(unquote_to_bytes(password), safe=_USER_SAFE)
 

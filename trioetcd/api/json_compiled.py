@@ -15,7 +15,7 @@ from trioetcd.api.json_errors import too_deep
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
 
 
-class _UnsureError(ValueError):
+class _FallbackError(ValueError):
     """The generated decoder cannot handle the input, so the caller must fall back to `json_exact`."""
 
 
@@ -45,7 +45,7 @@ def _source(cls: type) -> Iterator[str]:
     specs = fields_of(cls)
     recursive = contains_itself(cls)
     yield f"def run(members{', depth=0' if recursive else ''}):"
-    yield "    if type(members) is not dict: raise Unsure"
+    yield "    if type(members) is not dict: raise Fallback"
     if recursive:
         yield f"    if depth > {NESTING_MAX}: raise too_deep()"
     yield "    message = new(cls)"
@@ -74,7 +74,7 @@ def _field(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
     if not spec.repeated:
         yield from _single(spec, recursive=recursive)
         return
-    yield "if type(v) is not list: raise Unsure"
+    yield "if type(v) is not list: raise Fallback"
     yield "items = []"
     yield "for v in v:"
     yield from (f"    {line}" for line in _single(spec, recursive=recursive))
@@ -88,28 +88,28 @@ def _single(spec: FieldSpec, *, recursive: bool) -> Iterator[str]:
         case WireType.BYTES:
             yield "v = b64(v, None, True)"
         case WireType.STRING:
-            yield "if type(v) is not str: raise Unsure"
+            yield "if type(v) is not str: raise Fallback"
         case WireType.BOOL:
-            yield "if v is not True and v is not False: raise Unsure"
+            yield "if v is not True and v is not False: raise Fallback"
         case WireType.MESSAGE:
-            assert spec.message is not None, "the table names the message of a nested field"
+            assert spec.message is not None, "a message field must declare its class"
             nested = spec.message()
             deeper = ", depth + 1" if recursive and contains_itself(nested) else ""
             yield f"v = run_{nested.__name__}(v{deeper})"
         case WireType.ENUM:
             yield "if type(v) is str:"
             yield f"    v = names_{spec.number}.get(v)"
-            yield "    if v is None: raise Unsure"
-            yield "elif type(v) is not int or not -0x80000000 <= v <= 0x7fffffff: raise Unsure"
+            yield "    if v is None: raise Fallback"
+            yield "elif type(v) is not int or not -0x80000000 <= v <= 0x7fffffff: raise Fallback"
         case _:
             low, high = _LIMITS[spec.wire_type]
             yield "if type(v) is str:"
             yield "    n = int(v)"
-            yield f"    if str(n) != v or not {low} <= n <= {high}: raise Unsure"
+            yield f"    if str(n) != v or not {low} <= n <= {high}: raise Fallback"
             yield "    v = n"
             if low == 0:
-                yield "elif v == 0: raise Unsure"  # it may have been -0, which Go rejects for unsigned types
-            yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Unsure"
+                yield "elif v == 0: raise Fallback"  # it may have been -0, which Go rejects for unsigned types
+            yield f"elif type(v) is not int or not {low} <= v <= {high}: raise Fallback"
 
 
 _LIMITS: Final = {
@@ -135,7 +135,7 @@ DECODERS: Final = Compiled(
     {
         "b64": pybase64.b64decode,
         "new": object.__new__,
-        "Unsure": _UnsureError,
+        "Fallback": _FallbackError,
         "too_deep": too_deep,
         "canonical": _canonical,
     },

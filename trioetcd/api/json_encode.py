@@ -82,11 +82,11 @@ def _write_header(header: m.ResponseHeader, parts: list[str]) -> None:
         parts.append(f'{{"revision":"{header.revision}"}}')  # the header of an operation in a transaction
         return
     origin = (header.cluster_id, header.member_id, header.raft_term)
-    before, behind = _origins.get(origin) or _learn_origin(*origin)
+    before, after = _origins.get(origin) or _learn_origin(*origin)
     if header.revision:
-        parts.append(f'{before}"revision":"{header.revision}"{behind}')
+        parts.append(f'{before}"revision":"{header.revision}"{after}')
     else:
-        parts.append(before.rstrip(",") + (behind if before != "{" else behind.lstrip(",")))
+        parts.append(before.rstrip(",") + (after if before != "{" else after.lstrip(",")))
 
 
 def _learn_origin(cluster_id: int, member_id: int, raft_term: int) -> tuple[str, str]:
@@ -150,7 +150,7 @@ def _value(spec: FieldSpec, *, label: str) -> Iterator[str]:
         case WireType.ENUM:
             yield f"""add(f'{label}{{names_{spec.number}.get(v) or int(v)}}')"""
         case WireType.MESSAGE:
-            assert spec.message is not None, "the table names the message of a nested field"
+            assert spec.message is not None, "a message field must declare its class"
             yield "add(comma)" if label == "{comma}" else f"add(f'{label}')"
             yield f"run_{spec.message().__name__}(v, parts)"
 

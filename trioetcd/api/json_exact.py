@@ -105,7 +105,7 @@ def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:
     """Decode one value of a field, or return `NOT_THERE`."""
     match spec.wire_type:
         case WireType.MESSAGE:
-            assert spec.message is not None, "the table names the message of a nested field"
+            assert spec.message is not None, "a message field must declare its class"
             return _message(spec.message(), raw, depth + 1)
         case WireType.BYTES:
             return _bytes(raw)
@@ -169,7 +169,7 @@ def _boolean(raw: Raw) -> bool:
 
 
 def _enum_by_name(spec: FieldSpec, raw: Raw) -> object:
-    assert spec.enum is not None, "the table names the enumeration of an enum field"
+    assert spec.enum is not None, "an enum field must declare its class"
     member = spec.enum.__members__.get(go_json.unquote(raw.text))
     return NOT_THERE if member is None else int(member)
 

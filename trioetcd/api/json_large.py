@@ -27,8 +27,8 @@ Steps = Generator[None, None, T]
 
 _GAP: Final = re.compile(rb"[ \t\r\n,:]*+")
 _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++')
-_PARTS_A_STEP: Final = 256
-_DROPPED_A_STEP: Final = 4096
+_PARTS_PER_STEP: Final = 256
+_DROPPED_PER_STEP: Final = 4096
 _PIECE_BYTES: Final = 65_536
 """The number of string bytes decoded per step."""
 Part = tuple[int, int] | None
@@ -50,11 +50,11 @@ def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Steps[tuple[
     if text is None:
         return cls(), 0
     shift = data.index(text[:1])  # length of the leading whitespace
-    large = _Large(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
+    large = _StepwiseDecoder(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
     return (yield from large.message(cls, 0, len(text), 0))
 
 
-class _Large:
+class _StepwiseDecoder:
     """An incremental decoder for validated JSON."""
 
     def __init__(self, text: bytes, long_ends: dict[int, int], size_max: int) -> None:
@@ -143,7 +143,7 @@ class _Large:
             if size <= self._size_max:
                 values.append(value)
         while values and size > self._size_max:
-            del values[-_DROPPED_A_STEP:]
+            del values[-_DROPPED_PER_STEP:]
             yield
         return values, size
 
@@ -153,7 +153,7 @@ class _Large:
         rest = b""
         while start < end:
             plain = PLAIN_TEXT.match(self._text, start, min(start + _PIECE_BYTES, end))  # never splits an escape
-            assert plain is not None, "the pattern matches the empty text"
+            assert plain is not None, "the pattern matches the empty string"
             start = plain.end()
             rest += go_json.unquote(b'"%b"' % plain.group()).encode().translate(None, b"\r\n")
             whole = len(rest) // 4 * 4
@@ -174,13 +174,13 @@ class _Large:
         """
         text, long_ends = self._text, self._long_ends
         position = start + 1
-        step_end, left = position + LONG_BYTES, _PARTS_A_STEP
+        step_end, left = position + LONG_BYTES, _PARTS_PER_STEP
         while True:
             if position >= step_end or not left:
                 yield None
-                step_end, left = position + LONG_BYTES, _PARTS_A_STEP
+                step_end, left = position + LONG_BYTES, _PARTS_PER_STEP
             gap = _GAP.match(text, position, position + LONG_BYTES)
-            assert gap is not None, "the pattern matches the empty text"
+            assert gap is not None, "the pattern matches the empty string"
             start = gap.end()
             if start == position + LONG_BYTES:
                 position = start
@@ -195,7 +195,7 @@ class _Large:
                     end = go_json.end_of(text, start)
                 else:
                     scalar = _SCALAR.match(text, start)
-                    assert scalar is not None, "a checked container goes on until its end"
+                    assert scalar is not None, "validated JSON has no unclosed containers"
                     end = scalar.end()
             yield start, end
             position = end

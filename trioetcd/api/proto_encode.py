@@ -73,10 +73,10 @@ def _encode_header(header: m.ResponseHeader) -> bytes:
     around = _headers.get(origin)
     if around is None:
         before = encode(m.ResponseHeader(header.cluster_id, header.member_id)) + _REVISION_TAG
-        behind = HIGHS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
+        after = HIGHS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
         if len(_headers) >= _HEADERS_MAX:
             _headers.clear()
-        around = b"\x0a" + varint(len(before) + 1 + len(behind)) + before, behind
+        around = b"\x0a" + varint(len(before) + 1 + len(after)) + before, after
         _headers[origin] = around
     return BYTES[revision & 0x7F | 0x80].join(around)
 

@@ -13,7 +13,7 @@ from trioetcd.varint import read_varint
 
 DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100
-_FIELDS_A_STEP: Final = 1024
+_FIELDS_PER_STEP: Final = 1024
 
 
 class ProtoError(Exception):
@@ -48,7 +48,7 @@ def by_number(cls: type) -> list[FieldSpec]:
 def skip_field(data: bytes, position: int, tag: int) -> int:
     """Skip the value that follows `tag`, and return the next offset, which may be past the end of `data`."""
     if not 0 < tag >> 3 < 1 << 29:
-        raise ProtoError(f"field number {tag >> 3} before byte {position}")
+        raise ProtoError(f"invalid field number {tag >> 3} before byte {position}")
     match tag & 7:
         case 0:
             return read_varint(data, position)[1]
@@ -63,8 +63,8 @@ def skip_field(data: bytes, position: int, tag: int) -> int:
                 try:
                     next(steps)
                 except StopIteration as end:
-                    behind: int = end.value
-                    return behind
+                    after: int = end.value
+                    return after
         case 5:
             return position + 4
         case wire_type:
@@ -77,7 +77,7 @@ def skip_group(data: bytes, position: int, tag: int) -> Generator[None, None, in
     proto3 has no groups, but an unknown field may still be one. It extends to the matching end tag (wire type 4).
     """
     tags = [tag]  # start tags of the open groups
-    left = _FIELDS_A_STEP
+    left = _FIELDS_PER_STEP
     while tags:
         if len(tags) > _GROUP_NESTING_MAX:
             raise ProtoError(f"groups nest deeper than {_GROUP_NESTING_MAX} at byte {position}")
@@ -91,5 +91,5 @@ def skip_group(data: bytes, position: int, tag: int) -> Generator[None, None, in
         left -= 1
         if not left:
             yield
-            left = _FIELDS_A_STEP
+            left = _FIELDS_PER_STEP
     return position

@@ -36,8 +36,8 @@ KEPT_BYTES_MAX: Final = 16 << 20
 """How much protobuf is kept from measuring a response. The rest is encoded again while it is sent."""
 _SMALL_BYTES: Final = 16 << 10
 
-_STAND_IN: Final = m.KeyValue(create_revision=-1)
-_STAND_IN_TEXT: Final = json_encode.encode(_STAND_IN)
+_PLACEHOLDER: Final = m.KeyValue(create_revision=-1)
+_PLACEHOLDER_TEXT: Final = json_encode.encode(_PLACEHOLDER)
 """A placeholder that cannot occur elsewhere in a response, since base64 keys and values contain no quotes."""
 
 
@@ -55,7 +55,7 @@ def is_sliced(response: object) -> bool:
 def json_slices(response: object) -> Iterator[bytes]:
     """Yield the response's JSON in pieces."""
     large: list[SlicedKvs] = []
-    texts = json_encode.encode(_with_stand_ins(response, large)).split(_STAND_IN_TEXT)
+    texts = json_encode.encode(_with_placeholders(response, large)).split(_PLACEHOLDER_TEXT)
     yield texts[0]
     for kvs, text in zip(large, texts[1:], strict=True):
         comma = b""
@@ -65,7 +65,7 @@ def json_slices(response: object) -> Iterator[bytes]:
         yield text
 
 
-def _with_stand_ins(response: Any, large: list[SlicedKvs]) -> Any:
+def _with_placeholders(response: Any, large: list[SlicedKvs]) -> Any:
     """Return the response with a placeholder for each non-empty `SlicedKvs`, appending the originals to `large`."""
     field = _FIELDS.get(type(response))
     if field is not None:
@@ -73,18 +73,18 @@ def _with_stand_ins(response: Any, large: list[SlicedKvs]) -> Any:
         if isinstance(kvs, _UNSLICED) or not len(kvs):
             return response
         large.append(kvs)
-        return replace(response, **{field: _STAND_IN if isinstance(response, m.PutResponse) else [_STAND_IN]})
+        return replace(response, **{field: _PLACEHOLDER if isinstance(response, m.PutResponse) else [_PLACEHOLDER]})
     if isinstance(response, m.TxnResponse):
-        return replace(response, responses=[_op_with_stand_ins(op, large) for op in response.responses])
+        return replace(response, responses=[_op_with_placeholders(op, large) for op in response.responses])
     return response
 
 
-def _op_with_stand_ins(op: m.ResponseOp, large: list[SlicedKvs]) -> m.ResponseOp:
+def _op_with_placeholders(op: m.ResponseOp, large: list[SlicedKvs]) -> m.ResponseOp:
     return m.ResponseOp(
-        _with_stand_ins(op.response_range, large),
-        _with_stand_ins(op.response_put, large),
-        _with_stand_ins(op.response_delete_range, large),
-        _with_stand_ins(op.response_txn, large),
+        _with_placeholders(op.response_range, large),
+        _with_placeholders(op.response_put, large),
+        _with_placeholders(op.response_delete_range, large),
+        _with_placeholders(op.response_txn, large),
     )
 
 

@@ -11,8 +11,8 @@ from trioetcd.node.service.watch import WatchMessage
 from trioetcd.node.turns import next_slice
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
-_EVENTS_A_SLICE: Final = 1_000
-_BYTES_A_SLICE: Final = 2 << 20
+_EVENTS_PER_SLICE: Final = 1_000
+_BYTES_PER_SLICE: Final = 2 << 20
 
 
 async def prepare_json_line(answer: WatchMessage) -> None:
@@ -30,18 +30,18 @@ def is_large(answer: object) -> TypeGuard[WatchMessage]:
     if not isinstance(answer, WatchMessage):
         return False
     count = len(answer.delivery.events)
-    return count > 1 and (count > _EVENTS_A_SLICE or answer.delivery.size_bytes > _BYTES_A_SLICE)
+    return count > 1 and (count > _EVENTS_PER_SLICE or answer.delivery.size_bytes > _BYTES_PER_SLICE)
 
 
 async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent], bytes]) -> None:
     """Encode the events in batches, yielding between them. Each event caches its encoding."""
 
     def slices() -> Iterator[bool]:
-        left_events, left_bytes = _EVENTS_A_SLICE, _BYTES_A_SLICE
+        left_events, left_bytes = _EVENTS_PER_SLICE, _BYTES_PER_SLICE
         for shared in delivery.events:
             left_events, left_bytes = left_events - 1, left_bytes - len(encode(shared))
             if left_events <= 0 or left_bytes <= 0:
-                left_events, left_bytes = _EVENTS_A_SLICE, _BYTES_A_SLICE
+                left_events, left_bytes = _EVENTS_PER_SLICE, _BYTES_PER_SLICE
                 yield True
 
     steps = slices()

@@ -51,7 +51,7 @@ class FirstBytes:
         self._stream = stream
         self._http1 = http1
         self._http2 = http2
-        self._looking = trio.CancelScope(relative_deadline=seconds)
+        self._detecting = trio.CancelScope(relative_deadline=seconds)
         self._session: Session | None = None
 
     @property
@@ -61,7 +61,7 @@ class FirstBytes:
     async def run(self) -> None:
         """Detect the protocol and serve the connection."""
         try:
-            with self._looking:
+            with self._detecting:
                 self._session = self._http2() if await self._speaks_http2() else self._http1()
         except trio.BrokenResourceError:
             return  # the client is gone
@@ -72,7 +72,7 @@ class FirstBytes:
             await self._session.run()
 
     def finish(self) -> None:
-        self._looking.cancel()
+        self._detecting.cancel()
         if self._session is not None:
             self._session.finish()
 

@@ -1,4 +1,4 @@
-"""`/health`, `/livez` and `/readyz`, with etcd's checks, words and order."""
+"""The `/health`, `/livez` and `/readyz` endpoints. The checks, their order and their messages match etcd's."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ _ALARM_REASONS: Final = {"NOSPACE": "ALARM NOSPACE", "CORRUPT": "ALARM CORRUPT"}
 
 
 class Answer(NamedTuple):
-    """A page's answer: whether all is well, and the text."""
+    """The result and response body of a health check."""
 
     ok: bool
     body: bytes
 
 
 class HealthPage:
-    """`/health`: alarms, then the leader, then a read; `serializable=true` asks about this member alone."""
+    """Serves `/health` by checking alarms, the leader and a read. `serializable=true` checks only the local member."""
 
     def __init__(self, member: FrontendMember) -> None:
         self._member = member
 
     async def answer(self, query: str) -> Answer:
-        """Check, and say what is wrong first."""
+        """Run the checks and report the first failure."""
         options = parse_qs(query, keep_blank_values=True)
         serializable = options.get("serializable", [""])[0] == "true"
         reason = await self._reason(excluded=options.get("exclude", []), serializable=serializable)
@@ -50,7 +50,7 @@ class HealthPage:
 
 
 class Check(NamedTuple):
-    """One named check: the text of what is wrong, or nothing."""
+    """A named check. `failure` returns an error message, or an empty string on success."""
 
     name: str
     failure: Callable[[FrontendMember], Awaitable[str]]
@@ -75,7 +75,7 @@ async def _read_failure(member: FrontendMember, *, serializable: bool) -> str:
 _SERIALIZABLE: Final = Check("serializable_read", partial(_read_failure, serializable=True))
 
 LIVEZ: Final = (_SERIALIZABLE,)
-"""A member that has lost its quorum is alive: a restart would not help it."""
+"""Liveness does not require a quorum, because restarting the member would not restore one."""
 
 READYZ: Final = (
     Check("data_corruption", _data_corruption),
@@ -86,7 +86,7 @@ READYZ: Final = (
 
 
 class ChecksPage:
-    """`/livez`, `/readyz`, and each of their checks by itself."""
+    """Serves `/livez`, `/readyz`, or one of their individual checks."""
 
     def __init__(self, member: FrontendMember, path: str, checks: Sequence[Check]) -> None:
         self._member = member
@@ -94,7 +94,7 @@ class ChecksPage:
         self._checks = checks
 
     async def answer(self, query: str) -> Answer:
-        """Run the checks that are not excluded; `verbose` lists them also when all is well."""
+        """Run all checks that are not excluded. With `verbose`, list the results even on success."""
         options = parse_qs(query, keep_blank_values=True)
         excluded = options.get("exclude", [])
         lines: list[str] = []

@@ -151,7 +151,7 @@ class ClientListener:
             await self._free.acquire()
 
     def _note_not_accepted(self, error: OSError) -> None:
-        self._log.warning("a client connection was not accepted; trying again", error=str(error))
+        self._log.warning("failed to accept a client connection; retrying", error=str(error))
 
     async def _serve(self, stream: trio.abc.Stream, tls: TlsListener | None) -> None:
         scope = trio.CancelScope()
@@ -170,7 +170,7 @@ class ClientListener:
             try:
                 stream = await open_accepted(stream, listener=tls, protocols=self._protocols, reader=self._reader)
             except OSError as error:
-                self._log.debug("a client connection broke before it was served", reason=str(error))
+                self._log.debug("client connection failed during setup", reason=str(error))
                 return
             session = self._make_session(stream)
             self._sessions.add(session)
@@ -181,7 +181,7 @@ class ClientListener:
         except Exception as error:
             if not self._contains_defects or is_fatal(error):
                 raise
-            self._log.error("a defect ended the connection of a client", exc_info=error)
+            self._log.error("closed a client connection after an internal error", exc_info=error)
             await trio.aclose_forcefully(stream)
 
     def _make_session(self, stream: trio.abc.Stream) -> Session:

@@ -13,7 +13,7 @@ from trioetcd.node.calls import CallContext, TwoSteps
 
 
 class Following(Protocol):
-    """Ends streams that require a leader when the member has none."""
+    """Closes streams that require a leader when the member has none."""
 
     def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
         """During the block, call `end` if the call requires a leader and there has been none for too long."""
@@ -24,26 +24,26 @@ class Services(Protocol):
     """The service layer."""
 
     def method(self, rpc: Rpc) -> Callable[..., Any] | None:
-        """The function that serves an RPC and checks permissions; None for an RPC that is not built (refused by name).
+        """Return the function that authorizes and serves an RPC, or None if the RPC is not implemented.
 
-        A unary RPC has a coroutine function of request and context; an RPC that streams only answers has an async
-        generator function of the same. `LeaseKeepAlive` answers each request as if it were unary. `Watch` takes a
-        context and returns a context manager, which opens the session.
+        Unary RPCs use an async function that takes the request and context. Server-streaming RPCs use an async
+        generator with the same arguments. `LeaseKeepAlive` treats each request as a unary call. `Watch` takes only the
+        context and returns a context manager for the session.
         """
         ...
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
-        """The two steps of a unary RPC that can start without waiting; None for others."""
+        """Return the two-step form of a unary RPC, or None if the RPC cannot start without blocking."""
         ...
 
     @property
     def lease(self) -> Following:
-        """The lease service, which also ends streams that require a leader when there is none."""
+        """The lease service, which also closes require-leader streams when the leader is lost."""
         ...
 
 
 class FrontendMember(Protocol):
-    """One member, as its client listener sees it."""
+    """The parts of a member that the client listener uses."""
 
     @property
     def services(self) -> Services:
@@ -51,23 +51,19 @@ class FrontendMember(Protocol):
         ...
 
     def version(self) -> VersionInfo:
-        """Versions of this program and of the cluster."""
+        """Return the server and cluster versions."""
         ...
 
     def active_alarms(self) -> Sequence[str]:
-        """Names of the alarms that are raised anywhere in the cluster: NOSPACE, CORRUPT."""
+        """Return the names of all active alarms in the cluster, such as NOSPACE and CORRUPT."""
         ...
 
-    def has_leader(self) -> bool:
-        """True if this member knows a leader."""
-        ...
+    def has_leader(self) -> bool: ...
 
-    def is_learner(self) -> bool:
-        """True if this member does not vote."""
-        ...
+    def is_learner(self) -> bool: ...
 
     async def probe_read(self, *, serializable: bool) -> None:
-        """Read one key as a client would, permissions apart; raises ApiError when that fails."""
+        """Read one key without checking permissions. Raises ApiError on failure."""
         ...
 
     def count_check(self, page: str, name: str, *, ok: bool) -> None:
@@ -75,21 +71,21 @@ class FrontendMember(Protocol):
         ...
 
     def count_health(self, *, ok: bool) -> None:
-        """Count one answer of `/health`."""
+        """Record the result of a `/health` request in the metrics."""
         ...
 
     def rpc_calls(self, rpc: Rpc, client_version: str = UNKNOWN_VERSION) -> RpcCalls:
-        """The counters of an RPC's calls, by clients that say they have this version."""
+        """Return the metrics counters for an RPC and client version."""
         ...
 
     def metrics_text(self) -> bytes:
-        """All metrics in Prometheus' text format."""
+        """Return all metrics in the Prometheus text format."""
         ...
 
     def debug_vars(self) -> Mapping[str, object]:
-        """The variables of `/debug/vars`, as values that JSON can hold."""
+        """Return the JSON-serializable variables for `/debug/vars`."""
         ...
 
     def debug_tasks(self, *, as_json: bool) -> bytes:
-        """The live tree of tasks, to read or to parse."""
+        """Return the current task tree as text or JSON."""
         ...

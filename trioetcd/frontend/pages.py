@@ -1,4 +1,4 @@
-"""The pages beside the API: version, health, metrics, and what a developer looks at."""
+"""The version, health, metrics and debug endpoints."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _EXPVAR: Final[HeaderList] = ((b"Content-Type", b"application/json; charset=utf-
 
 
 class Page:
-    """A page whose body is made at once."""
+    """An endpoint whose body is generated synchronously."""
 
     is_stream = False
 
@@ -28,41 +28,39 @@ class Page:
         self._body = body
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Answer with the page."""
         await connection.respond_prepared(self._head.prepared(request.headers), self._body(request))
 
 
 class HealthHandler:
-    """A page that says 200 when all is well and 503 when it is not."""
+    """An endpoint that responds with 200 if the member is healthy and 503 otherwise."""
 
     is_stream = False
 
     def __init__(self, cors: Cors, fields: HeaderList, answer: Callable[[str], Awaitable[Answer]]) -> None:
         self._ok = Head(cors, 200, fields)
         self._failed = Head(cors, 503, TEXT)
-        self._answer = answer
+        self._respond = answer
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        """Check and answer."""
-        answer = await self._answer(request.query)
+        answer = await self._respond(request.query)
         head = self._ok if answer.ok else self._failed
         await connection.respond_prepared(head.prepared(request.headers), answer.body)
 
 
 def version_body(member: FrontendMember) -> bytes:
-    """The JSON of `/version`: plain X.Y.Z of etcd, which clients turn features on by."""
+    """Return the `/version` response. It reports plain etcd versions, which clients use for feature detection."""
     return json.dumps(member.version()._asdict(), separators=(",", ":")).encode()
 
 
 def vars_body(member: FrontendMember) -> bytes:
-    """The JSON of `/debug/vars`, laid out as Go's expvar does."""
+    """Return the `/debug/vars` response in the format of Go's expvar."""
     values = {name: json.dumps(value, separators=(",", ":")) for name, value in member.debug_vars().items()}
     rows = ",\n".join(f"{json.dumps(name)}: {value}" for name, value in values.items())
     return f"{{\n{rows}\n}}\n".encode()
 
 
 def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHandler]:
-    """The pages that answer GET alone, by path."""
+    """Return the GET-only endpoints by path."""
     checks = {"/livez": LIVEZ, "/readyz": READYZ}
     pages: dict[str, Page | HealthHandler] = {
         "/version": Page(cors, JSON, lambda _: version_body(member)),
@@ -78,5 +76,5 @@ def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHand
 
 
 def metrics_page(member: FrontendMember, cors: Cors) -> Page:
-    """`/metrics`, which takes any method."""
+    """Return the `/metrics` endpoint, which accepts any method."""
     return Page(cors, _METRICS, lambda _: member.metrics_text())

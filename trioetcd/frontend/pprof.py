@@ -61,7 +61,7 @@ class ProfilePage:
         text = parse_qs(request.query).get("seconds", [str(SECONDS_DEFAULT)])[0]
         seconds = int(text) if text.isascii() and text.isdigit() and len(text) < len(str(SECONDS_MAX)) + 1 else 0
         if not 0 < seconds <= SECONDS_MAX:
-            reason = f"seconds={text!r:.40}: expected a whole number from 1 to {SECONDS_MAX}\n".encode()
+            reason = f"seconds={text!r:.40}: expected an integer from 1 to {SECONDS_MAX}\n".encode()
             await connection.respond_prepared(self._refused.prepared(request.headers), reason)
             return
         try:

@@ -20,7 +20,7 @@ from trioetcd.frontend.websocket import WebSocketHandler, serve_not_found, serve
 from trioetcd.http11 import BadRequest, HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
-_UNHEARD_BYTES_MAX: Final = 65_536
+_IGNORED_BYTES_MAX: Final = 65_536
 _HTML: Final[HeaderList] = ((b"Content-Type", b"text/html; charset=utf-8"),)
 
 
@@ -65,7 +65,7 @@ class Routes:
         self._preflight = Fixed(cors, 200, (), b"") if has_gateway else None
         self._not_found = Fixed(cors, 404, TEXT, b"404 page not found\n")
         self._not_found_in_gateway = Fixed(cors, 404, TEXT, b"Not Found\n") if has_gateway else self._not_found
-        self._no_websocket = WebSocketHandler(serve_not_found, cors=cors, message_bytes_max=_UNHEARD_BYTES_MAX)
+        self._no_websocket = WebSocketHandler(serve_not_found, cors=cors, message_bytes_max=_IGNORED_BYTES_MAX)
         self._asterisk = Fixed(Cors(()), 200, (), b"")
         self._subtrees = {path: row for path, row in self._rows.items() if path.endswith("/")}
         # Fast path: one lookup of the raw target finds a POST on a known path. Other requests are decoded first.

@@ -55,7 +55,7 @@ class OpensCalls(Protocol):
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
 AnswerMethod = Callable[[Any, CallContext], Awaitable[object]]
-_ManyAnswersMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
+_ServerStreamingMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
 def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
@@ -67,11 +67,11 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
         return method.open_call
     if rpc.name == "Watch":
         return _watch_opener(method)
-    opener = _answer_opener(method) if rpc.client_streaming else _many_answers_opener(method)
-    return _following_opener(opener, services.lease.following)
+    opener = _request_response_opener(method) if rpc.client_streaming else _server_streaming_opener(method)
+    return _require_leader_opener(opener, services.lease.following)
 
 
-def _following_opener(open_call: OpenCall, following: _Following) -> OpenCall:
+def _require_leader_opener(open_call: OpenCall, following: _Following) -> OpenCall:
     """Wrap `open_call` so that require-leader calls fail after a prolonged leader loss, as in etcd.
 
     Watches handle this themselves, because they first deliver their buffered events.
@@ -83,14 +83,14 @@ def _following_opener(open_call: OpenCall, following: _Following) -> OpenCall:
             if not context.require_leader:
                 yield call
                 return
-            guarded = _FollowingCall(call)
+            guarded = _RequireLeaderCall(call)
             with following(context, guarded.end_leaderless):
                 yield guarded
 
     return open_following
 
 
-class _FollowingCall:
+class _RequireLeaderCall:
     def __init__(self, call: StreamingCall) -> None:
         self.handle = call.handle
         self.allow_inline = call.allow_inline
@@ -153,10 +153,10 @@ class _WatchCall:
         return message
 
 
-def _answer_opener(method: AnswerMethod) -> OpenCall:
+def _request_response_opener(method: AnswerMethod) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
-        yield _AnswerCall(method, context)
+        yield _RequestResponseCall(method, context)
 
     return open_call
 
@@ -168,7 +168,7 @@ class _TaskCall:
         return
 
 
-class _AnswerCall(_TaskCall):
+class _RequestResponseCall(_TaskCall):
     def __init__(self, method: AnswerMethod, context: CallContext) -> None:
         self._method = method
         self._context = context
@@ -188,10 +188,10 @@ class _AnswerCall(_TaskCall):
         return await self._method(request, self._context)
 
 
-def _many_answers_opener(method: _ManyAnswersMethod) -> OpenCall:
+def _server_streaming_opener(method: _ServerStreamingMethod) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
-        call = _ManyAnswersCall(method, context)
+        call = _ServerStreamingCall(method, context)
         try:
             yield call
         finally:
@@ -200,27 +200,27 @@ def _many_answers_opener(method: _ManyAnswersMethod) -> OpenCall:
     return open_call
 
 
-class _ManyAnswersCall(_TaskCall):
-    def __init__(self, method: _ManyAnswersMethod, context: CallContext) -> None:
+class _ServerStreamingCall(_TaskCall):
+    def __init__(self, method: _ServerStreamingMethod, context: CallContext) -> None:
         self._method = method
         self._context = context
-        self._asked = trio.Event()
-        self._answers: AsyncGenerator[object, None] | None = None
+        self._requested = trio.Event()
+        self._responses: AsyncGenerator[object, None] | None = None
 
     async def handle(self, request: Any) -> None:
-        if self._answers is None:  # extra requests are ignored, as in etcd's gateway
-            self._answers = self._method(request, self._context)
-            self._asked.set()
+        if self._responses is None:  # extra requests are ignored, as in etcd's gateway
+            self._responses = self._method(request, self._context)
+            self._requested.set()
 
     def finish_requests(self) -> None:
         """Do nothing, because the only request has already been handled."""
 
     async def next_answer(self) -> object | None:
-        await self._asked.wait()
-        assert self._answers is not None
-        return await anext(self._answers, None)
+        await self._requested.wait()
+        assert self._responses is not None
+        return await anext(self._responses, None)
 
     async def aclose(self) -> None:
-        if self._answers is not None:
-            async with aclosing(self._answers):
+        if self._responses is not None:
+            async with aclosing(self._responses):
                 return

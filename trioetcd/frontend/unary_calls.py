@@ -1,8 +1,8 @@
-"""Unary RPCs, whichever wire they come over: called with a task or inline, and counted, in one place.
+"""Runs unary RPCs and records their metrics, independently of the transport.
 
-Most calls are inline: they start in the turn of the event loop in which the request arrives, and the code that has the
-result sends the answer, without a task (`node/calls.py`). A wire subclasses `InlineCall` to say how it answers. When
-`InlineCall.begin` returns False, the call needs a task, which awaits `UnaryRpc.call`.
+Most calls are inline: they start as soon as the request arrives, and the code that produces the result sends the
+response, without a task (`node/calls.py`). Each transport subclasses `InlineCall`. If `InlineCall.begin` returns False,
+the transport must await `UnaryRpc.call` in a task instead.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _Method = Callable[[Any, CallContext], Awaitable[object]]
 
 
 class UnaryRpc:
-    """One unary RPC of a member; its method is looked up once, here.
+    """A unary RPC bound to its service method.
 
-    Metrics count the calls that get as far as the service, as etcd's gRPC server does. Wires count the bytes.
+    As in etcd, metrics count only calls that reach the service. The transport records byte counts.
     """
 
     __slots__ = ("_latencies", "_method", "_monitor", "_rpc", "begin", "calls", "clock", "finish", "steps")
@@ -41,7 +41,7 @@ class UnaryRpc:
         self._monitor = calls.monitor
         self.steps = services.two_steps(rpc)
         if self.steps is not None:
-            self.begin, self.finish = self.steps.begin, self.steps.finish  # a look into a tuple's fields takes longer
+            self.begin, self.finish = self.steps.begin, self.steps.finish  # avoids a lookup on each call
 
     @property
     def is_observed(self) -> bool:
@@ -50,18 +50,18 @@ class UnaryRpc:
 
     def start_observing(self, context: CallContext) -> CallStart:
         """Return the `started` argument for reporting the call."""
-        assert self._monitor is not None, "only what is observed is timed"
+        assert self._monitor is not None, "observed calls require a monitor"
         return self._monitor.start(context)
 
     def tell(
         self, message: object, context: CallContext, *, started: CallStart, code: int, response: object = None
     ) -> None:
-        """Tell the monitor how a call ended."""
-        assert self._monitor is not None, "only what is observed is told of"
+        """Report the outcome of a call to the monitor."""
+        assert self._monitor is not None, "observed calls require a monitor"
         self._monitor.ended(self._rpc, message, context, started=started, code=code, response=response)
 
     async def call(self, message: object, context: CallContext, timeout_seconds: float | None = None) -> object:
-        """The response; raises ApiError."""
+        """Call the service method and return its response. Raises ApiError."""
         method, calls = self._method, self.calls
         if method is None:
             raise unimplemented(self._rpc)
@@ -75,13 +75,13 @@ class UnaryRpc:
         return await self._end(call, self.clock())
 
     async def go_on(self, later: Later) -> object:
-        """The response to a call that began inline and takes more than one turn; raises ApiError."""
+        """Finish a long-running call that started inline, and return its response. Raises ApiError."""
         return await later.make()
 
     async def _timed(
         self, monitor: CallMonitor, call: Awaitable[object], message: object, context: CallContext
     ) -> object:
-        """Await a call, and tell the monitor of it."""
+        """Await a call and report it to the monitor."""
         started = monitor.start(context)
         code, response = int(Code.CANCELED), None
         try:
@@ -107,7 +107,7 @@ class UnaryRpc:
         self._latencies[code == _OK][self._rpc.name].observe(self.clock() - began_at)
 
     def slow(self, message: object, context: CallContext, seconds: float) -> None:
-        """Tell the monitor of a call without a task that waited for so long."""
+        """Report a slow inline call to the monitor."""
         if self._monitor is not None:
             self._monitor.note_slow(self._rpc, message, context, seconds)
 
@@ -146,11 +146,11 @@ class InlineCall:
         raise NotImplementedError
 
     def refuse(self, error: ApiError) -> None:
-        """Send the error, likewise."""
+        """Send the error. May be called before `begin` has returned."""
         raise NotImplementedError
 
     def answer_later(self, later: Later) -> None:
-        """Have a task `UnaryRpc.go_on`, and answer. Likewise."""
+        """Finish the call in a task, using `UnaryRpc.go_on`. May be called before `begin` has returned."""
         raise NotImplementedError
 
     def abort(self, error: Exception) -> None:
@@ -158,7 +158,7 @@ class InlineCall:
         raise NotImplementedError
 
     def begin(self) -> bool:
-        """Start the call. False: nothing was started, the call needs a task."""
+        """Start the call. Return False, without starting it, if it needs a task."""
         rpc = self._rpc
         if rpc.steps is None:
             return False
@@ -230,35 +230,32 @@ class ObservedCall(InlineCall):
     _started = (0.0, "")
 
     def find_traceparent(self) -> bytes | None:
-        """The trace that the client says its call is a part of."""
+        """Return the request's `traceparent` header, if any."""
         raise NotImplementedError
 
     def begin(self) -> bool:
-        """Start the call, and the clock. The monitor reads the fields of the response, so it must not be encoded."""
+        """Start and time the call. Pre-encoded responses are disabled, because the monitor reads their fields."""
         self._context = self._context._replace(encoding=None)
         self._started = self._rpc.start_observing(self._context)
         return super().begin()
 
     def answer(self, response: object) -> None:
-        """Send the response, then tell of it."""
         super().answer(response)
-        self._tell(Code.OK, response)
+        self._report(Code.OK, response)
 
     def refuse(self, error: ApiError) -> None:
-        """Send the error, likewise."""
         super().refuse(error)
-        self._tell(error.code)
+        self._report(error.code)
 
     def abandon(self) -> None:
-        """Abandon the call, likewise."""
         if self.is_waiting:
-            self._tell(Code.CANCELED)
+            self._report(Code.CANCELED)
         super().abandon()
 
     def note_slow(self, seconds: float) -> None:
-        """Do nothing: the monitor finds out by itself."""
+        """Do nothing, because the monitor already times this call."""
 
-    def _tell(self, code: int, response: object = None) -> None:
+    def _report(self, code: int, response: object = None) -> None:
         context = self._context
         if (traceparent := self.find_traceparent()) is not None:
             context = context._replace(traceparent=traceparent.decode("latin-1"))
@@ -267,6 +264,6 @@ class ObservedCall(InlineCall):
 
 async def _call_with_timeout(method: _Method, message: object, context: CallContext, seconds: float) -> object:
     with trio.move_on_at(trio.current_time() + seconds):
-        await trio.lowlevel.checkpoint()  # a deadline that has passed refuses also what would not have waited
+        await trio.lowlevel.checkpoint()  # an expired deadline also fails calls that never block
         return await method(message, context)
     raise deadline_exceeded()

@@ -76,7 +76,7 @@ class UnaryHandler:
         """Serve one request. Disconnect errors from `ServerConnection` propagate."""
         headers = request.headers
         if request.started_call is not None:
-            await self._go_on(connection, request)
+            await self._resume(connection, request)
             return
         try:
             timeout = checked_timeout(headers)
@@ -90,33 +90,33 @@ class UnaryHandler:
                 context = context._replace(traceparent=traceparent.decode("latin-1"))
             response = await self.rpc.call(message, context, timeout)
         except (JsonError, BadBody) as error:
-            await self._answer_error(connection, request, ApiError(Code.INVALID_ARGUMENT, str(error)))
+            await self._send_error(connection, request, ApiError(Code.INVALID_ARGUMENT, str(error)))
         except ApiError as error:
-            await self._answer_error(connection, request, error)
+            await self._send_error(connection, request, error)
         except BodyTooLarge as error:
-            await self._answer_error(connection, request, message_too_large(error.size, self._max_request_bytes))
+            await self._send_error(connection, request, message_too_large(error.size, self._max_request_bytes))
         else:
-            await self._answer(connection, request, response)
+            await self._respond(connection, request, response)
 
-    async def _go_on(self, connection: ServerConnection, request: Request) -> None:
+    async def _resume(self, connection: ServerConnection, request: Request) -> None:
         """Finish a long-running call that started inline."""
         try:
             response = await self.rpc.go_on(request.started_call)
         except ApiError as error:
-            await self._answer_error(connection, request, error)
+            await self._send_error(connection, request, error)
         else:
-            await self._answer(connection, request, response)
+            await self._respond(connection, request, response)
 
-    async def _answer(self, connection: ServerConnection, request: Request, response: object) -> None:
+    async def _respond(self, connection: ServerConnection, request: Request, response: object) -> None:
         head = self.head.prepared(request.headers)
         if is_sliced(response):
-            await self._answer_in_slices(connection, head, response)
+            await self._send_in_slices(connection, head, response)
             return
         data = encode(response)
         self._calls.sent_bytes += len(data)
         await connection.respond_prepared(head, data)
 
-    async def _answer_in_slices(self, connection: ServerConnection, head: bytes, response: object) -> None:
+    async def _send_in_slices(self, connection: ServerConnection, head: bytes, response: object) -> None:
         """Stream a large response while encoding it, keeping only one chunk in memory."""
         await connection.start_stream_prepared(head)
         pieces = json_slices(response)
@@ -125,7 +125,7 @@ class UnaryHandler:
                 self._calls.sent_bytes += len(piece)
                 await connection.send_chunk(piece)
         except EngineClosed as error:
-            raise trio.BrokenResourceError("the state was replaced while a response was made of it") from error
+            raise trio.BrokenResourceError("a snapshot was installed while sending the response") from error
         await connection.end_stream()
 
     @property
@@ -173,7 +173,7 @@ class UnaryHandler:
             raise message_too_large(size, self._max_request_bytes)
         return message
 
-    async def _answer_error(self, connection: ServerConnection, request: Request, error: ApiError) -> None:
+    async def _send_error(self, connection: ServerConnection, request: Request, error: ApiError) -> None:
         head = self.errors.of(error).prepared(request.headers)
         await connection.respond_prepared(head, encode_unary_error(error))
 

@@ -183,7 +183,7 @@ class JsonWire:
 
     def _check_whole(self) -> None:
         if self._is_sending:
-            raise ClientGone("the stream was cut off in the middle of a line, so it cannot be ended in order")
+            raise ClientGone("the stream was interrupted mid-line and cannot be closed cleanly")
 
 
 class StreamHandler:
@@ -220,7 +220,7 @@ class StreamHandler:
             return
         if self._unary_rpc is not None and (message := self._only_request(request)) is not None:
             self._count_request(request.body or b"")
-            await self._answer_only(self._unary_rpc, message, context, connection, request)
+            await self._serve_single(self._unary_rpc, message, context, connection, request)
         elif not await self.serve(lines, context, timeout):
             raise ClientGone(f"the client of {self._rpc.name} closed the connection")
 
@@ -234,11 +234,11 @@ class StreamHandler:
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext
     ) -> InlineCall | None:
         """Start a call inline. Return None if `handle` must be used instead."""
-        assert self._unary_rpc is not None, "only an inline handler is asked"
+        assert self._unary_rpc is not None, "begin requires an inline handler"
         message = self._decode_only(body)
         if message is None:
             return None
-        call = _OnlyAnswer(self, self._unary_rpc, connection, request.headers, message, context)
+        call = _SingleResponseCall(self, self._unary_rpc, connection, request.headers, message, context)
         if not call.begin():
             return None
         self._count_request(body)
@@ -259,7 +259,7 @@ class StreamHandler:
         """Decode `body` if it is exactly one short message, and return None otherwise."""
         return decode_single(self._rpc.request, body) if len(body) <= LONG_BYTES else None
 
-    async def _answer_only(
+    async def _serve_single(
         self,
         unary_rpc: UnaryRpc,
         message: object,
@@ -292,7 +292,7 @@ class StreamHandler:
         return await self._stream_rpc.serve(wire, context, timeout)
 
 
-class _OnlyAnswer(InlineCall):
+class _SingleResponseCall(InlineCall):
     """An inline call whose response is a single-line stream."""
 
     __slots__ = ("_connection", "_handler", "_headers")

@@ -91,7 +91,7 @@ class WebSocketLines:
     async def _receive(self) -> None:
         data = await self._stream.receive_some(_RECEIVE_BYTES)
         if not data:
-            raise ClientGone("the client closed the connection of a WebSocket")
+            raise ClientGone("the client closed the WebSocket connection")
         self._protocol.receive_data(bytes(data))
 
     async def _send(self, event: Event) -> None:

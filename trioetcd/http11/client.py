@@ -140,7 +140,7 @@ class ClientExchange:
             if isinstance(event, h11.Response):
                 return event.status_code, join_headers(list(event.headers))
             if not isinstance(event, h11.InformationalResponse):
-                raise BadResponse(f"the server sent {type(event).__name__} where the head of a response was expected")
+                raise BadResponse(f"expected response headers, but the server sent {type(event).__name__}")
 
     async def receive_some(self) -> bytes:
         """Return more of the response body, or empty bytes at its end. Cancellation loses no data."""
@@ -155,12 +155,12 @@ class ClientExchange:
             parts.append(bytes(event.data))
             size += len(event.data)
             if size > self._bytes_max:
-                raise BadResponse(f"a response has more than the {self._bytes_max} bytes that are taken here")
+                raise BadResponse(f"the response exceeds the limit of {self._bytes_max} bytes")
         return b"".join(parts)
 
     async def _next_data(self) -> h11.Data | None:
         event = await self._next_event()
-        assert isinstance(event, h11.Data | h11.EndOfMessage), f"read the head of the response first, not {event}"
+        assert isinstance(event, h11.Data | h11.EndOfMessage), f"call receive_head first; got {event}"
         return event if isinstance(event, h11.Data) else None
 
     async def _next_event(self) -> h11.Event:
@@ -172,7 +172,7 @@ class ClientExchange:
             if event is h11.NEED_DATA:
                 self._h11.receive_data(bytes(await self._stream.receive_some(RECEIVE_BYTES)))
             elif isinstance(event, h11.ConnectionClosed) or event is h11.PAUSED:
-                raise ServerGone("the server closed the connection before it answered")
+                raise ServerGone("the server closed the connection without responding")
             else:
                 return event  # type: ignore[return-value] # the two sentinels are handled above
 

@@ -19,7 +19,7 @@ class Incoming:
         self._limits = limits
         self._is_receiving = False
         self._received_bytes = 0
-        self._watch: _DepartureWatch | None = None
+        self._watch: _DisconnectWatcher | None = None
 
     @property
     def would_notice_end(self) -> bool:
@@ -29,7 +29,7 @@ class Incoming:
     def watch_end(self, nursery: trio.Nursery, scope: trio.CancelScope) -> None:
         """Start a task that cancels `scope` if the client disconnects. It runs until `stop_watch` is called."""
         assert self._watch is None
-        self._watch = _DepartureWatch(self, on_departure=scope)
+        self._watch = _DisconnectWatcher(self, on_disconnect=scope)
         nursery.start_soon(self._watch.run)
 
     async def stop_watch(self) -> bool:
@@ -99,7 +99,7 @@ class Incoming:
                 if len(body) > max_bytes:
                     raise BodyTooLarge(size=size, limit=max_bytes)
         if scope.cancelled_caught:
-            raise BadRequest(408, f"the body came slower than {limits.body_bytes_per_second_min} bytes a second")
+            raise BadRequest(408, f"the upload was slower than {limits.body_bytes_per_second_min} bytes per second")
         if len(body) > max_bytes:
             raise BodyTooLarge(size=len(body), limit=max_bytes)
         return bytes(body)
@@ -110,7 +110,7 @@ class Incoming:
         while not request.complete:
             request.parts.clear()
             before = self._received_bytes
-            if left < 0 or not await self._receive_alone():
+            if left < 0 or not await self._receive_exclusively():
                 return False
             self._raise_error()
             left -= self._received_bytes - before
@@ -119,13 +119,13 @@ class Incoming:
     async def _receive_body(self, request: Request) -> bool:
         """Receive more of the body, raising any pending parse error. Return False at EOF."""
         self._raise_error()
-        if not await self._receive_alone():
+        if not await self._receive_exclusively():
             return False
         if not request.complete and not request.parts:
             self._raise_error()
         return True
 
-    async def _receive_alone(self) -> bool:
+    async def _receive_exclusively(self) -> bool:
         await self.stop_watch()
         return await self.receive()
 
@@ -134,12 +134,12 @@ class Incoming:
             raise self.reader.error
 
 
-class _DepartureWatch:
+class _DisconnectWatcher:
     """A task that reads ahead during a slow request to detect a client disconnect."""
 
-    def __init__(self, incoming: Incoming, *, on_departure: trio.CancelScope) -> None:
+    def __init__(self, incoming: Incoming, *, on_disconnect: trio.CancelScope) -> None:
         self._incoming = incoming
-        self._on_departure = on_departure
+        self._on_departure = on_disconnect
         self._scope = trio.CancelScope()
         self._done = trio.Event()
 

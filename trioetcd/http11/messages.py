@@ -59,7 +59,7 @@ class BodyTooLarge(HttpError):
     def __init__(self, *, size: int, limit: int) -> None:
         self.size = size
         self.limit = limit
-        super().__init__(f"a body of {size} bytes was refused: at most {limit} bytes are taken here")
+        super().__init__(f"a request body of {size} bytes exceeds the limit of {limit} bytes")
 
 
 class ClientGone(HttpError):

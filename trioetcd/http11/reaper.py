@@ -35,7 +35,7 @@ class Reaper:
         """Monitor a connection, and cancel the `with` block if it must be closed."""
         with trio.CancelScope() as scope:
             guard = _Guard(connection, scope)
-            self._look_at(guard)
+            self._activate(guard)
             try:
                 yield scope
             finally:
@@ -66,21 +66,21 @@ class Reaper:
             if seen != guard.seen:
                 guard.seen, guard.since = seen, now
             elif phase is Phase.IDLE:
-                self._leave_alone(guard)
+                self._deactivate(guard)
                 self._idle[guard] = guard.since + connection.limits.idle_seconds
             elif phase is Phase.BUSY:
                 if connection.watch_departure(nursery, guard.scope):
-                    self._leave_alone(guard)
+                    self._deactivate(guard)
             elif now - guard.since >= connection.limits.head_seconds:
-                self._leave_alone(guard)
+                self._deactivate(guard)
                 overdue.append(guard)
         return overdue
 
-    def _leave_alone(self, guard: _Guard) -> None:
+    def _deactivate(self, guard: _Guard) -> None:
         self._active.remove(guard)
-        guard.connection.on_activity = partial(self._look_at, guard)
+        guard.connection.on_activity = partial(self._activate, guard)
 
-    def _look_at(self, guard: _Guard) -> None:
+    def _activate(self, guard: _Guard) -> None:
         """Include a new or newly active connection in future sweeps."""
         guard.connection.on_activity = None
         guard.seen = None

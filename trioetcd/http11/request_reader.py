@@ -121,7 +121,7 @@ class RequestReader:
         if b"\n" not in line and len(line) < _FIRST_LINE_BYTES_MAX:
             return False
         if not _FIRST_LINE.match(line):
-            raise NotHttp("the first line of a connection is not that of an HTTP/1 request")
+            raise NotHttp("the connection did not start with an HTTP/1 request line")
         self._is_first = False
         return True
 

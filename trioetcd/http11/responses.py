@@ -37,7 +37,7 @@ def bad_request(error: BadRequest, *, date: bytes) -> bytes:
     return b"HTTP/1.1 %b\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n%b" % (line, body)
 
 
-def _written_date(second: int) -> bytes:
+def _format_date(second: int) -> bytes:
     """Format an HTTP date (RFC 9110 section 5.6.7), regardless of the locale."""
     date = time.gmtime(second)
     day, month = _DAYS[date.tm_wday], _MONTHS[date.tm_mon - 1]
@@ -59,7 +59,7 @@ class DateField:
         """Return the current time as an HTTP date."""
         second = int(self._now())
         if second != self._second:
-            self._second, self._value = second, _written_date(second)
+            self._second, self._value = second, _format_date(second)
         return self._value
 
     def response(self, head: bytes, body: bytes) -> bytes:

@@ -32,7 +32,7 @@ _LINGER_SECONDS: Final = 0.5
 
 _NO_CONTENT: Final = b"HTTP/1.1 204 "
 
-_LAST_ANSWER_SECONDS: Final = 0.25
+_HALF_CLOSE_SECONDS: Final = 0.25
 """How long to wait for a pending response after EOF, when the client may already be gone."""
 
 
@@ -107,7 +107,7 @@ class ServerConnection:
         self._shared_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self._begin: Begin = _begin_nothing
         self._call: PendingResponse | None = None  # the pending response to `_request`
-        self._answered: trio.Event | None = None  # set while the task waits for `_call`
+        self._responded: trio.Event | None = None  # set while the task waits for `_call`
         self._error: Exception | None = None
         self._returned = False  # `_request` was started inline, and the task must finish it
 
@@ -119,7 +119,7 @@ class ServerConnection:
         If the stream has a shared reader, simple requests are offered to `begin` first. Raises BadRequest for malformed
         input; pass the error to `refuse` and close the connection.
         """
-        assert self._request is None, "answer a request before asking for the next"
+        assert self._request is None, "respond to the current request before reading the next"
         while not self._last or self._returned:
             if self.on_activity is not None:
                 self.on_activity()
@@ -147,14 +147,14 @@ class ServerConnection:
 
     async def read_body(self, max_bytes: int) -> bytes:
         """Return the entire body of the current request. Raises BodyTooLarge, BadBody or BadRequest."""
-        request = self._present()
+        request = self._current_request()
         if request.body is not None:
             if len(request.body) > max_bytes:
                 raise BodyTooLarge(size=len(request.body), limit=max_bytes)
             return request.body
         if request.body_bytes is not None and request.body_bytes > max_bytes:
             raise BodyTooLarge(size=request.body_bytes, limit=max_bytes)
-        await self._promise(request)
+        await self._send_continue(request)
         return await self._incoming.read_body(request, max_bytes=max_bytes)
 
     async def read_chunk(self) -> bytes:
@@ -163,18 +163,18 @@ class ServerConnection:
         Raises BadBody or ClientGone. May be called while a response is streaming, but not while another task is
         reading.
         """
-        request = self._present()
+        request = self._current_request()
         if request.body is not None:
             body, request.body = request.body, b""
             return body
-        await self._promise(request)
+        await self._send_continue(request)
         return await self._incoming.read_chunk(request)
 
     async def wait_departure(self) -> None:
         """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
         await self._incoming.wait_end()
 
-    async def _promise(self, request: Request) -> None:
+    async def _send_continue(self, request: Request) -> None:
         if not self._continue_sent and request.expects_continue:
             self._continue_sent = True
             await self._outgoing.send(CONTINUE)
@@ -187,10 +187,10 @@ class ServerConnection:
         await self._incoming.receive_inline(stream, self)
         has_ended = self._incoming.has_ended
         if self._call is not None:
-            self._answered = trio.Event()
-            with trio.move_on_after(_LAST_ANSWER_SECONDS if has_ended else math.inf):
-                await self._answered.wait()
-            self._answered = None
+            self._responded = trio.Event()
+            with trio.move_on_after(_HALF_CLOSE_SECONDS if has_ended else math.inf):
+                await self._responded.wait()
+            self._responded = None
         if has_ended or self._last:
             await stream.finish_sending()  # flush here, because closing has a short timeout
         return not has_ended
@@ -198,7 +198,7 @@ class ServerConnection:
     def data_received(self, data: bytes) -> bool:
         """Try to start a request inline. Return True if the connection's task must take over."""
         stream = self._shared_stream
-        assert stream is not None, "only what a reader reads comes here"
+        assert stream is not None, "inline calls need a reader"
         if self.on_activity is not None and data:
             self.on_activity()
         if not data:
@@ -222,7 +222,7 @@ class ServerConnection:
     def answer_inline(self, head: bytes, body: bytes) -> None:
         """Respond to the request that `begin` accepted, buffering any data that cannot be sent immediately."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
+        assert stream is not None, "inline calls need a reader"
         stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
         self._request = None
         self._end_inline(stream)
@@ -230,7 +230,7 @@ class ServerConnection:
     def answer_inline_as_stream(self, head: bytes, data: bytes) -> None:
         """Like `answer_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader, whose outbox sends what the socket does not take"
+        assert stream is not None, "inline calls need a reader"
         stream.send_whole(self._encode_stream(head, data))
         self._end_inline(stream)
 
@@ -241,7 +241,7 @@ class ServerConnection:
         """
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader"
-        self._request = self._present().again(self._body)
+        self._request = self._current_request().again(self._body)
         self._request.started_call = started_call
         self._returned = True
         self._end_inline(stream)
@@ -259,8 +259,8 @@ class ServerConnection:
         if self._call is not None:  # None if `begin` has not returned yet
             self._call = None
             stream.calls.count -= 1
-            if self._answered is not None:
-                self._answered.set()
+            if self._responded is not None:
+                self._responded.set()
             elif self._last or self._returned:
                 stream.stop_receiving()
 
@@ -275,7 +275,7 @@ class ServerConnection:
         await self._outgoing.send_last(self._encode(head, body))
 
     def _encode(self, head: bytes, body: bytes) -> bytes:
-        request = self._present()
+        request = self._current_request()
         is_usual = request.keep_alive and request.complete and not self._last and not request.version_1_0
         if not is_usual:
             head += self._connection_field(request)
@@ -298,7 +298,7 @@ class ServerConnection:
         await self._outgoing.send_last(self._encode_stream(head, data))
 
     def _encode_stream(self, head: bytes, data: bytes) -> bytes:
-        request = self._present()
+        request = self._current_request()
         if request.version_1_0:
             request.keep_alive = False  # HTTP/1.0 delimits the body by closing the connection
         if not request.keep_alive:
@@ -309,7 +309,7 @@ class ServerConnection:
         return ONE_CHUNK % (head, self._date.value(), len(data), data)
 
     def _start_stream(self, head: bytes) -> None:
-        request = self._present()
+        request = self._current_request()
         if request.version_1_0:
             request.keep_alive = False  # HTTP/1.0 delimits the body by closing the connection
         fields = b"" if request.keep_alive else self._connection_field(request)
@@ -325,7 +325,7 @@ class ServerConnection:
         await self._outgoing.send_chunk(data)
 
     async def end_stream(self) -> None:
-        request = self._present()
+        request = self._current_request()
         if not (request.keep_alive and request.complete):
             self._connection_field(request)
             self._last = True
@@ -378,13 +378,13 @@ class ServerConnection:
 
     def detach(self) -> trio.abc.Stream:
         """Release the stream with the current request pushed back onto it, for the WebSocket handshake."""
-        head = self._present().head_bytes()
+        head = self._current_request().head_bytes()
         stream, received = self.hijack()
         return ReplayStream(stream, first=head + received)
 
     def hijack(self) -> tuple[trio.abc.Stream, bytes]:
         """Release the stream, and return it with any data received after the current request."""
-        self._present()
+        self._current_request()
         self._request = None
         self._detached = True
         self._last = True
@@ -418,6 +418,6 @@ class ServerConnection:
                 except trio.BrokenResourceError:
                     return  # the client has disconnected
 
-    def _present(self) -> Request:
-        assert self._request is not None, "there is no request that waits for its answer"
+    def _current_request(self) -> Request:
+        assert self._request is not None, "no request is in progress"
         return self._request

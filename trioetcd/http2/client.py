@@ -31,7 +31,7 @@ _STREAM_CREDIT_BYTES: Final = STREAM_WINDOW // 2
 _FORM: Final = f.END_HEADERS | f.PADDED | f.PRIORITY_FLAG
 _CACHED_BLOCKS_MAX: Final = 1024
 _CACHED_BLOCK_BYTES_MAX: Final = 1024
-_STREAMS_MAX_UNTOLD: Final = 100  # until the server's SETTINGS arrive
+_INITIAL_STREAMS_MAX: Final = 100  # until the server's SETTINGS arrive
 
 _LAST_ID: Final = f.STREAM_MAX
 
@@ -95,7 +95,7 @@ class ClientConnection:
         self.goodbye = ""
         """The error text from the server's GOAWAY frame."""
         self.fault: ConnectionFault | None = None
-        self._streams_max = _STREAMS_MAX_UNTOLD
+        self._streams_max = _INITIAL_STREAMS_MAX
         self._next_id = 1
         self._partial = b""
         self._out: list[bytes] = []
@@ -225,14 +225,14 @@ class ClientConnection:
             size_and_kind, flags, stream_id = read_head(data, position)
             size, kind = size_and_kind >> 8, size_and_kind & 0xFF
             if not self.is_open and (kind != f.SETTINGS or flags & f.ACK):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this is no HTTP/2: the first frame is not SETTINGS")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not HTTP/2: the first frame is not SETTINGS")
             if size > f.FRAME_BYTES_MAX:
-                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
+                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {size} bytes exceeds the size limit")
             stop = start + size
             if stop > end:
                 break
-            if kind == f.HEADERS and self._block is None and (behind := self._read_alike(data, position, news)):
-                position = behind
+            if kind == f.HEADERS and self._block is None and (after := self._read_matching(data, position, news)):
+                position = after
                 continue
             position = stop
             if self._block is not None:
@@ -253,7 +253,7 @@ class ClientConnection:
                     news.append(stream)
                 elif not stream.is_read_whole:
                     if stream.uncredited > STREAM_WINDOW:
-                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than the window allows")
+                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "stream flow-control window exceeded")
                     news.append(stream)
                 elif stream.uncredited >= _STREAM_CREDIT_BYTES:
                     self._credit_stream(stream)
@@ -281,12 +281,12 @@ class ClientConnection:
                 self._read_other(kind, flags, stream_id, data[start:stop], news)
         return position
 
-    def _read_alike(self, data: bytes, position: int, news: list[ClientStream]) -> int:
+    def _read_matching(self, data: bytes, position: int, news: list[ClientStream]) -> int:
         """Parse complete responses that match the cached layout. Return the offset after them, or 0 if none match."""
         form = self._form
         if form is None:
             return 0
-        streams, end, behind = self.streams, len(data), 0
+        streams, end, after = self.streams, len(data), 0
         head, trailers = form.head, form.trailers
         while (data_at := position + form.front_bytes) <= end:
             start, stream_id, block, size_and_kind, flags, data_id = form.front(data, position)
@@ -303,7 +303,7 @@ class ClientConnection:
                 or form.rear(data, rear_at) != (trailers.last_start, stream_id, trailers.data)
             ):
                 break
-            position = behind = rear_at + form.rear_bytes
+            position = after = rear_at + form.rear_bytes
             self._uncredited += size
             if self._uncredited >= _CREDIT_BYTES:
                 self._credit()
@@ -313,7 +313,7 @@ class ClientConnection:
                 stream.parts.append(data[data_at:rear_at])
                 stream.is_closed, stream.unsent = True, None
                 news.append(stream)
-        return behind
+        return after
 
     def _learn_form(self, head_fields: Fields | None, trailers: bytes, trailers_fields: Fields) -> None:
         """Cache the layout of a response, unless it is already cached."""
@@ -328,7 +328,7 @@ class ClientConnection:
         begun_id, begun_flags, data = self._block
         data += payload
         if kind != f.CONTINUATION or stream_id != begun_id or len(data) > HEADER_LIST_BYTES_MAX:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block that is interrupted, or too large")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "header block is interrupted or too large")
         self._block = (begun_id, begun_flags, data)
         if flags & f.END_HEADERS:
             self._block = None
@@ -385,7 +385,7 @@ class ClientConnection:
             for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
                 self._cut(stream, ErrorCode.REFUSED_STREAM, news)
         elif kind <= f.CONTINUATION and kind != f.PRIORITY:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a frame of type {kind} and {size} bytes")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind} and length {size}")
 
     def _read_settings(self, payload: bytes) -> None:
         if not self.is_open:

@@ -129,7 +129,7 @@ class ServerConnection(Responses):
         """Return the offset after the preface, or 0 until the first frame header has also arrived."""
         size = len(f.PREFACE)
         if not f.PREFACE.startswith(data[:size]):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this is no HTTP/2: its preface is missing")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not HTTP/2: the connection preface is missing")
         if len(data) < size + f.HEAD_BYTES:
             return 0
         if data[size + 3] != f.SETTINGS or data[size + 4] & f.ACK:
@@ -145,7 +145,7 @@ class ServerConnection(Responses):
             size_and_kind, flags, stream_id = read_head(data, position)
             stop, kind = start + (size_and_kind >> 8), size_and_kind & 0xFF
             if size_and_kind >= _TOO_LARGE:
-                text = f"a frame of {stop - start} bytes, {f.FRAME_BYTES_MAX} may be"
+                text = f"a frame of {stop - start} bytes exceeds the limit of {f.FRAME_BYTES_MAX}"
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, text)
             if flags == _END_HEADERS and kind == _HEADERS and (body_at := stop + _HEAD_BYTES) <= end:
                 body_size_and_kind, body_flags, body_id = read_head(data, stop)
@@ -209,7 +209,7 @@ class ServerConnection(Responses):
             flags & f.PRIORITY_FLAG
             and int.from_bytes(payload[bool(flags & f.PADDED) :][:4]) & f.STREAM_MAX == stream_id
         ):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a stream that depends on itself")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
         block = f.without_padding(flags, payload)
         if flags & f.END_HEADERS:
             self._read_request(stream_id, block, flags, events)
@@ -243,25 +243,25 @@ class ServerConnection(Responses):
     def _read_trailers(self, stream_id: int, block: bytes, flags: int, events: list[Event]) -> None:
         """Process trailers on an existing stream. Their fields are ignored."""
         if not stream_id & 1:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a client cannot begin stream {stream_id}")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a client cannot open stream {stream_id}")
         self._heads.skip(block)
         stream = self.streams.get(stream_id)
         if stream is None:
             if stream_id not in self._reset_here:
                 raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"HEADERS for stream {stream_id}, which is closed")
             if not flags & f.END_STREAM:  # invalid even if the client has not seen our reset
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "trailers that do not end")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
         elif stream.ended:
-            self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS behind the end"), events)
+            self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM"), events)
         elif not flags & f.END_STREAM:
-            self._fail_stream(stream, StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers that do not end"), events)
+            self._fail_stream(stream, StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM"), events)
         else:
             self._end_request(stream, b"", events)
 
     def _read_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         size = len(payload)
         if self._held + self._uncredited + size > CONNECTION_WINDOW:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than the connection's window")
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection flow-control window exceeded")
         data = f.without_padding(flags & f.PADDED, payload) if flags & f.PADDED else payload
         if data:
             self._received_frames += 1
@@ -269,7 +269,7 @@ class ServerConnection(Responses):
         if stream is None or stream.ended:
             self._credit(size)
             if stream is not None:
-                self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "DATA behind the end"), events)
+                self._fail_stream(stream, StreamFault(ErrorCode.STREAM_CLOSED, "DATA after END_STREAM"), events)
             elif stream_id > self._last_id or not stream_id & 1:
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"DATA for stream {stream_id}, which is idle")
             elif stream_id not in self._reset_here:
@@ -277,7 +277,7 @@ class ServerConnection(Responses):
             return
         if stream.held + stream.uncredited + size > STREAM_WINDOW:
             self._credit(size)
-            self._fail_stream(stream, StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "more than the window"), events)
+            self._fail_stream(stream, StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "stream window exceeded"), events)
             return
         stream.received += len(data)
         if flags & f.END_STREAM:
@@ -296,7 +296,7 @@ class ServerConnection(Responses):
     def _end_request(self, stream: Stream, data: bytes, events: list[Event]) -> None:
         announced = stream.head.content_length
         if announced is not None and announced != stream.received:
-            fault = StreamFault(ErrorCode.PROTOCOL_ERROR, f"{stream.received} bytes, announced were {announced}")
+            fault = StreamFault(ErrorCode.PROTOCOL_ERROR, f"expected {announced} bytes, received {stream.received}")
             self._fail_stream(stream, fault, events)
             return
         stream.ended = True
@@ -317,24 +317,24 @@ class ServerConnection(Responses):
 
     def _read_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a WINDOW_UPDATE of other than 4 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE payload must be 4 bytes")
         self._count_overhead()
         increment = int.from_bytes(payload) & f.WINDOW_MAX
         if not stream_id:
             if not increment or self._window + increment > f.WINDOW_MAX:
                 code = ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
-                raise ConnectionFault(code, f"a WINDOW_UPDATE by {increment} to {self._window + increment}")
+                raise ConnectionFault(code, f"invalid WINDOW_UPDATE increment {increment} for window {self._window}")
             self._open_window(increment, events)
             return
         stream = self.streams.get(stream_id)
         if stream is None:
             if stream_id > self._last_id:
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a WINDOW_UPDATE for a stream that is idle")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE for an idle stream")
             return
         stream.credit += increment
         if not increment or self._stream_window + stream.credit > f.WINDOW_MAX:
             code = ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
-            self._fail_stream(stream, StreamFault(code, f"a WINDOW_UPDATE by {increment}"), events)
+            self._fail_stream(stream, StreamFault(code, f"invalid WINDOW_UPDATE increment {increment}"), events)
         elif stream.unsent:
             self._flush(stream, events)
 
@@ -348,27 +348,27 @@ class ServerConnection(Responses):
         else:
             self._count_overhead()
         if kind in (f.SETTINGS, f.PING, f.GOAWAY) and stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a frame of the connection on a stream")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "connection-level frame with a nonzero stream ID")
         if kind == f.SETTINGS:
             self._read_settings(flags, payload, events)
         elif kind == f.PING:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a PING of other than 8 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PING payload must be 8 bytes")
         elif kind == f.PRIORITY:
             self._check_priority(stream_id, payload)
         elif kind in (f.PUSH_PROMISE, f.CONTINUATION):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a frame of type {kind}, which may not come here")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
 
     def _check_priority(self, stream_id: int, payload: bytes) -> None:
         if not stream_id or int.from_bytes(payload[:4]) & f.STREAM_MAX == stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a PRIORITY of no stream, or one that depends on itself")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY for stream 0 or with a self-dependency")
         if len(payload) != 5:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a PRIORITY of other than 5 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY payload must be 5 bytes")
 
     def _read_reset(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a RST_STREAM of other than 4 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM payload must be 4 bytes")
         if not stream_id or stream_id > self._last_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a RST_STREAM for a stream that is idle")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "RST_STREAM for an idle stream")
         stream = self.streams.get(stream_id)
         if stream is None:
             self._count_overhead()
@@ -378,7 +378,7 @@ class ServerConnection(Responses):
 
     def _read_settings(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) % 6 or (flags & f.ACK and payload):
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS of {len(payload)} bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"invalid SETTINGS length {len(payload)}")
         if flags & f.ACK:
             return
         self.output.append(f.SETTINGS_ACK)  # must precede any data that the new window unblocks
@@ -388,7 +388,7 @@ class ServerConnection(Responses):
     def _apply_setting(self, key: int, value: int, events: list[Event]) -> None:
         if key == Setting.INITIAL_WINDOW_SIZE:
             if value > f.WINDOW_MAX:
-                raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"an initial window of {value} bytes")
+                raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"initial window size {value} is too large")
             self._set_stream_window(value, events)
         elif key == Setting.HEADER_TABLE_SIZE:
             self._set_table_size(value)

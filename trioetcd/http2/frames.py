@@ -122,7 +122,7 @@ def without_padding(flags: int, payload: bytes) -> bytes:
     start = 0
     if flags & PADDED:
         if not payload:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a padded frame without the length of its padding")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "padded frame is missing its pad length")
         padding = payload[0]
         start = 1
     if flags & PRIORITY_FLAG:

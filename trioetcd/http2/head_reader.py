@@ -53,7 +53,7 @@ class HeadReader:
         if len(self._data) > DECODED_BYTES_MAX or self._frames > _CONTINUATIONS_MAX:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                f"a header block of over {DECODED_BYTES_MAX} bytes or {_CONTINUATIONS_MAX} CONTINUATION frames",
+                f"header block exceeds {DECODED_BYTES_MAX} bytes or {_CONTINUATIONS_MAX} CONTINUATION frames",
             )
         if not flags & f.END_HEADERS:
             return None

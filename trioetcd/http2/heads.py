@@ -32,9 +32,7 @@ _CACHED_HEADS_MAX: Final = 4096
 _CACHED_BLOCK_BYTES_MAX: Final = 4096
 
 _PSEUDO: Final = frozenset({b":method", b":scheme", b":authority", b":path"})
-_OF_A_CONNECTION: Final = frozenset(
-    {b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"}
-)
+_HOP_BY_HOP: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 
 
 class RequestHead:
@@ -173,20 +171,20 @@ def _check(head: RequestHead) -> None:
     for name, value in head.fields:
         if name.startswith(b":"):
             if after_pseudo or name not in _PSEUDO or name in seen:
-                raise _malformed(f"the pseudo-header {name!r} is unknown, repeated or behind a field")
+                raise _malformed(f"the pseudo-header {name!r} is unknown, repeated or follows a regular header")
             seen.add(name)
             continue
         after_pseudo = True
         if not name or name != name.lower() or b"\n" in value or b"\r" in value or b"\0" in value:
             raise _malformed(f"the field {name!r} has an upper-case name or a control character")
-        if name in _OF_A_CONNECTION or (name == b"te" and value != b"trailers"):
-            raise _malformed(f"the field {name!r} has no meaning in HTTP/2")
+        if name in _HOP_BY_HOP or (name == b"te" and value != b"trailers"):
+            raise _malformed(f"the field {name!r} is not allowed in HTTP/2")
         if name == b"content-length":
             if not value.isdigit() or len(value) > 19:
-                raise _malformed("content-length is no number")
+                raise _malformed("content-length is not a valid number")
             head.content_length = int(value)
     if not {b":method", b":scheme", b":path"} <= seen or not head.path:
-        raise _malformed("a request without method, scheme or path")
+        raise _malformed("the request is missing :method, :scheme or :path")
 
 
 def _malformed(reason: str) -> StreamFault:

@@ -23,9 +23,9 @@ _RESETS_REMEMBERED_MAX: Final = 256
 _PINGS_HELD_BYTES_MAX: Final = 17
 """The size of one PING acknowledgment. At most one is delayed at a time."""
 
-_ANSWER_TO_GO: Final = f.PING_ACK_HEAD + bytes((2, 4, 16, 16, 9, 14, 7, 7))
+_BDP_PING_ACK: Final = f.PING_ACK_HEAD + bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """The acknowledgment of grpc-go's bandwidth estimation PING. Keepalive PINGs have a different payload."""
-_LOOKS_BEFORE_GO: Final = 7
+_BDP_DELAY_TICKS: Final = 7
 """How many `answer_pings` calls skip a bandwidth estimation PING. Each acknowledgment triggers another PING."""
 
 # These aliases avoid attribute lookups for each response.
@@ -43,7 +43,7 @@ class Responses:
         self.output: list[bytes | memoryview] = []
         self._sent_frames = 1  # HEADERS and DATA only
         self._pings = b""  # delayed PING acknowledgments
-        self._looks_at_pings = 0  # `answer_pings` calls that have skipped them
+        self._ping_delay_ticks = 0  # `answer_pings` calls that have skipped them
         self._table = EMPTY_TABLE  # the client's HPACK table
         self._client_table_bytes = TABLE_BYTES
         self._owes_table_size = True  # the next block must start with a table size update; Netty requires it
@@ -155,15 +155,15 @@ class Responses:
 
     def answer_pings(self) -> None:
         """Send the PING acknowledgments that are due. Call this several times per second."""
-        if self._pings == _ANSWER_TO_GO and self._looks_at_pings < _LOOKS_BEFORE_GO:
-            self._looks_at_pings += 1
+        if self._pings == _BDP_PING_ACK and self._ping_delay_ticks < _BDP_DELAY_TICKS:
+            self._ping_delay_ticks += 1
         else:
             self._answer_pings()
 
     def _answer_pings(self) -> None:
         if self._pings:
             self.output.append(self._pings)
-            self._pings, self._looks_at_pings = b"", 0
+            self._pings, self._ping_delay_ticks = b"", 0
 
     def drop(self) -> None:
         """Release all buffers after a disconnect, because garbage collection may not run for hours."""

@@ -13,7 +13,7 @@ import trio
 
 StreamT = TypeVar("StreamT", bound=trio.abc.Stream)
 
-_OF_LISTENER: Final = {errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP}
+_FATAL_ERRNOS: Final = {errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP}
 """Errors from `accept` that mean the listener itself is broken.
 
 All others are transient, such as resource exhaustion, an early disconnect or a network error (see accept(2)).
@@ -30,7 +30,7 @@ async def accept(listener: trio.abc.Listener[StreamT], *, report: Callable[[OSEr
         try:
             return await listener.accept()
         except OSError as error:
-            if error.errno in _OF_LISTENER:
+            if error.errno in _FATAL_ERRNOS:
                 raise
             report(error)
             await trio.sleep(_PAUSE_SECONDS)
@@ -61,7 +61,7 @@ class BurstListener(trio.abc.Listener[trio.SocketStream]):
 
     async def _wait(self) -> None:
         if self._socket.fileno() < 0:
-            raise trio.ClosedResourceError("this listener was closed by this program")
+            raise trio.ClosedResourceError("this listener is closed")
         await trio.lowlevel.wait_readable(self._socket)
 
     def _accept_waiting(self) -> None:

@@ -36,7 +36,7 @@ from trioetcd.sockets.pacing import pace
 _EVENTS_MAX: Final = 256
 TURN_SECONDS: Final = 0.001
 """How long the reader may poll and serve before it yields to other tasks."""
-_MOMENT_SECONDS: Final = 0.00006
+_BUSY_POLL_SECONDS: Final = 0.00006
 """How long to poll for a nearby client's next request."""
 _TRY_EVERY: Final = 64
 _GATHER_FROM: Final = 3
@@ -58,7 +58,7 @@ class EpollReader:
         self._stopwatch = stopwatch
         self.outbox: Final = Outbox()
         self._busy_poll = busy_poll if busy_poll is not None and busy_poll.is_enabled else None
-        self._poll_pays = False  # whether the last busy poll found a request
+        self._poll_succeeded = False  # whether the last busy poll found a request
         self._pauses = 0  # number of opportunities to poll
         self._epoll = select.epoll()
         self._watched = 0
@@ -100,7 +100,7 @@ class EpollReader:
         self._urgent.discard(fd)
         self._ended.discard(fd)
         if fd in self._waiting:
-            self.wake(fd, trio.ClosedResourceError("this connection was closed by this program"))
+            self.wake(fd, trio.ClosedResourceError("this connection is closed"))
 
     def wake(self, fd: int, error: Exception | None = None) -> None:
         """Wake the task waiting on the socket, raising `error` in it if given."""
@@ -187,13 +187,13 @@ class EpollReader:
         """Busy-poll for the next request. After an unsuccessful poll, only retry occasionally."""
         self._pauses += 1
         assert self._busy_poll is not None
-        if not self._poll_pays and self._pauses % _TRY_EVERY:
+        if not self._poll_succeeded and self._pauses % _TRY_EVERY:
             return []
-        for _ in self._busy_poll.turns(_MOMENT_SECONDS):
+        for _ in self._busy_poll.turns(_BUSY_POLL_SECONDS):
             if ready := self._epoll.poll(0, _EVENTS_MAX):
-                self._poll_pays = True
+                self._poll_succeeded = True
                 return ready
-        self._poll_pays = False
+        self._poll_succeeded = False
         return []
 
     def _serve_and_expect(self, ready: Sequence[tuple[int, int]]) -> bool:

@@ -15,14 +15,14 @@ from trioetcd.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.sockets.outbox import Gathered
 
 _RECEIVE_BYTES = 65_536
-_PROBE_SECONDS: Final = 15
-_REST_SECONDS: Final = 1.0
+_KEEPALIVE_SECONDS: Final = 15
+_PEEK_RETRY_SECONDS: Final = 1.0
 """The delay between incomplete peeks without epoll, where unread data keeps the socket readable."""
 _GATHERED_BYTES_MAX: Final = 16 << 10
 """Larger responses gain nothing from batching and are sent immediately."""
 
 
-def _nobody_receives(_: bytes) -> bool:
+def _no_receiver(_: bytes) -> bool:
     raise AssertionError("served before `receive_inline`")
 
 
@@ -47,8 +47,8 @@ class LeanSocketStream(InlineStream):
         self._send = sock.send
         self.unsent: bytes | memoryview = b""  # buffered by `send_soon`
         self._finishing = trio.Lock()
-        self._data_received: Callable[[bytes], bool] = _nobody_receives
-        self._is_enough = False  # `receive_inline` should return
+        self._data_received: Callable[[bytes], bool] = _no_receiver
+        self._should_return = False  # `receive_inline` should return
         self._closed = False
         if reader is not None:
             reader.add(self._fd)
@@ -100,7 +100,7 @@ class LeanSocketStream(InlineStream):
                 continue  # spurious wakeup
             except OSError as error:
                 self._raise_if_closed()
-                raise trio.BrokenResourceError(f"the connection broke: {error}") from error
+                raise trio.BrokenResourceError(f"connection lost: {error}") from error
 
     async def peek(self, size: int) -> bytes:
         """Return the next `size` bytes without consuming them, or fewer if no more arrive."""
@@ -114,13 +114,13 @@ class LeanSocketStream(InlineStream):
                 continue
             except OSError as error:
                 self._raise_if_closed()
-                raise trio.BrokenResourceError(f"the connection broke: {error}") from error
+                raise trio.BrokenResourceError(f"connection lost: {error}") from error
             if len(data) in (size, seen):
                 if self._reader is not None:
                     self._reader.more_may_be_there(self._fd)
                 return data
             if self._reader is None:
-                await trio.sleep(_REST_SECONDS)
+                await trio.sleep(_PEEK_RETRY_SECONDS)
 
     async def _wait_input(self) -> None:
         if self._reader is None:
@@ -130,12 +130,12 @@ class LeanSocketStream(InlineStream):
 
     async def receive_inline(self, receiver: InlineReceiver) -> None:
         reader = self._reader
-        assert reader is not None, "a connection without a reader has only its own task to read it"
+        assert reader is not None, "inline reads require a reader"
         self._raise_if_closed()
-        self._data_received, self._is_enough = receiver.data_received, False
-        while not self._is_enough:
+        self._data_received, self._should_return = receiver.data_received, False
+        while not self._should_return:
             await reader.wait(self._fd, self._serve)
-            if not self._is_enough:
+            if not self._should_return:
                 self._serve()
 
     def _serve(self) -> bool:
@@ -146,17 +146,17 @@ class LeanSocketStream(InlineStream):
             return False
         except OSError as error:
             self._raise_if_closed()
-            raise trio.BrokenResourceError(f"the connection broke: {error}") from error
+            raise trio.BrokenResourceError(f"connection lost: {error}") from error
         if self._data_received(data):
-            self._is_enough = True
+            self._should_return = True
         if len(data) == _RECEIVE_BYTES:  # epoll will not report the remaining data again
             assert self._reader is not None
             self._reader.more_may_be_there(self._fd)
-            self._is_enough = True
-        return self._is_enough
+            self._should_return = True
+        return self._should_return
 
     def stop_receiving(self) -> None:
-        self._is_enough = True
+        self._should_return = True
         if self._reader is not None:
             self._reader.wake(self._fd)
 
@@ -170,7 +170,7 @@ class LeanSocketStream(InlineStream):
         except BlockingIOError:
             return 0
         except OSError as error:
-            raise trio.BrokenResourceError(f"the connection broke: {error}") from error
+            raise trio.BrokenResourceError(f"connection lost: {error}") from error
 
     def send_soon(self, data: bytes) -> int:
         reader = self._reader
@@ -191,7 +191,7 @@ class LeanSocketStream(InlineStream):
             self._gathered.append(self)
             return
         reader = self._reader
-        assert reader is not None, "the outbox is that of the reader"
+        assert reader is not None, "batched sends require a reader"
         try:
             sent = self.send_soon(data) if reader.is_gathering() else self.send_nowait(data)
         except trio.BrokenResourceError:
@@ -204,14 +204,14 @@ class LeanSocketStream(InlineStream):
     def flush_soon(self, sender: Gathered) -> None:
         """Flush `sender` now, or in a batch when under load. Requires a reader."""
         reader = self._reader
-        assert reader is not None, "the outbox is that of the reader"
+        assert reader is not None, "batched sends require a reader"
         if reader.is_gathering():
             reader.outbox.add_to_group(sender)
         elif not sender.flush():
             reader.outbox.add(sender)
 
     def gather(self, sender: Gathered) -> None:
-        assert self._reader is not None, "the outbox is that of the reader"
+        assert self._reader is not None, "batched sends require a reader"
         self._reader.outbox.add(sender)
 
     def flush(self) -> bool:
@@ -257,7 +257,7 @@ class LeanSocketStream(InlineStream):
         try:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError as error:
-            raise trio.BrokenResourceError(f"the connection broke: {error}") from error
+            raise trio.BrokenResourceError(f"connection lost: {error}") from error
         await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
@@ -272,7 +272,7 @@ class LeanSocketStream(InlineStream):
     def _close(self) -> None:
         if not self._closed:
             self._closed, self._gathered = True, []
-            self._data_received = _nobody_receives  # break the reference cycle
+            self._data_received = _no_receiver  # break the reference cycle
             if self._reader is not None:
                 self._reader.remove(self._fd)
             trio.lowlevel.notify_closing(self._sock)
@@ -280,7 +280,7 @@ class LeanSocketStream(InlineStream):
 
     def _raise_if_closed(self) -> None:
         if self._closed:
-            raise trio.ClosedResourceError("this connection was closed by this program")
+            raise trio.ClosedResourceError("this connection is closed")
 
 
 def take_socket(stream: trio.SocketStream) -> socket.socket:
@@ -293,16 +293,16 @@ def take_socket(stream: trio.SocketStream) -> socket.socket:
         raise
     try:
         sock.setblocking(False)
-        _probe_when_silent(sock)
+        _enable_keepalive(sock)
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _probe_when_silent(sock: socket.socket) -> None:
+def _enable_keepalive(sock: socket.socket) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sock.family in (socket.AF_INET, socket.AF_INET6):
         for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
             if hasattr(socket, name):
-                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _PROBE_SECONDS)
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE_SECONDS)

@@ -182,7 +182,7 @@ async def test_requests_of_a_client_that_reads_nothing_are_bounded(monkeypatch: 
             for _ in range(5):
                 await trio.lowlevel.checkpoint()
         assert 100 < len(calls) < 180
-        assert client.answers[calls[-1]].status == (8, "too many requests of a client that does not read")
+        assert client.answers[calls[-1]].status == (8, "too many requests with unread responses")
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))

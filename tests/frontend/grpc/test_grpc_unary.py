@@ -64,8 +64,8 @@ REFUSALS = {
         {},
         (8, "grpc: received message larger than max (2097153 vs. 2097152)"),
     ),
-    "no message": (PUT, [], {}, (13, "a unary call has one message, not 0")),
-    "two messages": (PUT, [b"", b""], {}, (13, "a unary call has one message, not 2")),
+    "no message": (PUT, [], {}, (13, "a unary call requires exactly one request message, got 0")),
+    "two messages": (PUT, [b"", b""], {}, (13, "a unary call requires exactly one request message, got 2")),
     "a deadline that is none": (
         RANGE,
         [m.RangeRequest(key=b"k")],
@@ -142,7 +142,7 @@ async def test_a_second_message_is_refused_before_more_come() -> None:
             await client.flush()
             with trio.fail_after(5):
                 await client.until(lambda: client.answers[stream_id].has_ended)  # noqa: B023 - it waits here
-            assert client.answers[stream_id].status == (13, "a unary call has one message, not 2")
+            assert client.answers[stream_id].status == (13, "a unary call requires exactly one request message, got 2")
 
 
 async def test_requests_that_are_not_whole_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:

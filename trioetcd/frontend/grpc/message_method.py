@@ -63,7 +63,7 @@ class _PartialRequest(StreamOwner):
             self._messages += reader.feed(data)
             count = len(self._messages)
             if count > 1 or (count and reader.held_bytes) or (ended and not count):
-                raise internal(f"a unary call has one message, not {2 if count else 0}")
+                raise internal(f"a unary call requires exactly one request message, got {2 if count else 0}")
             self._hold(reader.held_bytes + sum(len(message.data) for message in self._messages))
             if session.partial_bytes > _PARTIAL_BYTES_MAX:
                 raise ApiError(Code.RESOURCE_EXHAUSTED, f"incomplete requests exceed {_PARTIAL_BYTES_MAX} bytes")

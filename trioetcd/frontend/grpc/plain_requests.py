@@ -24,8 +24,8 @@ _METHOD: Final = re.compile(rb"[A-Za-z]{1,20}")
 _TARGET: Final = re.compile(rb"[!-~]+")
 _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"[\t -~\x80-\xff]*")
-_OF_A_CONNECTION: Final = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
-_NOT_PASSED_ON: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
+_HOP_BY_HOP: Final = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
+_NOT_FORWARDED: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
 
 
 class PlainRequests:
@@ -99,7 +99,7 @@ class _PlainCall(StreamOwner):
         fields = [
             (name, value.strip(b" \t"))
             for name, value in head.fields
-            if name[:1] != b":" and name not in _NOT_PASSED_ON
+            if name[:1] != b":" and name not in _NOT_FORWARDED
         ]
         body = b"".join(self._pieces) if self._has_ended else None
         async with (
@@ -109,7 +109,7 @@ class _PlainCall(StreamOwner):
             if body is None:
                 nursery.start_soon(self._send_body, exchange)
             try:
-                await self._answer(exchange)
+                await self._respond(exchange)
             except (HttpError, trio.BrokenResourceError):  # an interrupted stream or a malformed request
                 self._session.connection.reset(self._stream, ErrorCode.INTERNAL_ERROR)
                 self._session.flush()
@@ -128,10 +128,10 @@ class _PlainCall(StreamOwner):
                 await self._received.wait()
             await exchange.end()
 
-    async def _answer(self, exchange: ClientExchange) -> None:
+    async def _respond(self, exchange: ClientExchange) -> None:
         session, stream = self._session, self._stream
         status, headers = await exchange.receive_head()
-        told = [(name, value) for name, value in headers.items() if name not in _OF_A_CONNECTION]
+        told = [(name, value) for name, value in headers.items() if name not in _HOP_BY_HOP]
         session.connection.start(stream, encode_block(told, status=status))
         session.flush()  # a long poll sends its headers long before its body
         while data := await exchange.receive_some():

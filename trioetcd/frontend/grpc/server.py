@@ -15,7 +15,7 @@ from trioetcd.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext
 
 _TICK_SECONDS: Final = 0.25
-_TICKS_A_TURN: Final = 100
+_TICKS_PER_TURN: Final = 100
 """Connections checked per event loop iteration (about 0.1 ms of work)."""
 ALL_UNREAD_BYTES_MAX: Final = 1 << 30
 """The limit on unread output across all clients. It is checked once per tick, so it can be exceeded briefly."""
@@ -58,5 +58,5 @@ class GrpcServer:
             for number, session in enumerate(sessions.due(trio.current_time()), start=1):
                 if session in sessions:  # it may have closed during a checkpoint
                     session.tick(trio.current_time())
-                if not number % _TICKS_A_TURN:
+                if not number % _TICKS_PER_TURN:
                     await trio.lowlevel.checkpoint()

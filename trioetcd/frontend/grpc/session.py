@@ -48,7 +48,7 @@ _PREFACE_SECONDS: Final = 120.0
 """The timeout for receiving the connection preface, as in grpc-go."""
 _CLOSE_SECONDS: Final = 1.0
 """The time allowed for flushing and closing a connection, even after cancellation."""
-_END_HEARD_SECONDS: Final = 1.0
+_GOAWAY_SECONDS: Final = 1.0
 """How long a client has to acknowledge GOAWAY. Later calls are refused and can be retried on another member.
 
 Unresponsive clients delay shutdown by at least this long.
@@ -196,7 +196,7 @@ class GrpcSession:
         self._opened = trio.current_time()
         self._postponed: deque[Callable[[], None]] = deque()
         self._is_catching_up = False  # a task is serving postponed requests
-        self._room: trio.Event | None = None  # present while a large response is waiting
+        self._capacity: trio.Event | None = None  # present while a large response is waiting
         self._received = 0  # number of reads
         self._has_eof = False
         self._is_serving = False  # defers flushing so that responses are batched
@@ -236,7 +236,7 @@ class GrpcSession:
         return self.connection.unsent_bytes + self.unsent_bytes
 
     @property
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         """True if the output limits allow another response."""
         if self.connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
             return False
@@ -279,7 +279,7 @@ class GrpcSession:
     def finish(self) -> None:
         """Start a graceful shutdown."""
         if self._ends_at is None:
-            self._ends_at = trio.current_time() + _END_HEARD_SECONDS
+            self._ends_at = trio.current_time() + _GOAWAY_SECONDS
             self.note_busy()
             self.connection.announce_end()
             for stream in list(self.connection.streams.values()):
@@ -299,7 +299,7 @@ class GrpcSession:
     def tick(self, now: float) -> None:
         """Check deadlines and send keepalive pings. Called several times per second."""
         self.connection.answer_pings()
-        self._tell_room()
+        self._notify_capacity()
         if self._postponed:
             self._serve_postponed_soon()
         if self._silence.should_ping(now, self._received):
@@ -381,9 +381,9 @@ class GrpcSession:
 
     async def wait_room(self) -> None:
         """Wait until the output limits allow another large response. The caller must hold `large_answers`."""
-        while not self._has_room:
-            self._room = trio.Event()
-            await self._room.wait()
+        while not self._has_capacity:
+            self._capacity = trio.Event()
+            await self._capacity.wait()
         await self.wait_sent()
 
     def postpones(self, serve: Callable[[], None]) -> bool:
@@ -429,7 +429,7 @@ class GrpcSession:
             if type(event) is Stream:
                 if event.is_closed:  # reset by a later frame of the same read
                     continue
-                if (connection.unsent_bytes or connection.outgoing_bytes) and not self._has_room:
+                if (connection.unsent_bytes or connection.outgoing_bytes) and not self._has_capacity:
                     self._postpone(event)
                 else:
                     self.begin(event)
@@ -437,8 +437,8 @@ class GrpcSession:
                 self._handle(event)
         if self._postponed:
             self._serve_postponed_soon()
-        if self._room is not None:
-            self._tell_room()
+        if self._capacity is not None:
+            self._notify_capacity()
         self._is_serving = False
         if connection.output:
             self.flush()
@@ -446,7 +446,7 @@ class GrpcSession:
 
     def _postpone(self, stream: Stream) -> None:
         if self.postponed_bytes > _POSTPONED_BYTES_MAX:
-            self.refuse(stream, ApiError(Code.RESOURCE_EXHAUSTED, "too many requests of a client that does not read"))
+            self.refuse(stream, ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses"))
             return
         postponed = _Postponed(self, stream)
         stream.owner = postponed
@@ -460,9 +460,9 @@ class GrpcSession:
     async def _serve_postponed(self) -> None:
         """Serve postponed requests in batches until the output limits are reached."""
         await self._output.wait_sent()
-        while self._postponed and self._has_room:
+        while self._postponed and self._has_capacity:
             self._is_serving = True
-            while self._postponed and self._has_room:
+            while self._postponed and self._has_capacity:
                 self._postponed.popleft()()
             self._is_serving = False
             self.flush()
@@ -470,10 +470,10 @@ class GrpcSession:
             await self._output.wait_sent()
         self._is_catching_up = False
 
-    def _tell_room(self) -> None:
-        if self._room is not None and self._has_room:
-            self._room.set()
-            self._room = None
+    def _notify_capacity(self) -> None:
+        if self._capacity is not None and self._has_capacity:
+            self._capacity.set()
+            self._capacity = None
 
     def begin(self, stream: Stream) -> None:
         """Dispatch a request to its method."""

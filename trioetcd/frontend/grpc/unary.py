@@ -98,7 +98,7 @@ class UnaryMethod(MessageMethod):
                 if self.rpc.is_observed and (traceparent := stream.head.first(TRACEPARENT)) is not None:
                     context = context._replace(traceparent=traceparent.decode("latin-1"))
                 response = await self.rpc.call(message, context, timeout_seconds(stream))
-                await _answer_any(self.rpc, session, stream, response, owner)
+                await _respond_any(self.rpc, session, stream, response, owner)
             except ApiError as error:
                 session.refuse(stream, error)
 
@@ -107,16 +107,16 @@ def _undecodable(error: ProtoError) -> ApiError:
     return internal(f"grpc: error unmarshalling request: {error.told}")
 
 
-def _answer(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -> None:
+def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -> None:
     rpc.calls.sent_bytes += len(data)
     session.connection.respond(stream, HEAD, frame_message(data), OK)
     session.flush()
 
 
-async def _answer_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: _TaskCall) -> None:
+async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: _TaskCall) -> None:
     """Send a response. A large one waits until the client has read enough of the earlier ones."""
     if not is_sliced(response):
-        _answer(rpc, session, stream, encode(response))
+        _respond(rpc, session, stream, encode(response))
         return
     async with session.large_answers:
         await session.wait_room()
@@ -172,14 +172,14 @@ class _InlineCall(InlineCall, StreamOwner):
 
     def answer(self, response: object) -> None:
         self._release()
-        _answer(self._rpc, self._session, self._stream, encode(response))
+        _respond(self._rpc, self._session, self._stream, encode(response))
 
     def answer_later(self, later: Later) -> None:
         self._release()
         self._stream.owner = _TaskCall()
-        self._session.start_task(partial(self._go_on, later))
+        self._session.start_task(partial(self._resume, later))
 
-    async def _go_on(self, later: Later) -> None:
+    async def _resume(self, later: Later) -> None:
         owner = self._stream.owner
         if owner is None:  # canceled before this task started
             self._rpc.calls.handled(Code.CANCELED)
@@ -187,7 +187,7 @@ class _InlineCall(InlineCall, StreamOwner):
         with owner.scope:
             try:
                 response = await self._rpc.go_on(later)
-                await _answer_any(self._rpc, self._session, self._stream, response, owner)
+                await _respond_any(self._rpc, self._session, self._stream, response, owner)
             except ApiError as error:
                 self._session.refuse(self._stream, error)
 

@@ -46,7 +46,7 @@ class AuthHandler:
             return
         try:
             body = await read_body(connection) if request.method == "PUT" and names else b""
-            status, text = await self._answer(request.method, kind, names, body)
+            status, text = await self._respond(request.method, kind, names, body)
         except V2AuthError as error:
             await answerer.refuse(connection, request, error.status, error.text, fields=answerer.cluster)
         except ValueError:  # includes BadShape
@@ -61,7 +61,7 @@ class AuthHandler:
             fields = (*JSON, *answerer.cluster)
             await answerer.send(connection, request, status, fields, f"{text}\n".encode() if text else b"")
 
-    async def _answer(self, method: str, kind: str, names: list[str], body: bytes) -> Answer:
+    async def _respond(self, method: str, kind: str, names: list[str], body: bytes) -> Answer:
         if kind == "enable":
             return await self._switch(method)
         if kind == "users":

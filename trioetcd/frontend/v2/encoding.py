@@ -14,10 +14,10 @@ from trioetcd.storage.v2.events import Event, NodeInfo, ttl_seconds
 from trioetcd.storage.v2.request import KEYS_PATH
 from trioetcd.storage.v2.tree import Directory, File, Node, TreeView
 
-_NODES_A_SLICE: Final = 500
-_BYTES_A_SLICE: Final = 1 << 18
+_NODES_PER_SLICE: Final = 500
+_BYTES_PER_SLICE: Final = 1 << 18
 _SORTED_AT_ONCE_MAX: Final = 2_000
-_LOOKED_AT_A_SLICE: Final = 20_000
+_SCANNED_PER_SLICE: Final = 20_000
 _SECOND: Final = 1_000_000_000
 _NO_UTF8: Final = re.compile("[\udc80-\udcff]")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -125,7 +125,7 @@ class NodeEncoder:
                 self._levels.pop()
                 continue
             child = self._view.child(level.directory, name)
-            assert child is not None, "those that have come since were left out"
+            assert child is not None, "children added after the view was opened are filtered out"
             self._parts.append(level.separator)
             level.separator = ","
             at = b"%b/%b" % (level.path, name)
@@ -136,7 +136,7 @@ class NodeEncoder:
             else:
                 self._parts.append(_joined((*self._head(child, at), _indexes(child.created, child.created))))
             count, size = count + 1, size + len(self._parts[-1])
-            if count >= _NODES_A_SLICE or size >= _BYTES_A_SLICE:
+            if count >= _NODES_PER_SLICE or size >= _BYTES_PER_SLICE:
                 yield self._take()
                 count = size = 0
         self._parts.append("}\n")
@@ -151,10 +151,10 @@ class NodeEncoder:
         """Collect a directory's visible children and write its opening JSON."""
         names: list[bytes] = []
         everything = self._view.names(directory)
-        for start in range(0, len(everything), _LOOKED_AT_A_SLICE):
+        for start in range(0, len(everything), _SCANNED_PER_SLICE):
             if start:
                 yield b""
-            part = everything[start : start + _LOOKED_AT_A_SLICE]
+            part = everything[start : start + _SCANNED_PER_SLICE]
             names += [one for one in part if one[:1] != b"_" and self._view.child(directory, one) is not None]
         if self._in_order and len(names) <= _SORTED_AT_ONCE_MAX:
             names.sort()

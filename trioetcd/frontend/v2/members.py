@@ -86,7 +86,7 @@ class MembersHandler:
 
     async def _add(self, connection: ServerConnection, request: Request) -> str:
         urls = await _peer_urls(connection, request)
-        added = await self._ask("MemberAdd", m.MemberAddRequest(peerURLs=urls))
+        added = await self._call_cluster("MemberAdd", m.MemberAddRequest(peerURLs=urls))
         return member_json(Member(added.member.ID, "", tuple(added.member.peerURLs)))
 
     async def _change(self, connection: ServerConnection, request: Request, text: str) -> None:
@@ -99,13 +99,13 @@ class MembersHandler:
         urls = await _peer_urls(connection, request) if request.method == "PUT" else []
         try:
             if request.method == "PUT":
-                await self._ask("MemberUpdate", m.MemberUpdateRequest(ID=number, peerURLs=urls))
+                await self._call_cluster("MemberUpdate", m.MemberUpdateRequest(ID=number, peerURLs=urls))
             else:
-                await self._ask("MemberRemove", m.MemberRemoveRequest(ID=number))
+                await self._call_cluster("MemberRemove", m.MemberRemoveRequest(ID=number))
         except ApiError as error:
             raise missing from error
 
-    async def _ask(self, name: str, request: object) -> Any:
+    async def _call_cluster(self, name: str, request: object) -> Any:
         """Change the membership through the v3 cluster service. Raises `ApiError` if the member does not exist."""
         try:
             with trio.fail_after(self._services.timeout_seconds):
@@ -158,7 +158,7 @@ async def _peer_urls(connection: ServerConnection, request: Request) -> list[str
         raise _Refused(400, f"json: cannot unmarshal {_KINDS[type(value)]} into Go value of type {go_type}")
     urls = next((one for name, one in (value or {}).items() if name.lower() == "peerurls"), None) or []
     if not isinstance(urls, list) or not all(isinstance(url, str) for url in urls):
-        wrong, go_type = (urls, "[]string") if not isinstance(urls, list) else (_first_no_text(urls), "string")
+        wrong, go_type = (urls, "[]string") if not isinstance(urls, list) else (_first_non_string(urls), "string")
         kind = _KINDS.get(type(wrong), "null")
         raise _Refused(400, f"json: cannot unmarshal {kind} into Go struct field .peerURLs of type {go_type}")
     if not urls:
@@ -169,7 +169,7 @@ async def _peer_urls(connection: ServerConnection, request: Request) -> list[str
         raise _Refused(400, next(filter(None, map(_url_refusal, urls)), str(error))) from error
 
 
-def _first_no_text(values: list[object]) -> object:
+def _first_non_string(values: list[object]) -> object:
     return next(value for value in values if not isinstance(value, str))
 
 
