@@ -83,7 +83,9 @@ def test_each_damaged_part_is_named(members: list[Path]) -> None:
     assert result.exit_code == 1
     first, second = result.output.splitlines()
     assert first.startswith(f"DAMAGED log       write-ahead log {log} is damaged at offset")
-    assert second.startswith(f"DAMAGED database  database {members[0] / 'member' / 'db'} failed: there is no database")
+    assert second.startswith(
+        f"DAMAGED database  database {members[0] / 'member' / 'db'} failed: the database is missing"
+    )
 
 
 def test_what_is_no_member_is_refused(tmp_path: Path) -> None:

@@ -106,7 +106,7 @@ def test_a_state_on_its_way_out_ends_when_another_takes_the_place_of_its_engine(
     pieces = write_engine(view)
     assert [len(next(pieces)) > 0 for _ in range(2)]
     engine.close()
-    with pytest.raises(EngineClosed, match="was closed while it was read"):
+    with pytest.raises(EngineClosed, match="was closed during a read"):
         list(pieces)
     view.close()
 

@@ -89,11 +89,11 @@ def test_every_flipped_byte_is_noticed() -> None:
 def test_every_shorter_stream_is_noticed() -> None:
     stream = b"".join(write_engine(filled(10, size=10)))
     for size in range(len(stream)):
-        with pytest.raises(TransferDamage, match="stopped before its end"):
+        with pytest.raises(TransferDamage, match="stream is truncated"):
             read_engine([stream[:size]], MemoryEngine())
-    with pytest.raises(TransferDamage, match="behind the end"):
+    with pytest.raises(TransferDamage, match="after the end"):
         read_engine([stream + b"x"], MemoryEngine())
-    with pytest.raises(TransferDamage, match="behind the end"):
+    with pytest.raises(TransferDamage, match="after the end"):
         read_engine([stream, b"x"], MemoryEngine())
 
 
@@ -106,7 +106,7 @@ def test_a_slice_lost_or_sent_twice_is_noticed() -> None:
 
 def test_a_huge_length_is_refused_before_it_is_waited_for() -> None:
     stream = b"".join(write_engine(filled(1)))
-    with pytest.raises(TransferDamage, match="is announced"):
+    with pytest.raises(TransferDamage, match="invalid slice header"):
         read_engine([stream[:8] + b"\xff\xff\xff\xff" + stream[12:17]], MemoryEngine())
 
 
@@ -114,7 +114,7 @@ def test_an_aborted_receiver_leaves_nothing(tmp_path: Path) -> None:
     receiver = EngineReceiver(path=tmp_path / "copy")
     pieces = list(write_engine(filled(2000)))
     receiver.feed(pieces[0] + pieces[1])
-    with pytest.raises(TransferDamage, match="stopped before its end"):
+    with pytest.raises(TransferDamage, match="stream is truncated"):
         receiver.finish()
     receiver.abort()
     assert not (tmp_path / "copy").exists()

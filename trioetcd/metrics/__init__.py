@@ -1,9 +1,9 @@
-"""Metrics, under etcd's names, in Prometheus' text format.
+"""Prometheus metrics with etcd's names.
 
 Most values are read from the member at each scrape (`MetricsSource`), so a counter costs no more than an integer.
 Only durations are recorded as they happen (`Durations`).
 
-A registry belongs to its member: several members in one process do not mix.
+Each member has its own registry, so several members can share a process.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 
 
 class Metrics:
-    """Everything that `/metrics` shows of one member."""
+    """The metrics that a member exposes at `/metrics`."""
 
     def __init__(self, *, source: MetricsSource, durations: Durations | None = None) -> None:
         self.durations = durations or Durations()
@@ -59,7 +59,7 @@ class Metrics:
     def text(self) -> bytes:
         """Return the current values, in the format of `CONTENT_TYPE`."""
         if self._member_text is None:
-            # Prometheus' client takes 10 ms to import, for which no start should wait.
+            # Import lazily, because prometheus_client adds 10 ms to startup.
             from trioetcd.metrics.registry import member_text  # noqa: PLC0415
 
             self._member_text = member_text(self._source)

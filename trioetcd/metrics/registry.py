@@ -1,4 +1,4 @@
-"""Collects a member's values with Prometheus' client, and writes them in its text format."""
+"""Collects and renders a member's metrics using prometheus_client."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from prometheus_client.registry import Collector
 from trioetcd.metrics.families import member_families
 from trioetcd.metrics.source import MetricsSource
 
-# Counters without `_total` in their names have no type in Prometheus' client; in etcd they are counters all the same.
+# Counters without a `_total` suffix are rendered as untyped, but etcd declares them as counters.
 _UNTYPED: Final = re.compile(rb"^(# TYPE etcd_\S+) untyped$", re.MULTILINE)
 
-# Go writes whole numbers without a fraction, and scripts compare them with `1`, or read them as integers.
+# Go omits ".0" from integer values, and scripts depend on that.
 _WHOLE: Final = re.compile(rb"( -?[0-9]+|le=\"[0-9]+)\.0(?=[\"\n])")
 
 
 def member_text(source: MetricsSource) -> Callable[[], bytes]:
-    """A function that returns the exposition of a member's values of now, and of its process."""
+    """Return a function that renders the current member and process metrics."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_MemberCollector(source))
     ProcessCollector(registry=registry)
@@ -29,15 +29,14 @@ def member_text(source: MetricsSource) -> Callable[[], bytes]:
 
 
 class _MemberCollector(Collector):
-    """Reads the member when it is asked to."""
+    """Reads the member's metrics on each scrape."""
 
     def __init__(self, source: MetricsSource) -> None:
         self._source = source
 
     def collect(self) -> Iterator[Metric]:
-        """Every family of this member."""
         yield from member_families(self._source)
 
     def describe(self) -> list[Metric]:
-        """Return no families: a registry would else collect once to learn the names, before the member is there."""
+        """Return no families, so that registration does not call `collect` before the member is ready."""
         return []

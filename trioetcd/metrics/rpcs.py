@@ -1,9 +1,8 @@
-"""Calls started and handled, by RPC and code, and their messages: the JSON gateway's count as gRPC's.
+"""Call and message counters by RPC and status code. JSON gateway requests are counted as gRPC calls.
 
-Four integers are added a call. Each version of clients has counters of its own, which a front end finds once for equal
-requests; so to tell versions apart costs a call nothing. Every combination of labels is there from the start, at 0, as
-in etcd: 900 lines, which never change but for their numbers. So their text is made once and the numbers are put behind
-it: a fraction of a millisecond a scrape, where families of Prometheus' client take 9 ms of the loop.
+Each client version has its own counters, which front ends look up once and reuse. As in etcd, every label combination
+is exposed from startup, which amounts to about 900 lines. Their prefixes are rendered in advance, because
+prometheus_client would block the event loop for about 9 ms per scrape.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ CODE_NAMES: Final = {
 }
 
 UNKNOWN_VERSION: Final = "unknown"
-"""Of clients that do not tell their version."""
+"""The label for clients that do not report a version."""
 _VERSIONS_MAX: Final = 32
-"""Versions that are told apart: clients may say what they like."""
+"""Limits label cardinality, because clients can report any version string."""
 
 _STARTED: Final = "grpc_server_started_total"
 _HANDLED: Final = "grpc_server_handled_total"
@@ -37,8 +36,8 @@ _STREAM_APIS: Final = {"Watch": "watch", "LeaseKeepAlive": "lease-keepalive"}
 _HELP: Final = {
     _STREAM_FAILURES: "Streams that ended because a request was invalid or a response could not be sent.",
     _REQUESTS: "The total number of client requests per client version.",
-    _RECEIVED_BYTES: "The total number of bytes of the messages received from clients, as they came: in JSON.",
-    _SENT_BYTES: "The total number of bytes of the messages sent to clients, as they left: in JSON.",
+    _RECEIVED_BYTES: "The total number of message bytes received from gRPC and JSON clients.",
+    _SENT_BYTES: "The total number of message bytes sent to gRPC and JSON clients.",
     _STARTED: "Total number of RPCs started on the server.",
     _HANDLED: "Total number of RPCs completed on the server, regardless of success or failure.",
     _MESSAGES_RECEIVED: "Total number of RPC messages received on the server.",
@@ -51,33 +50,33 @@ CallStart = tuple[float, str]
 
 
 class CallMonitor(Protocol):
-    """Looks at single calls."""
+    """Observes individual calls for logging, auditing and tracing."""
 
     def start(self, context: Any) -> CallStart:
         """Capture the state that `ended` and `stream_ended` need, before the call can change it."""
         ...
 
     def observes(self, rpc: Rpc) -> bool:
-        """True if it has to hear of every call of this RPC."""
+        """Return whether every call to this RPC must be reported."""
         ...
 
     def ended(
         self, rpc: Rpc, message: Any, context: Any, *, started: CallStart, code: int, response: object = None
     ) -> None:
-        """A call has ended."""
+        """Report that a unary call has finished."""
         ...
 
     def stream_ended(self, rpc: Rpc, context: Any, *, started: CallStart, code: int) -> None:
-        """A stream has ended, which may last for any time."""
+        """Report that a stream has closed. A long duration is normal for streams."""
         ...
 
     def note_slow(self, rpc: Rpc, message: Any, context: Any, seconds: float) -> None:
-        """A call without a task waited for so long, which is too long."""
+        """Report that an inline call exceeded the slow request threshold."""
         ...
 
 
 class RpcCalls:
-    """The calls of one RPC, by clients of one version. A front end keeps the one of its route at hand."""
+    """Counters for one RPC and client version. Front ends cache the instance for each route."""
 
     __slots__ = (
         "durations",
@@ -96,37 +95,37 @@ class RpcCalls:
         self.stream_failures = {"receive": 0, "send": 0}
         self.monitor = monitor
         self.started_count = 0
-        self.received_bytes = 0  # of messages, which errors are not
+        self.received_bytes = 0  # byte counts cover messages only, not errors
         self.sent_bytes = 0
-        self.stream_messages_received = 0  # a unary call has one, and one answer if it succeeds
+        self.stream_messages_received = 0  # unary message counts are derived from call counts
         self.stream_messages_sent = 0
         self.handled_counts = [0] * len(Code)
 
     def started(self) -> None:
-        """A call came in; for a stream, it was opened."""
+        """Count a new call or stream."""
         self.started_count += 1
 
     def handled(self, code: int) -> None:
-        """A call was answered, or a stream ended, with this code."""
+        """Count a call or stream that finished with status `code`."""
         self.handled_counts[code] += 1
 
 
 class RpcCounters:
-    """The calls of every RPC of the table."""
+    """Counters for all RPCs."""
 
     def __init__(self, durations: Durations | None = None) -> None:
         self._durations = durations or Durations()
         self._monitor: CallMonitor | None = None
         self._versions: dict[str, dict[str, RpcCalls]] = {}
         self._add_version(UNKNOWN_VERSION)
-        self._handled_heads = {rpc.grpc_path: _handled_heads(rpc) for rpc in RPCS}
+        self._handled_prefixes = {rpc.grpc_path: _handled_prefixes(rpc) for rpc in RPCS}
 
     def _add_version(self, version: str) -> dict[str, RpcCalls]:
         calls = self._versions[version] = {rpc.grpc_path: RpcCalls(self._durations, self._monitor) for rpc in RPCS}
         return calls
 
     def of(self, rpc: Rpc, version: str = UNKNOWN_VERSION) -> RpcCalls:
-        """The calls of one row of the table, by clients that say they have this version."""
+        """Return the counters for an RPC and client version."""
         calls = self._versions.get(version)
         if calls is None:
             has_room = len(self._versions) < _VERSIONS_MAX
@@ -134,28 +133,28 @@ class RpcCounters:
         return calls[rpc.grpc_path]
 
     def watch(self, monitor: CallMonitor) -> None:
-        """Let a monitor look at the calls of all RPCs. Front ends that exist already go on without it."""
+        """Attach a monitor to all RPCs. Call this before creating the front ends."""
         self._monitor = monitor
         for calls in self._every():
             calls.monitor = monitor
 
     @property
     def started_count(self) -> int:
-        """Number of calls that came in, streams among them."""
+        """The total number of calls started, including streams."""
         return sum(calls.started_count for calls in self._every())
 
     def _every(self) -> Iterator[RpcCalls]:
         return chain.from_iterable(calls.values() for calls in self._versions.values())
 
     def text(self) -> bytes:
-        """All families in the text format, sorted as the table is."""
+        """Render all counters in the text format, in the order of `RPCS`."""
         return "".join(self._lines()).encode()
 
     def _lines(self) -> Iterator[str]:
         every = list(self._every())
         yield f"{_header(_RECEIVED_BYTES)}{_RECEIVED_BYTES} {sum(one.received_bytes for one in every)}\n"
         yield f"{_header(_SENT_BYTES)}{_SENT_BYTES} {sum(one.sent_bytes for one in every)}\n"
-        yield _header(_REQUESTS)  # hardly any client over HTTP tells its version: it is not looked at
+        yield _header(_REQUESTS)  # HTTP clients rarely report a version, so they count as unknown
         for version, calls in self._versions.items():
             for kind, paths in _PATHS.items():
                 count = sum(calls[path].started_count for path in paths)
@@ -173,8 +172,8 @@ class RpcCounters:
         yield _header(_HANDLED)
         for rpc, _, calls_of in rows:
             counts = map(sum, zip(*(one.handled_counts for one in calls_of), strict=True))
-            for head, count in zip(self._handled_heads[rpc.grpc_path], counts, strict=True):
-                yield f"{head}{count}\n"
+            for prefix, count in zip(self._handled_prefixes[rpc.grpc_path], counts, strict=True):
+                yield f"{prefix}{count}\n"
         yield _header(_MESSAGES_RECEIVED)
         for rpc, labels, calls_of in rows:
             count = sum(one.started_count if _is_unary(rpc) else one.stream_messages_received for one in calls_of)
@@ -190,16 +189,16 @@ def _header(name: str) -> str:
 
 
 def labels_of(rpc: Rpc) -> str:
-    """The labels of an RPC, as text."""
+    """Format an RPC's labels."""
     return f'grpc_method="{rpc.name}",grpc_service="{rpc.service}",grpc_type="{_kind(rpc)}"'
 
 
 def _escaped(value: str) -> str:
-    """A label's value as the text format has it."""
+    """Escape a label value for the text format."""
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-def _handled_heads(rpc: Rpc) -> list[str]:
+def _handled_prefixes(rpc: Rpc) -> list[str]:
     return [f'{_HANDLED}{{grpc_code="{name}",{labels_of(rpc)}}} ' for name in CODE_NAMES.values()]
 
 

@@ -1,6 +1,6 @@
-"""The outside of a member in production: the machine's disk, network, clocks, chance and threads.
+"""Builds the production `Environment`: the real disk, network, clocks, randomness and threads.
 
-Only this module creates them. All other code receives them as arguments, so that it also runs in a simulation.
+All other code receives these as arguments, so that it can also run in a simulation.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ THREADS_MAX: Final = 32
 
 
 def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
-    """The surroundings of a member in production. Call this inside the event loop.
+    """Create a member's production environment. Must be called inside the event loop.
 
-    Raises `ConfigError` for certificates that cannot be used.
+    Raises `ConfigError` if a certificate is unusable.
     """
     require_leveldb()
     filesystem = UnsyncedFileSystem() if config.unsafe_no_fsync else OsFileSystem()
@@ -51,7 +51,7 @@ def production_environment(config: MemberConfig, *, log: Logger) -> Environment:
         network=TcpNetwork(tls=tls.clients, shares_ports=config.socket_reuse_port),
         peer_network=TcpNetwork(tls=tls.peers, shares_ports=config.socket_reuse_port),
         dialer=TcpDialer(tls=tls.dialling),
-        random=Random(),  # noqa: S311 # spreads elections and IDs; no secret comes of it
+        random=Random(),  # noqa: S311 # for election jitter and IDs, never for secrets
         secrets=SystemRandom(),
         wall_seconds=time.time,
         stopwatch=time.perf_counter,

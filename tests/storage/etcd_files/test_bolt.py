@@ -63,7 +63,7 @@ def test_one_whole_meta_page_is_enough(tmp_path: Path) -> None:
     [
         (lambda data: b"", "bbolt"),
         (lambda data: b"text" * 5000, "bbolt"),
-        (lambda data: data[:-PAGE_BYTES], "not copied whole"),
+        (lambda data: data[:-PAGE_BYTES], "file is truncated"),
         (lambda data: data[: 5 * PAGE_BYTES] + b"\xff" * PAGE_BYTES + data[6 * PAGE_BYTES :], "page 5"),
         (lambda data: data[: 5 * PAGE_BYTES + 10] + b"\xff" + data[5 * PAGE_BYTES + 11 :], "page 5"),
     ],

@@ -1,8 +1,8 @@
-"""The engine: an ordered map of bytes to bytes, with atomic batches and consistent views.
+"""The storage engine: an ordered map of bytes to bytes, with atomic batches and point-in-time views.
 
-`protocol` is its interface, `leveldb` the one on disk, `memory` the one of tests and simulations. Around LevelDB,
-`leveldb_check` verifies a closed database before it is opened, and `live_files` spares requests the work on its files.
-`folder` has a member's engine in use and the ones received from a leader, `transfer` their stream.
+`protocol` defines the interface, which `leveldb` implements on disk and `memory` implements for tests and simulations.
+`leveldb_check` verifies a database before it is opened, and `live_files` reduces latency spikes from LevelDB's file
+operations. `transfer` streams an engine between members, and `folder` installs a received engine.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Reads a closed database without changing it: LevelDB writes to whatever it opens, so it is given a copy.
+"""Reads a closed database through a temporary copy, because LevelDB writes to any database that it opens.
 
-Tables never change, so the copy has them by hard links; only the logs and the manifest are copied. All of it is where
-there can be no links.
+Tables are immutable, so they are hard-linked if the file system allows it. Other files are copied.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Final
 from trioetcd.storage.engine.leveldb import EngineDamage, LevelEngine, remove_engine
 
 COPY_NAME: Final = "db.snap-copy"
-"""A start removes what has such a name, if one is left by a process that was killed."""
+"""Startup removes this directory if a killed process left it behind."""
 
 _TABLE_SUFFIXES: Final = frozenset((".ldb", ".sst"))
 _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
@@ -23,7 +22,7 @@ _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
 
 @contextmanager
 def open_copy(path: Path) -> Iterator[LevelEngine]:
-    """Open a copy of the database at `path`, which nobody has open, during the block. Raises as `LevelEngine.open`."""
+    """Open a temporary copy of the closed database at `path`. Raises the same errors as `LevelEngine.open`."""
     try:
         with closing(copy_and_open(path)) as engine:
             yield engine

@@ -1,18 +1,18 @@
-"""The directory of a member's engine, and the swap that installs an engine received from the leader.
+"""Manages a member's engine directories, and installs engines received from the leader.
 
-    db                 the engine in use
-    db.snap-INDEX      a received engine, whole and verified, not yet in use (INDEX as 16 hex digits)
-    db.snap-INDEX.N    one that is being received, the Nth since the start: several may arrive at once, when the leader
-                       changes or repeats a snapshot that it believes lost
+    db                 the active engine
+    db.snap-INDEX      a received and verified engine, not yet installed (INDEX is 16 hex digits)
+    db.snap-INDEX.N    the Nth transfer since startup, still in progress; transfers can overlap after a retry
+                       or a leader change
     db.snap-copy       a hard-linked copy of a received engine, which serves reads during the swap
-    db.old             the former engine, during the swap
+    db.old             the previous engine, during the swap
 
-A swap is two renames, and a crash may come between any two steps. `swap_in` may be repeated until it succeeds, and a
-start does so when the newest snapshot was received and is not yet in use.
+A swap takes two renames and can be interrupted by a crash at any point. `swap_in` is idempotent, and startup repeats it
+if the newest snapshot was received but not installed.
 
-Some directories cannot be renamed: on overlayfs one that an image brought along (EXDEV), and a mount point (EBUSY).
-Then the files are moved into `db` one by one, CURRENT last, so that a partial engine is never opened. The received
-engine stays until all of them are durable.
+Some directories cannot be renamed, such as those in a lower overlayfs layer (EXDEV) and mount points (EBUSY). In that
+case the files are linked or copied into `db` with CURRENT last, so that a partial engine is never opened. The received
+engine is kept until all of them are durable.
 """
 
 from __future__ import annotations
@@ -36,52 +36,52 @@ _NOT_RENAMED: Final = frozenset((errno.EXDEV, errno.EBUSY))
 
 
 class Receiver(Protocol):
-    """An engine on its way in."""
+    """Builds an engine from an incoming snapshot stream."""
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes; raises `TransferDamage` for what is not as it was sent."""
+        """Process the next chunk. Raises `TransferDamage` if the stream is corrupt."""
 
     def finish(self) -> None:
-        """Verify that all has come, and make it durable."""
+        """Verify that the stream is complete, and make the engine durable."""
 
     def abort(self) -> None:
-        """Remove what has come so far."""
+        """Discard the partially received engine."""
 
 
 class EngineFolder(Protocol):
     """The directory of a member's engine. Its methods, and those of its receivers, block on the disk."""
 
     def open(self, *, create: bool) -> Engine:
-        """Open the engine in use; with `create`, make an empty one where there is none."""
+        """Open the active engine. If `create` is true and it does not exist, create it."""
         ...
 
     def receive(self, index: int) -> Receiver:
-        """A place for an engine that stands for the log up to `index`."""
+        """Start receiving the engine for the snapshot at `index`."""
         ...
 
     def has_received(self, index: int) -> bool:
-        """True if such an engine is there, whole."""
+        """Return whether the engine for `index` has been completely received."""
         ...
 
     def open_received(self, index: int) -> Engine:
-        """Open a copy of such an engine for reading. It may stay open during `swap_in`."""
+        """Open a copy of a received engine for reading. It may stay open during `swap_in`."""
         ...
 
     def discard_copy(self) -> None:
         """Remove the copy that `open_received` made, which must be closed."""
 
     def swap_in(self, index: int) -> None:
-        """Put it in the place of the one in use, which must be closed; those before it are passed."""
+        """Replace the active engine, which must be closed, and discard older received engines."""
 
     def discard_passed(self, index: int) -> None:
-        """Remove received engines, whole, that stand for no more than `index`, which the one in use has reached."""
+        """Remove completely received engines at or below `index`, which the active engine has already reached."""
 
     def discard_received(self) -> None:
-        """Remove every engine that is not in use, whole or not: to be called at a start, when none is awaited."""
+        """Remove all inactive engines, including partial transfers. Call only at startup."""
 
 
 class LevelEngineFolder:
-    """Engines in folders of a real file system."""
+    """An `EngineFolder` that stores LevelDB databases on disk."""
 
     def __init__(self, *, directory: Path, filesystem: FileSystem, log: Logger) -> None:
         self._directory = directory
@@ -92,11 +92,11 @@ class LevelEngineFolder:
         self._receivers = count(1)  # `next` is atomic, and receivers start in threads
 
     def open(self, *, create: bool) -> Engine:
-        """Open the engine in use; raises `EngineDamage` for what cannot be trusted, and for one that is not there."""
+        """Open the active engine. Raises `EngineDamage` if it is corrupt or missing."""
         engine = LevelEngine.open(self._current, create=create)
         for cut in engine.cuts:
             self._log.warning(
-                "cut off the broken end of a file of the database, left by a crash; the write-ahead log has it",
+                "truncated a torn write in a database file; the data will be replayed from the WAL",
                 file=str(cut.file),
                 offset=cut.offset,
                 what=cut.what,
@@ -104,14 +104,13 @@ class LevelEngineFolder:
         return engine
 
     def receive(self, index: int) -> Receiver:
-        """Start an engine aside, in a place of its own."""
         path = self._received(index)
         part = path.with_name(f"{path.name}.{next(self._receivers)}")
         remove_engine(part)
-        return _KeptWhenWhole(part=part, path=path, filesystem=self._filesystem)
+        return _AtomicReceiver(part=part, path=path, filesystem=self._filesystem)
 
     def has_received(self, index: int) -> bool:
-        """True if an engine for `index` is there, whole: it has its name only then, and loses CURRENT first."""
+        """Check for CURRENT, which exists at this path only while the engine is complete."""
         return (self._received(index) / CURRENT).exists()
 
     def open_received(self, index: int) -> Engine:
@@ -121,7 +120,7 @@ class LevelEngineFolder:
         remove_engine(self._directory / COPY_NAME)
 
     def swap_in(self, index: int) -> None:
-        """Put the received engine in place; may be repeated after a crash at any step."""
+        """Install a received engine. Safe to repeat after a crash at any step."""
         if self.has_received(index):
             try:
                 self._exchange(self._received(index))
@@ -133,7 +132,7 @@ class LevelEngineFolder:
         self.discard_passed(index)
 
     def _exchange(self, received: Path) -> None:
-        """Give the received engine the name of the one in use."""
+        """Install a received engine by renaming directories."""
         if self._current.exists():
             shutil.rmtree(self._old, ignore_errors=True)
             self._filesystem.rename(self._current, self._old)
@@ -141,24 +140,22 @@ class LevelEngineFolder:
         self._filesystem.sync_directory(self._directory)
 
     def _refill(self, received: Path) -> None:
-        """Put the files of the received engine in the place of those of the one in use."""
+        """Install a received engine file by file."""
         self._filesystem.make_directory(self._current)
         empty_engine(self._current)
         names = [name for name in self._filesystem.list_directory(received) if name != CURRENT]
         for name in names:
-            _put(received / name, self._current / name)
+            _link_or_copy(received / name, self._current / name)
         self._filesystem.sync_directory(self._current)
-        _put(received / CURRENT, self._current / CURRENT)
+        _link_or_copy(received / CURRENT, self._current / CURRENT)
         self._filesystem.sync_directory(self._current)
 
     def discard_passed(self, index: int) -> None:
-        """Remove received engines, whole, that stand for no more than `index`: the core passed them over."""
         for path in self._directory.glob("db.snap-" + "?" * 16):
             if path <= self._received(index):
                 remove_engine(path)
 
     def discard_received(self) -> None:
-        """Remove every engine that was received and not put in place, whole or not, and what a swap left behind."""
         for path in (*self._directory.glob("db.snap-*"), *self._directory.glob(self._old.name)):
             shutil.rmtree(path)
 
@@ -167,16 +164,16 @@ class LevelEngineFolder:
 
 
 def explain_unreadable(directory: Path) -> str:
-    """Say why the engine in use below `directory` cannot be read, as far as its files tell."""
+    """Diagnose why the active engine under `directory` is unreadable, by checking its files."""
     try:
         check_tables(directory / "db", manifest_of(directory / "db").table_sizes)
     except (LevelDamage, OSError) as error:
         return f"database {directory / 'db'} is damaged: {error}"
-    return "the files of the database have the size in which they were written; look for errors of the disk"
+    return "the database files have the expected sizes; check the disk for errors"
 
 
-def _put(source: Path, target: Path) -> None:
-    """Give a durable file another name, or copy it, durably, where that cannot be."""
+def _link_or_copy(source: Path, target: Path) -> None:
+    """Hard-link a durable file, falling back to a synced copy."""
     try:
         target.hardlink_to(source)
     except OSError:
@@ -189,10 +186,10 @@ def _put(source: Path, target: Path) -> None:
             file.close()
 
 
-class _KeptWhenWhole:
-    """A receiver whose result gets its name only when it is whole, and only if no other has it.
+class _AtomicReceiver:
+    """A receiver that renames its engine into place once it is complete.
 
-    What has the name may already be counted on by the log. It is the same state: of one index there is only one.
+    An existing engine for the same index is kept instead: it holds the same state, and the WAL may already refer to it.
     """
 
     def __init__(self, *, part: Path, path: Path, filesystem: FileSystem) -> None:

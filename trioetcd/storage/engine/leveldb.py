@@ -1,17 +1,17 @@
-"""The engine on disk: LevelDB, never with its defaults.
+"""The on-disk engine, backed by LevelDB.
 
-They lose data without a word: a flipped bit in its log drops batches from the middle and keeps later ones, a flipped
-bit in a table changes what is read, and a missing CURRENT file makes an empty database. So checks are paranoid,
-checksums are verified on every read, and a database is created only where the caller says that there is none.
+LevelDB's defaults can lose data silently: a flipped bit drops batches from the middle of its log or changes a table's
+contents, and a missing CURRENT file results in an empty database. This module therefore enables paranoid checks,
+verifies checksums on every read, and creates a database only on request.
 
-A batch is not durable when `write` returns: the raft log is the redo log, and the engine may lose its newest batches in
+A batch is not durable when `write` returns: the WAL is the redo log, and the engine may lose its newest batches in
 a crash as long as it loses them from the end. `leveldb_check.py` verifies that at `open`. `write(..., sync=True)` makes
 this batch and all before it durable.
 
 Tables are not compressed. Snappy more than doubles the CPU cost of a write and triples that of a read, and uncompressed
 blocks are read straight from the mapped file. Compressed tables from earlier releases remain readable.
 
-What blocks, with plyvel and LevelDB 1.22:
+Blocking behavior with plyvel and LevelDB 1.22:
 
 - A write waits while merges are behind, but holds neither the GIL nor LevelDB's mutex meanwhile.
 - Reads take the mutex briefly. LevelDB holds it to create and delete files, but never across an fsync.
@@ -39,9 +39,8 @@ from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch
 from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
 
-# With the default 4 MiB, one batch in a hundred waits 1 ms and more; and what is no more in the buffer takes 2.5 us
-# longer to read, as its block is verified each time. With 64 MiB syncs of the raft log wait behind each new table: the
-# p99 of puts of 64 KiB is 69 ms instead of 37.
+# LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
+# WAL fsyncs and nearly doubles the p99 latency of large puts.
 WRITE_BUFFER_BYTES: Final = 16 << 20
 _CACHE_BYTES: Final = 8 << 20  # only compressed blocks are cached
 # A merge starts a new table where its output would overlap ten tables of the level below. That cut separates metadata
@@ -50,7 +49,7 @@ _TABLE_BYTES: Final = 4 << 20
 _DATA_SUFFIXES: Final = frozenset([".log", ".ldb", ".sst"])
 _BLOOM_BITS: Final = 10  # 1 % false positives
 MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
-BLOCK_BYTES: Final = 4096  # what file systems give to files
+BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
 """The file that names the manifest; without it there is no database."""
 
@@ -59,32 +58,32 @@ _LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of 
 
 
 class EngineDamage(Exception):
-    """The database on disk is not what was written, or cannot be read or written. The member must stop."""
+    """The database is corrupt, or an I/O error occurred. The member must stop."""
 
     def __init__(self, path: Path, reason: str) -> None:
         super().__init__(
-            f"database {path} failed: {reason}. It is left as it is; check the disk; or, {how_to_replace('MEMBER')}"
+            f"database {path} failed: {reason}. It was not modified. Check the disk; or, {how_to_replace('MEMBER')}"
         )
         self.path = path
         self.reason = reason
 
 
 class EngineMissing(EngineDamage):
-    """There is no database where one must be: it is never made anew in place of one that was lost."""
+    """An expected database is missing. A lost database is never replaced with an empty one."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path, "there is no database here (no CURRENT file), but there was one before")
+        super().__init__(path, "the database is missing (no CURRENT file)")
 
 
 class EngineClosed(Exception):
-    """The database was closed while it was read: another state took its place, or the member ends."""
+    """The database was closed during a read, because a snapshot replaced it or the member is shutting down."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(f"database {path} was closed while it was read")
+        super().__init__(f"database {path} was closed during a read")
 
 
 class LevelEngine:
-    """An `Engine` in LevelDB. `cuts` tells what a crash had left broken and was cut off at `open`."""
+    """An `Engine` backed by LevelDB. `cuts` lists the torn writes that `open` truncated."""
 
     def __init__(self, *, path: Path, database: Any, cuts: Sequence[Cut]) -> None:
         self._path = path
@@ -102,13 +101,13 @@ class LevelEngine:
         max_open_files: int = MAX_OPEN_FILES,
         write_buffer_bytes: int | None = None,
     ) -> LevelEngine:
-        """Open the database in the directory `path`; with `create`, one that is not there is made.
+        """Open the database in the directory `path`, creating it if it is missing and `create` is true.
 
-        So `create` is for a member that has no log yet: if a crash interrupted the creation it starts again, and a
-        database that is there is opened, for the caller to see whether it holds anything. `EngineDamage` for what
-        cannot be trusted, its `EngineMissing` for what was lost. The directory's names are durable on return.
+        Pass `create` only for a member that has no WAL yet. An interrupted creation is restarted. An existing database
+        is opened, and the caller must check whether it is empty. Directory entries are durable on return. Opening
+        replays LevelDB's log, which takes about 8 ms per MiB.
 
-        The next call writes again what is left in the write buffer: 8 ms for each MiB.
+        Raises `EngineMissing` if the database was lost, or `EngineDamage` if it is corrupt.
         """
         require_leveldb()
         is_new = create and _prepare_new(path)
@@ -127,21 +126,19 @@ class LevelEngine:
         return engine
 
     def get(self, key: bytes, /) -> bytes | None:
-        """See `Engine`."""
         try:
             value: bytes | None = self._database.get(key, None, verify_checksums=True)
         except plyvel.Error as error:
             raise _read_failure(self._path, error, key) from error
-        except RuntimeError as error:  # all that plyvel says of a database that is closed
+        except RuntimeError as error:  # plyvel's error for a closed database
             raise EngineClosed(self._path) from error
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """See `Engine`."""
         return _iterate(self._path, self._database, start, end, fill_cache=True)
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
-        """See `Engine`. After a failure every later write raises the same."""
+        """Apply a batch atomically. After a failure, every later write raises the same error."""
         if self._failure is not None:
             raise self._failure
         try:
@@ -162,7 +159,7 @@ class LevelEngine:
         self._files.note_written(changes.approximate_size())
 
     def barrier(self) -> Callable[[], None]:
-        """See `Engine`. A failure is final, as that of a synced write."""
+        """Return a function that makes earlier writes durable. If it fails, all later writes fail too."""
         end = end_of_logs(self._path)
 
         def make_durable() -> None:
@@ -175,7 +172,6 @@ class LevelEngine:
         return make_durable
 
     def large_batch(self) -> LevelBatch:
-        """See `Engine`."""
         return LevelBatch(self._database.write_batch, self._write_large)
 
     def _write_large(self, changes: Any) -> None:
@@ -192,14 +188,13 @@ class LevelEngine:
         return self._failure
 
     def view(self) -> LevelView:
-        """See `Engine`."""
         try:
             return LevelView(path=self._path, snapshot=self._database.snapshot())
         except RuntimeError as error:
             raise EngineClosed(self._path) from error
 
     def size_bytes(self) -> int:
-        """See `Engine`: the blocks that its files fill; takes about 1 microsecond a file."""
+        """Return the total size of the database files, each rounded up to a full block."""
         blocks = 0
         for file in list(os.scandir(self._path)):
             with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
@@ -210,25 +205,26 @@ class LevelEngine:
         return int(self._database.approximate_size(start, end))
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """See `Engine`. May run in a thread, beside reads and writes.
+        """Compact a key range. May run in a thread, concurrently with reads and writes.
 
-        LevelDB merges a level with the next, and leaves the last one that has anything as it is, though that is where a
-        flush may have put what is garbage by now. So marks are written around the range, in a table of their own: they
-        are what the last level is merged with, and go in that merge. They delete keys that there are none of.
+        LevelDB merges each level into the next but does not rewrite the last nonempty level, which may hold garbage. To
+        force that rewrite, this deletes two nonexistent keys at the ends of the range. Their tombstones form a table
+        that overlaps the last level, and are dropped in the merge.
         """
         marks = [self._unused_key(start or b""), self._unused_key(end or _LAST)]
         try:
-            self._database.delete(marks[0])  # A flush begins a log file, and only an old one that was lost is empty.
+            # Ensure that the log is not empty before flushing, because recovery treats an empty older log as lost.
+            self._database.delete(marks[0])
             self._flush()
             with self._database.write_batch() as changes:
                 for mark in marks:
                     changes.delete(mark)
-            self._database.compact_range(start=start, stop=marks[1])  # plyvel takes a stop of None for b""
+            self._database.compact_range(start=start, stop=marks[1])  # plyvel treats stop=None as b""
         except plyvel.Error as error:
             raise EngineDamage(self._path, _text_of(error)) from error
 
     def flush(self) -> None:
-        """Put what is in memory into a table: the next `open` has no log to read then."""
+        """Flush the memtable to a table, so that the next `open` has no log to replay."""
         try:
             self._flush()
         except plyvel.Error as error:
@@ -241,17 +237,16 @@ class LevelEngine:
             self.flush()
 
     def _flush(self) -> None:
-        self._database.compact_range(start=_LAST, stop=_LAST)  # no key is there, so nothing else is done
+        self._database.compact_range(start=_LAST, stop=_LAST)  # an empty range only flushes the memtable
 
     def _unused_key(self, bound: bytes) -> bytes:
-        """A key right behind a bound that is not there; the schema has none like it, as records have one length."""
+        """Return an unused key just after `bound`. Record keys have a fixed length, so none can collide with it."""
         key = bound + b"\0"
         while self._database.get(key) is not None:
             key += b"\0"
         return key
 
     def check_files(self) -> None:
-        """See `Engine`. Takes some microseconds a table."""
         tables = self._live_tables()
         while True:
             try:
@@ -259,28 +254,26 @@ class LevelEngine:
                 return
             except (LevelDamage, OSError) as error:
                 former, tables = tables, self._live_tables()
-                if tables == former:  # otherwise LevelDB went on to other tables meanwhile
+                if tables == former:  # otherwise a merge replaced the tables, so retry
                     raise EngineDamage(self._path, str(error)) from error
 
     def _live_tables(self) -> dict[int, int]:
-        """Their sizes in bytes, by their numbers."""
+        """Return the size in bytes of each live table, by file number."""
         described: bytes = self._database.get_property(b"leveldb.sstables")
         return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
 
     def release_removed(self) -> Callable[[], None] | None:
-        """See `Engine`."""
         return self._files.release_removed()
 
     def close(self) -> None:
-        """See `Engine`."""
         self._database.close()
         self._files.close()
 
 
 class LevelBatch:
-    """A `LargeBatch`, gathered in small batches of LevelDB's, which take no more memory than their bytes.
+    """A `LargeBatch` accumulated as many small LevelDB batches.
 
-    One batch would move all it has whenever it doubles: 140 ms at a million tombstones.
+    A single batch would block the event loop to copy its contents each time its buffer doubled.
     """
 
     def __init__(self, new_batch: Callable[[], Any], write: Callable[[Any], None]) -> None:
@@ -289,7 +282,6 @@ class LevelBatch:
         self._pieces: deque[Any] = deque()
 
     def add(self, batch: Batch, /) -> None:
-        """See `LargeBatch`."""
         piece = self._new_batch()
         self._pieces.append(piece)
         put, delete = piece.put, piece.delete
@@ -300,12 +292,11 @@ class LevelBatch:
                 put(key, value)
 
     def write(self) -> None:
-        """See `LargeBatch`."""
         if len(self._pieces) == 1:
             self._write(self._pieces.pop())
             return
         whole = self._new_batch()
-        # This reserves the memory. plyvel lets other threads run during a `put`, but not during an `append`.
+        # Reserve the memory with `put`, which releases the GIL. `append` does not.
         whole.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
         whole.clear()
         while self._pieces:
@@ -314,9 +305,9 @@ class LevelBatch:
 
 
 class LevelView:
-    """A `View` of a `LevelEngine`. Its ranges pass by the cache, since they are long and read once.
+    """A `View` of a `LevelEngine`. Its scans bypass the block cache, because they are long and not repeated.
 
-    A range raises `EngineClosed` when the engine is closed before its end.
+    A scan raises `EngineClosed` if the engine is closed before it finishes.
     """
 
     def __init__(self, *, path: Path, snapshot: Any) -> None:
@@ -324,7 +315,6 @@ class LevelView:
         self._snapshot = snapshot
 
     def get(self, key: bytes, /) -> bytes | None:
-        """See `Reader`."""
         try:
             value: bytes | None = self._snapshot.get(key, verify_checksums=True)
         except plyvel.Error as error:
@@ -334,11 +324,9 @@ class LevelView:
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader`."""
         return _iterate(self._path, self._snapshot, start, end, fill_cache=False)
 
     def close(self) -> None:
-        """See `View`."""
         self._snapshot.close()
 
     def __enter__(self) -> Self:
@@ -349,7 +337,7 @@ class LevelView:
 
 
 def remove_engine(path: Path) -> None:
-    """Remove a closed database with its directory, durably; nothing happens if there is none."""
+    """Durably remove a closed database and its directory, if it exists."""
     if path.exists():
         empty_engine(path)
         shutil.rmtree(path)
@@ -357,7 +345,7 @@ def remove_engine(path: Path) -> None:
 
 
 def empty_engine(path: Path) -> None:
-    """Remove the files of a closed database. CURRENT is gone for good before any other: it makes a database."""
+    """Remove a closed database's files, starting with CURRENT so that a partial database can never be opened."""
     (path / CURRENT).unlink(missing_ok=True)
     OsFileSystem().sync_directory(path)
     for file in _files_of(path):
@@ -365,7 +353,7 @@ def empty_engine(path: Path) -> None:
 
 
 def restrict_modes(path: Path) -> None:
-    """Take group's and others' permissions from what LevelDB made; what it makes later follows the process's umask."""
+    """Restrict existing database files to their owner. Files created later depend on the umask."""
     path.chmod(DIRECTORY_MODE)
     for file in _files_of(path):
         with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
@@ -373,7 +361,7 @@ def restrict_modes(path: Path) -> None:
 
 
 def _files_of(path: Path) -> list[Path]:
-    """The files, without directories: a file system of its own may have its `lost+found` here."""
+    """List regular files only, because a mount point may contain `lost+found`."""
     return [file for file in path.iterdir() if file.is_file()]
 
 
@@ -387,14 +375,14 @@ def _prepare_existing(path: Path) -> list[Cut]:
 
 
 def _prepare_new(path: Path) -> bool:
-    """Make room for a new database, and say whether there is room: not if there is one already."""
+    """Prepare the directory for a new database, or return False if a database already exists."""
     if (path / CURRENT).is_file():
         return False
     OsFileSystem().make_directory(path)
     left = [file for file in _files_of(path) if file.stat().st_size]
     if any(file.suffix in _DATA_SUFFIXES for file in left):
         raise EngineMissing(path)
-    for file in left:  # A creation gives CURRENT its name last, and writes data only then.
+    for file in left:  # left by an interrupted creation; LevelDB writes no data before CURRENT exists
         file.unlink()
     return True
 
@@ -427,15 +415,15 @@ def _iterate(
             yield from pairs
     except plyvel.Error as error:
         raise _read_failure(path, error, start) from error
-    except RuntimeError as error:  # all that plyvel says of a database that is closed
+    except RuntimeError as error:  # plyvel's error for a closed database
         raise EngineClosed(path) from error
 
 
 def _read_failure(path: Path, error: Exception, key: bytes) -> EngineDamage:
-    """The failure of a read that began at `key`. LevelDB does not say in which file a block is damaged."""
+    """Build the error for a failed read at `key`, identifying the corrupt file because LevelDB does not."""
     return EngineDamage(path, find_damaged_table(path, key) or _text_of(error))
 
 
 def _text_of(error: Exception) -> str:
-    """The text of an error of plyvel, which carries bytes, or of the system."""
+    """Return an error's message. plyvel reports its messages as bytes."""
     return b" ".join(error.args).decode(errors="replace") if isinstance(error, plyvel.Error) else str(error)

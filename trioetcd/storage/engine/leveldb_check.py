@@ -1,18 +1,16 @@
-"""Verifies a database before LevelDB opens it: it must be whole, or end where a crash can end it.
+"""Verifies, before LevelDB opens a database, that it is intact apart from torn writes.
 
-LevelDB takes a manifest whose last edit is broken for one that ends there, and so goes back to an older set of tables
-and log files. As it removes files only when the edit that gave them up is on the disk, there are two cases:
+LevelDB ignores an invalid final manifest edit and falls back to the previous set of tables and logs. It deletes files
+only after the edit that drops them is durable, so there are two cases:
 
-- The edit was being written when a crash came. All files of the set before it are still there, and hold everything.
-- The edit was whole once, and was damaged. Then files of the older set are gone, and with them a part of the data:
-  LevelDB would serve the rest without a word.
+- A crash interrupted the edit. The previous files all still exist, and no data is lost.
+- The edit was corrupted later. Some previous files are gone, and LevelDB would silently serve partial data.
 
-So the set that the whole edits lead to decides. Every table must be there in the size that the manifest gives it, the
-oldest log file too, and the log files must follow each other (`leveldb_log.py`). If anything is missing the database is
-refused; if nothing is, a broken end of the manifest is cut off, as it means nothing.
+This module checks the files named by the valid edits. Every table must exist with its recorded size, the oldest log
+must exist, and the logs must be contiguous (`leveldb_log.py`). If so, the torn edit is truncated. Otherwise, the
+database is rejected.
 
-The sizes also keep the process alive: LevelDB maps tables into memory, and a read behind the end of a file that became
-shorter ends it (SIGBUS).
+The size check also prevents a SIGBUS from reading past the end of a truncated, memory-mapped table.
 """
 
 from __future__ import annotations
@@ -32,9 +30,9 @@ _SEARCHED_BYTES_MAX: Final = 1 << 30
 
 
 def prepare_open(directory: Path) -> list[Cut]:
-    """Verify a closed database and cut off what a crash has left broken; `LevelDamage` if more than that is missing.
+    """Verify a closed database and truncate torn writes.
 
-    Nothing is changed before everything was verified.
+    Raises `LevelDamage`, without modifying any file, if it finds other damage.
     """
     manifest = manifest_of(directory)
     try:
@@ -44,7 +42,7 @@ def prepare_open(directory: Path) -> list[Cut]:
         if manifest.fault is None:
             raise
         where = f"its {manifest.path.name} is damaged at offset {manifest.whole_bytes}: {manifest.fault}"
-        raise LevelDamage(f"{where}; and by what is whole of it {damage}") from damage
+        raise LevelDamage(f"{where}; according to the valid part, {damage}") from damage
     if manifest.fault is not None:
         cut_file(manifest.path, manifest.whole_bytes)
         size_bytes = manifest.size_bytes - manifest.whole_bytes
@@ -53,10 +51,10 @@ def prepare_open(directory: Path) -> list[Cut]:
 
 
 def manifest_of(directory: Path) -> Manifest:
-    """Read the manifest that a database goes by; `LevelDamage` if there is none, or nothing whole in it."""
+    """Read the current manifest. Raises `LevelDamage` if it is missing or has no valid edits."""
     name = (directory / "CURRENT").read_text("ascii", "replace")
     if not name.endswith("\n") or not (directory / name[:-1]).is_file():
-        raise LevelDamage(f"its file CURRENT names the manifest {name!r}, which is not there")
+        raise LevelDamage(f"its CURRENT file names the manifest {name!r}, which does not exist")
     try:
         return read_manifest(directory / name[:-1])
     except Broken as broken:
@@ -64,8 +62,8 @@ def manifest_of(directory: Path) -> Manifest:
 
 
 def check_tables(directory: Path, tables: Mapping[int, int]) -> None:
-    """Raise `LevelDamage` if a table is missing, or has another size than the one given with its number."""
-    # Only these are looked at: LevelDB may be removing others.
+    """Raise `LevelDamage` if a table is missing or has the wrong size. `tables` maps file numbers to sizes."""
+    # Stat only the listed tables, because LevelDB may be deleting others.
     with os.scandir(directory) as entries:
         found = {entry.name: entry for entry in entries if entry.name.endswith(_TABLE_SUFFIXES)}
     for number, size_bytes in tables.items():
@@ -74,14 +72,13 @@ def check_tables(directory: Path, tables: Mapping[int, int]) -> None:
         if name is None:
             raise LevelDamage(f"its table {names[0]} is missing")
         if (found_bytes := found[name].stat().st_size) != size_bytes:
-            raise LevelDamage(f"its table {name} has {found_bytes} bytes, and was written with {size_bytes}")
+            raise LevelDamage(f"its table {name} has {found_bytes} bytes, expected {size_bytes}")
 
 
 def find_damaged_table(directory: Path, key: bytes) -> str | None:
-    """Name the table in which a read failed at `key`, or behind it, and say what is wrong; None if that is not found.
+    """Describe the corrupt table that caused a read at or after `key` to fail, or return None if none is found.
 
-    Looks through 1 GiB at most, which takes about a second: the member has stopped serving, and others wait for that
-    to be noticed.
+    The search is limited to 1 GiB (about a second), because it delays the failed member's exit.
     """
     try:
         tables = manifest_of(directory).tables
@@ -95,7 +92,7 @@ def find_damaged_table(directory: Path, key: bytes) -> str | None:
             continue
         try:
             fault = find_fault(path)
-        except OSError as error:  # The disk cannot read it; or no descriptor is left, say, and it is not the table.
+        except OSError as error:  # only EIO implicates the table, unlike EMFILE for example
             fault = error.strerror if error.errno == errno.EIO else None
         if fault is not None:
             return f"its table {path.name} is damaged: {fault}"

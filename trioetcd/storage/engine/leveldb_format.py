@@ -1,16 +1,16 @@
-"""LevelDB's file formats, as far as a database has to be judged before it is opened.
+"""Parsers for the parts of LevelDB's file formats needed to verify a database.
 
-    log file: blocks of 32768 bytes, of records that do not cross blocks; a block's last 1-6 bytes are zero if no
-    header fits. Integers are little-endian.        (LevelDB, doc/log_format.md)
+A log file consists of 32,768-byte blocks (LevelDB, doc/log_format.md). Records never cross a block boundary, and a
+remainder too small for a header is zero-filled. Integers are little-endian.
 
     offset  size  field
          0     4  crc     CRC-32C of type and data, masked: rotated right by 15 bits, plus 0xa282ead8
          4     2  length  of the data
-         6     1  type    1 whole batch, 2 first, 3 middle, 4 last part of one
+         6     1  type    1 = full batch; 2, 3, 4 = first, middle, last fragment
          7     n  data    a batch: sequence number (8), number of changes (4), the changes
 
-The manifest has the same format. Each of its batches is an edit, a list of tagged fields (`_FIELDS`), and the edits
-lead from an empty database to the tables and log files of now.
+The manifest uses the same framing, but each payload is an edit: a list of tagged fields (`_FIELDS`). Applying the edits
+in order gives the current set of tables and logs.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from trioetcd.varint import VarintOverflow, read_varint
 FULL, FIRST, MIDDLE, LAST = range(1, 5)
 _BLOCK_BYTES: Final = 32768
 _HEADER: Final = struct.Struct("<IHB")
-# A manifest's fields by tag (LevelDB, db/version_edit.cc): n is a varint, s a string after its length.
+# Manifest field layouts by tag (LevelDB, db/version_edit.cc): n is a varint, and s is a length-prefixed string.
 _FIELDS: Final = {1: "s", 2: "n", 3: "n", 4: "n", 5: "ns", 6: "nn", 7: "nnnss", 9: "n"}
 _LOG_NUMBER, _REMOVED_TABLE, _NEW_TABLE = 2, 6, 7
-_KEY_TRAILER_BYTES: Final = 8  # behind each key: the number of its change, and whether that is a deletion
+_KEY_TRAILER_BYTES: Final = 8  # the sequence number and deletion flag appended to each key
 
 
 class Broken(Exception):
-    """No whole record is at this place."""
+    """A record or block is incomplete or corrupt."""
 
 
 def read_parts(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """Iterate over the records of a log: type, and where its data begins and ends. `Broken` at the first fault."""
+    """Yield (type, data start, data end) for each log record. Raises `Broken` at the first invalid record."""
     offset = 0
     while offset < len(data):
         left = _BLOCK_BYTES - offset % _BLOCK_BYTES
@@ -50,14 +50,14 @@ def read_parts(data: bytes) -> Iterator[tuple[int, int, int]]:
         start = offset + _HEADER.size
         offset = start + length
         if not FULL <= kind <= LAST or offset > len(data) or _HEADER.size + length > left:
-            raise Broken("the bytes are no record's header, or the file ends within the record")
+            raise Broken("a record is truncated or has an invalid header")
         if masked(crc32c(0, data[start - 1 : offset])) != crc:
             raise Broken("a record's checksum does not match")
         yield kind, start, offset
 
 
 class Table(NamedTuple):
-    """A live table as it was written; `smallest` and `largest` of its keys."""
+    """A live table's file number, size and key range, as recorded in the manifest."""
 
     number: int
     size_bytes: int
@@ -66,9 +66,9 @@ class Table(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """The result of a manifest's whole edits, and the place of the first broken one, if there is one.
+    """The state produced by a manifest's valid edits, and the location of the first invalid edit, if any.
 
-    `log_number` is that of the oldest log file that counts, 0 when there was none yet.
+    `log_number` identifies the oldest live log file, or is 0 if none has been created.
     """
 
     path: Path
@@ -85,7 +85,7 @@ class Manifest(NamedTuple):
 
 
 def read_manifest(path: Path) -> Manifest:
-    """Read a manifest up to its end or its first fault; `Broken` if not even the first edits are whole."""
+    """Read a manifest up to its first invalid edit. Raises `Broken` if the initial edits are invalid."""
     data = path.read_bytes()
     log_number: int | None = None
     tables: dict[tuple[int, int], Table] = {}  # by level and number: an edit may move a table to another level
@@ -107,26 +107,26 @@ def read_manifest(path: Path) -> Manifest:
     except (Broken, IndexError, VarintOverflow) as broken:
         fault = str(broken)
     if log_number is None:
-        raise Broken(f"{fault or 'it ends'}, before the first log file is named")
+        raise Broken(f"{fault or 'unexpected end of file'} before the first log file is named")
     return Manifest(path, log_number, list(tables.values()), whole_bytes, len(data), fault)
 
 
 def _read_edits(data: bytes) -> Iterator[tuple[bytes, int]]:
-    """Iterate over the edits: the fields of each, and where it ends."""
+    """Yield each edit's payload and end offset."""
     parts: list[bytes] = []
     for kind, start, end in read_parts(data):
         if (kind in (FULL, FIRST)) == bool(parts):
-            raise Broken("an edit has no beginning or no end")
+            raise Broken("an edit is missing its first or last fragment")
         parts.append(data[start:end])
         if kind in (FULL, LAST):
             yield b"".join(parts), end
             parts = []
     if parts:
-        raise Broken("the last edit has no end")
+        raise Broken("the last edit is incomplete")
 
 
 def _read_fields(edit: bytes) -> Iterator[tuple[int, list[Any]]]:
-    """Iterate over the fields: the tag of each, and its numbers and strings."""
+    """Yield the tag and values of each field in an edit."""
     offset = 0
     while offset < len(edit):
         tag, offset = read_varint(edit, offset)
@@ -144,5 +144,5 @@ def _read_fields(edit: bytes) -> Iterator[tuple[int, list[Any]]]:
 
 
 def masked(crc: int) -> int:
-    """A CRC as LevelDB stores it."""
+    """Apply LevelDB's mask to a CRC."""
     return (((crc >> 15) | (crc << 17)) + 0xA282EAD8) & 0xFFFFFFFF

@@ -1,22 +1,19 @@
-"""Guarantees for LevelDB's log that LevelDB itself does not give.
+"""Ensures that a crash can lose only a suffix of LevelDB's log.
 
-LevelDB appends each batch to a log file and, when its memory table is full, turns to a new one while the old table is
-being written out. Three things about that do not suit a database whose newest batches must be lost from the end or
-not at all:
+LevelDB appends each batch to a log file, and starts a new file when it begins flushing a full memtable. This causes
+three problems:
 
-- A synced write syncs the newest log file only. The one before it may still be needed, and may not be on the disk.
-  `sync_logs` syncs all of them.
-- After a crash, pages of a log that were not synced may be missing from its middle. Opened with paranoid checks the
-  database refuses, although nothing that was promised is gone.
-- A log that lost its end reads as one that ended there, and a newer log file is replayed behind it: batches are
-  missing from the middle, and no check of LevelDB notices.
+- A synced write syncs only the newest log, although the previous log may still be needed. `sync_logs` syncs them all.
+- A crash can lose unsynced pages from the middle of a log. Paranoid checks then reject the database, although no synced
+  data was lost.
+- If an older log loses its tail, LevelDB still replays the newer log and does not notice the missing batches.
 
-So before an open, `cut_broken_logs` walks the live log files, verifies every record and that the batches' sequence
-numbers have no gap, and where that ends, cuts: the rest of that file, and all newer log files. The result is a prefix
-of what was written. The `SYNCED` file, renewed after each synced write and each barrier, says how far the prefix must
-reach; if it does not, that is damage, and nothing is touched.
+Before the database is opened, `cut_broken_logs` verifies every record in the live logs and checks that sequence numbers
+are contiguous. At the first error, it truncates that log and deletes all newer logs. The `SYNCED` file, updated after
+each synced write and barrier, records how much of the log must be intact. An error before that point is reported as
+corruption, and no file is modified.
 
-    SYNCED: number of the log file (8 bytes), its size then (8), CRC-32C of these (4), little-endian
+    SYNCED: log file number (8 bytes), synced size (8), CRC-32C of both (4), little-endian
 """
 
 from __future__ import annotations
@@ -44,7 +41,7 @@ class LevelDamage(Exception):
 
 
 class Cut(NamedTuple):
-    """The part of a file that a crash had broken, cut off before an open, and the newer files removed with it."""
+    """A torn write that was truncated during recovery, and the newer files deleted with it."""
 
     file: Path
     offset: int
@@ -54,36 +51,36 @@ class Cut(NamedTuple):
 
 
 class LogPosition(NamedTuple):
-    """A place in the log: the number of a file, and an offset in it."""
+    """A log file number and an offset within that file."""
 
     number: int
     offset: int
 
 
 def sync_logs(directory: Path) -> None:
-    """Sync every log file; to be called before a synced write, which itself syncs the newest one only."""
+    """Sync all log files. Call this before a synced write, which syncs only the newest log."""
     for path in _log_files(directory).values():
-        with suppress(FileNotFoundError):  # LevelDB removes in its own thread what its tables have, which it syncs.
+        with suppress(FileNotFoundError):  # LevelDB deletes a log once its contents are in a synced table.
             _sync_file(path)
 
 
 def end_of_logs(directory: Path) -> LogPosition:
-    """The end of what was written by now; to be called while nothing is being written."""
+    """Return the current end of the log. No write may be in progress."""
     files = _log_files(directory)
     number = max(files)
     return LogPosition(number, files[number].stat().st_size)
 
 
 def note_synced(directory: Path, end: LogPosition) -> None:
-    """Note durably that the log was synced up to `end`."""
+    """Durably record that the log is synced up to `end`."""
     body = _SYNCED.pack(*end)
     replace_file(OsFileSystem(), directory / _SYNCED_NAME, body + struct.pack("<I", crc32c(0, body)))
 
 
 def cut_broken_logs(directory: Path, first_number: int) -> list[Cut]:
-    """Cut the log files of a closed database, from `first_number` on, to the prefix that is whole.
+    """Truncate a closed database's logs, starting at `first_number`, to their longest valid prefix.
 
-    `LevelDamage` if the prefix does not hold all that was synced.
+    Raises `LevelDamage` if that would discard synced data.
     """
     files = {number: path for number, path in _log_files(directory).items() if number >= first_number}
     synced = _read_synced(directory)
@@ -92,10 +89,10 @@ def cut_broken_logs(directory: Path, first_number: int) -> list[Cut]:
     sequence: int | None = None
     for number, path in files.items():
         data = path.read_bytes()
-        end, sequence, what = _whole_prefix(data, sequence)
+        end, sequence, what = _valid_prefix(data, sequence)
         newer = [files[other] for other in files if other > number]
         if what is None and not end and any(file.stat().st_size for file in newer):
-            what = "it is empty, and a newer one is not"  # LevelDB begins a new one only when this has batches
+            what = "it is empty, but a newer log is not"  # LevelDB rotates only nonempty logs
         if what is None:
             continue
         if LogPosition(number, end) < synced:
@@ -103,7 +100,7 @@ def cut_broken_logs(directory: Path, first_number: int) -> list[Cut]:
         _cut(directory, path, end, newer)
         return [Cut(path, end, len(data) - end, tuple(file.name for file in newer), what)]
     if files and LogPosition(number, len(data)) < synced:
-        raise LevelDamage(f"its log ends at offset {len(data)} of {path.name}, and was synced up to {tuple(synced)}")
+        raise LevelDamage(f"its log ends at offset {len(data)} of {path.name}, but was synced up to {tuple(synced)}")
     return []
 
 
@@ -116,7 +113,7 @@ def _sync_file(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         write_in_steps(descriptor)
-        if os.fstat(descriptor).st_nlink:  # else it was removed meanwhile
+        if os.fstat(descriptor).st_nlink:  # skip a file that was deleted in the meantime
             syscalls.sync_data(descriptor)
     finally:
         os.close(descriptor)
@@ -133,7 +130,7 @@ def _read_synced(directory: Path) -> LogPosition:
 
 
 def _cut(directory: Path, path: Path, end: int, newer: list[Path]) -> None:
-    # The newest first: wherever this is interrupted, what is left has the same hole, and is cut again.
+    # Delete the newest files first, so that an interrupted repair finds the same error and resumes.
     for file in reversed(newer):
         file.unlink()
     OsFileSystem().sync_directory(directory)
@@ -141,7 +138,7 @@ def _cut(directory: Path, path: Path, end: int, newer: list[Path]) -> None:
 
 
 def cut_file(path: Path, end: int) -> None:
-    """Cut a file short, durably."""
+    """Durably truncate a file."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
         os.ftruncate(descriptor, end)
@@ -150,8 +147,8 @@ def cut_file(path: Path, end: int) -> None:
         os.close(descriptor)
 
 
-def _whole_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, str | None]:
-    """Return the end of the whole batches, the sequence number to follow, and the fault behind them, None if none."""
+def _valid_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, str | None]:
+    """Return the end offset of the valid batches, the next sequence number, and the first error or None."""
     end = 0
     try:
         for header, batch_end in _read_batches(data):
@@ -159,7 +156,7 @@ def _whole_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, s
                 return end, sequence, "a batch without a header"
             begins, count = _BATCH.unpack_from(header)
             if sequence is not None and begins != sequence:
-                return end, sequence, f"batch {sequence} was to follow, here is {begins}"
+                return end, sequence, f"expected batch {sequence}, found {begins}"
             sequence = begins + count
             end = batch_end
     except Broken as broken:
@@ -168,14 +165,14 @@ def _whole_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, s
 
 
 def _read_batches(data: bytes) -> Iterator[tuple[bytes, int]]:
-    """Iterate over whole batches: the header of each, and where the batch ends."""
+    """Yield the header and end offset of each complete batch."""
     header: bytes | None = None
     for kind, start, end in read_parts(data):
         if (kind in (FULL, FIRST)) != (header is None):
-            raise Broken("a batch has no beginning or no end")
+            raise Broken("a batch is missing its first or last fragment")
         header = ((header or b"") + data[start : min(end, start + _BATCH.size)])[: _BATCH.size]
         if kind in (FULL, LAST):
             yield header, end
             header = None
     if header is not None:
-        raise Broken("the last batch has no end")
+        raise Broken("the last batch is incomplete")

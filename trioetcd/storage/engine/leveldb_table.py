@@ -1,10 +1,11 @@
-"""Verifying one of LevelDB's tables: LevelDB says that a block is damaged, and not in which file.
+"""Verifies a LevelDB table, because LevelDB reports a corrupt block without naming the file.
 
-data blocks, filter block, metaindex block, index block, footer      (LevelDB, doc/table_format.md)
+A table holds data blocks, a filter block, a metaindex block, an index block and a footer (LevelDB,
+doc/table_format.md):
 
-block   n bytes, perhaps compressed (Snappy); type (1), 0 or 1 for Snappy; masked CRC-32C of both (4)
-index   entries, of which each has the place of a data block for value: offset and size, as varints
-footer  place of the metaindex and of the index, zeros up to byte 40, magic number (8)
+    block   contents (n bytes); compression (1), 0 = none, 1 = Snappy; masked CRC-32C of both (4)
+    index   one entry per data block, whose value is the block's handle: offset and size, as varints
+    footer  metaindex and index handles, zero padding to byte 40, magic number (8)
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ _MAGIC: Final = 0xDB4775248B80FB57.to_bytes(8, "little")
 _TRAILER_BYTES: Final = 5
 _SNAPPY: Final = 1
 _COPIES: Final = {1: (1, 4), 2: (2, 1), 3: (4, 1)}
-"""Kinds of copies in Snappy's format: the bytes that the distance takes, and the shortest length."""
+"""Maps each Snappy copy type to its offset width in bytes and its minimum length."""
 
 
 def find_fault(path: Path) -> str | None:
-    """Describe the fault in a table's data; None if it is whole."""
+    """Describe the corruption in a table, or return None if it is intact."""
     data = path.read_bytes()
     try:
         _verify(data)
@@ -42,11 +43,11 @@ def _verify(data: bytes) -> None:
     if not footer.endswith(_MAGIC) or len(footer) < _FOOTER_BYTES:
         raise Broken("it does not end with a table's footer")
     position = 0
-    for _ in range(2):  # the metaindex, which only spares time, and is passed over by LevelDB when it is damaged
+    for _ in range(2):  # skip the metaindex handle; LevelDB tolerates a corrupt metaindex
         _, position = read_varint(footer, position)
     index_offset, position = read_varint(footer, position)
     index_size, _ = read_varint(footer, position)
-    for offset, size in _places(_read_block(data, index_offset, index_size)):
+    for offset, size in _block_handles(_read_block(data, index_offset, index_size)):
         _check_block(data, offset, size)
 
 
@@ -64,12 +65,12 @@ def _read_block(data: bytes, offset: int, size: int) -> bytes:
     return _uncompress(block) if data[offset + size] == _SNAPPY else block
 
 
-def _places(index: bytes) -> Iterator[tuple[int, int]]:
+def _block_handles(index: bytes) -> Iterator[tuple[int, int]]:
     restarts = int.from_bytes(index[-4:], "little")
     end = len(index) - 4 - 4 * restarts
     position = 0
     while position < end:
-        _, position = read_varint(index, position)  # how much of the key before it an entry shares
+        _, position = read_varint(index, position)  # length of the prefix shared with the previous key
         key_bytes, position = read_varint(index, position)
         value_bytes, position = read_varint(index, position)
         value = position + key_bytes
@@ -79,7 +80,7 @@ def _places(index: bytes) -> Iterator[tuple[int, int]]:
 
 
 def _uncompress(data: bytes) -> bytes:
-    """Snappy's format: literals, and copies of what came before (google/snappy, format_description.txt)."""
+    """Decompress a Snappy block (google/snappy, format_description.txt)."""
     _, position = read_varint(data, 0)
     out = bytearray()
     while position < len(data):
@@ -87,7 +88,7 @@ def _uncompress(data: bytes) -> bytes:
         position += 1
         kind, length = tag & 3, tag >> 2
         if not kind:
-            extra = max(length - 59, 0)  # above 59 the length stands in 1 to 4 bytes behind the tag
+            extra = max(length - 59, 0)  # above 59, the length is stored in the 1 to 4 bytes after the tag
             length = int.from_bytes(data[position : position + extra], "little") if extra else length
             position += extra
             out += data[position : position + length + 1]

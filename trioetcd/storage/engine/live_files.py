@@ -1,14 +1,10 @@
-"""Writing back LevelDB's tables early and closing removed files late, so that requests and log syncs wait less.
+"""Reduces two sources of tail latency in LevelDB's file handling.
 
-- **A growing table.** LevelDB writes a whole table, as large as its write buffer, into the page cache, and
-  syncs it once at the end. Syncs of the raft log wait behind that. So write-back is started while the table grows, a
-  few MB at a time.
-- **Removed files.** LevelDB (1.22, which plyvel carries) removes files while it holds the lock that every read and
-  write needs, and removing the last reference to a file frees its page cache: 20 ms for each 60 MB. So a descriptor of
-  each new file is kept open, and closed in a thread after the file was removed.
-
-Measured with tables of 58 MB and 64 connections that put values which do not compress, while a table was written or
-files were removed: the p99 was 17 to 44 ms with neither, 8 to 49 with the first alone, 5 to 15 with both.
+- LevelDB writes an entire table to the page cache and then syncs it, which stalls WAL fsyncs. This module starts
+  writeback while the table is still growing.
+- LevelDB 1.22 deletes files while holding the mutex that reads and writes need, and dropping a file's last reference
+  frees its page cache (about 20 ms per 60 MB). This module keeps new files open, and closes them in a thread after
+  LevelDB deletes them.
 """
 
 from __future__ import annotations
@@ -21,59 +17,58 @@ from typing import Final
 
 from trioetcd.storage.write_back import begin_writing
 
-LOOK_BYTES: Final = 128 << 10  # 20 to 40 ms under load; a look takes 2 us, and 0.4 ms while a table grows
+LOOK_BYTES: Final = 128 << 10  # bytes written between checks; 20 to 40 ms under load
 HELD_MAX: Final = 32
-"""How many files are kept open: the newest, which are merged, and so removed, first."""
+"""The number of files kept open. The newest are chosen because LevelDB merges and deletes them first."""
 
 
 class LiveFiles:
-    """Watches the files of an open database.
+    """Tracks the files of an open database.
 
-    There is no clock: only writers are delayed, so the files are checked after a number of written bytes. Errors of
-    the system are ignored here, since all of this only saves time; LevelDB runs into them as well and reports them.
+    Checks are triggered by bytes written rather than by a timer. OS errors are ignored because this is only an
+    optimization, and LevelDB reports real failures itself.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._unlooked_bytes = 0
-        self._changed_ns = -1  # the directory's time when it was listed
-        self._is_settled = False  # it was listed twice at that time
+        self._unchecked_bytes = 0
+        self._changed_ns = -1  # the directory's mtime at the last listing
+        self._is_settled = False  # whether it was listed twice with that mtime
         self._names: list[str] = []
         self._held: dict[str, int] = {}  # descriptors by name
         self._gone: list[int] = []  # descriptors of removed files
-        self._table = ""  # the newest, and how much of it is in write-back
+        self._table = ""  # the newest table; writeback has started for its first `_started_bytes`
         self._started_bytes = 0
 
     def note_written(self, size_bytes: int) -> None:
-        """Count a batch that the database took; look after every 128 KiB."""
-        self._unlooked_bytes += size_bytes
-        if self._unlooked_bytes >= LOOK_BYTES:
-            self._unlooked_bytes = 0
+        """Account for a written batch, and check the files after every `LOOK_BYTES`."""
+        self._unchecked_bytes += size_bytes
+        if self._unchecked_bytes >= LOOK_BYTES:
+            self._unchecked_bytes = 0
             with suppress(OSError):
                 self._list()
                 self._begin_table()
 
     def release_removed(self) -> Callable[[], None] | None:
-        """Release removed files: returns a function that closes them, to run in a thread; None if there are none."""
+        """Return a function that closes deleted files and should run in a thread, or None if there are none."""
         try:
             self._list()
-        except OSError:  # No descriptors are left, say: then those held here are the first to go.
+        except OSError:  # the process may be out of descriptors, so release all of ours
             self._names, self._is_settled = [], False
         for name in self._held.keys() - set(self._names):
             self._gone.append(self._held.pop(name))
         return self._close_gone if self._gone else None
 
     def close(self) -> None:
-        """Close all that is held."""
         self._gone += self._held.values()
         self._held.clear()
         self._close_gone()
 
     def _list(self) -> None:
-        """Find the newest files, if the directory changed, and hold those that are not held yet.
+        """List and open the newest files if the directory has changed.
 
-        The system's time of files goes by ticks of 4 ms. What changed in the same tick, but after the listing, is found
-        by the next.
+        File timestamps have a resolution of about 4 ms, so the directory is listed twice per mtime to catch changes
+        within the same tick.
         """
         changed_ns = self._directory.stat().st_mtime_ns
         if self._is_settled and changed_ns == self._changed_ns:
@@ -81,7 +76,7 @@ class LiveFiles:
         self._is_settled, self._changed_ns = changed_ns == self._changed_ns, changed_ns
         files = [name for name in os.listdir(self._directory) if name.endswith((".ldb", ".log"))]  # noqa: PTH208 # names
         files.sort()
-        files.sort(key=len)  # Numbers have six digits, and more when these run out.
+        files.sort(key=len)  # numeric order: file numbers are padded to six digits but can be longer
         self._names = files[-HELD_MAX:]
         for name in self._names:
             if name not in self._held:
@@ -102,5 +97,5 @@ class LiveFiles:
 
     def _close_gone(self) -> None:
         while self._gone:
-            with suppress(OSError, IndexError):  # Another thread may have taken the last.
+            with suppress(OSError, IndexError):  # another thread may have popped the last descriptor
                 os.close(self._gone.pop())

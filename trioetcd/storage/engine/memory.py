@@ -1,4 +1,4 @@
-"""The engine in memory: for tests, for simulated disks, and as the model of what an engine must do."""
+"""The in-memory engine, used in tests and simulations and as the reference implementation."""
 
 from __future__ import annotations
 
@@ -11,23 +11,20 @@ from trioetcd.storage.engine.protocol import Batch
 
 
 class MemoryEngine:
-    """An `Engine` without a disk. `sync` means nothing here: what is written stays as long as the object."""
+    """An `Engine` that keeps its data in memory and ignores `sync`."""
 
     def __init__(self) -> None:
-        # Readers that outlive a step share the map; the next write makes a copy for itself while there are any.
+        # Copy-on-write: a write copies the map if any view or iterator is still reading it.
         self._map = _Map()
 
     def get(self, key: bytes, /) -> bytes | None:
-        """See `Engine`."""
         value: bytes | None = self._map.pairs.get(key)
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """See `Engine`."""
         return _iterate(self, start, end)
 
-    def write(self, batch: Batch, /, *, sync: bool = False) -> None:  # noqa: ARG002 - as the protocol has it
-        """See `Engine`."""
+    def write(self, batch: Batch, /, *, sync: bool = False) -> None:  # noqa: ARG002 - required by the protocol
         if self._map.readers:
             self._map = _Map(self._map.pairs)
         pairs = self._map.pairs
@@ -38,57 +35,51 @@ class MemoryEngine:
                 pairs[key] = value
 
     def barrier(self) -> Callable[[], None]:
-        """See `Engine`: there is no disk."""
         return lambda: None
 
     def large_batch(self) -> MemoryBatch:
-        """See `Engine`."""
         return MemoryBatch(self.write)
 
     def view(self) -> MemoryView:
-        """See `Engine`."""
         return MemoryView(self._map)
 
     def size_bytes(self) -> int:
-        """See `Engine`: the bytes of keys and values."""
         return sum(len(key) + len(value) for key, value in self._map.pairs.items())
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
         return sum(len(key) + len(value) for key, value in self.range(start, end))
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """See `Engine`: nothing to give back."""
+        """Do nothing, because deletions free memory immediately."""
 
     def check_files(self) -> None:
-        """See `Engine`: there are none."""
+        """Do nothing, because there are no files."""
 
     def settle(self) -> None:
         """There is no background work."""
 
     def release_removed(self) -> None:
-        """See `Engine`: there are no files."""
+        """Return None, because there are no files."""
 
     def close(self) -> None:
-        """See `Engine`."""
+        """Do nothing. The data remains readable."""
 
     def borrow(self) -> _Map:
-        """The present map, to be counted as read."""
+        """Return the current map. The caller must increment its `readers` count."""
         return self._map
 
 
 class MemoryBatch:
-    """A `LargeBatch` that is a list until it is written."""
+    """A `LargeBatch` that accumulates changes in a list."""
 
     def __init__(self, write: Callable[[Batch], None]) -> None:
         self._write = write
         self._changes: list[tuple[bytes, bytes | None]] = []
 
     def add(self, batch: Batch, /) -> None:
-        """See `LargeBatch`."""
         self._changes += batch
 
     def write(self) -> None:
-        """See `LargeBatch`."""
         self._write(self._changes)
 
 
@@ -101,21 +92,17 @@ class MemoryView:
         borrowed.readers += 1
 
     def get(self, key: bytes, /) -> bytes | None:
-        """See `Reader`."""
         value: bytes | None = self._map.pairs.get(key)
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """See `Reader`."""
         return _iterate(self, start, end)
 
     def close(self) -> None:
-        """See `View`."""
         self._map.readers -= self._open
         self._open = False
 
     def borrow(self) -> _Map:
-        """The map as of the view."""
         return self._map
 
     def __enter__(self) -> Self:
@@ -126,7 +113,7 @@ class MemoryView:
 
 
 class _Map:
-    """A sorted map, and how many views and iterations read it."""
+    """A sorted map with a count of the views and iterators reading it."""
 
     __slots__ = ("pairs", "readers")
 

@@ -6,29 +6,29 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Protocol, Self
 
 Batch = Collection[tuple[bytes, bytes | None]]
-"""Keys with their new values, in order; None deletes."""
+"""(key, value) pairs to write in order. A value of None deletes the key."""
 
 
 class Reader(Protocol):
-    """Reads of an engine or a view of it. Any read may raise `EngineDamage`."""
+    """Read access to an engine or a view. Any read may raise `EngineDamage`."""
 
     def get(self, key: bytes, /) -> bytes | None:
-        """The value of a key, or None."""
+        """Return a key's value, or None if it does not exist."""
         ...
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the pairs of [start, end) in order of keys; `end` None is no limit.
+        """Iterate over the pairs in [start, end) in key order. An `end` of None is unbounded.
 
-        The pairs are those as of the first step, whatever is written meanwhile.
+        Writes made after iteration starts are not visible.
         """
         ...
 
 
 class View(Reader, Protocol):
-    """The engine as it was when the view was made. To be closed before the engine is."""
+    """A point-in-time view of an engine. Close it before closing the engine."""
 
     def close(self) -> None:
-        """Release the view's resources; closing twice is allowed."""
+        """Release the view's resources. May be called more than once."""
         ...
 
     def __enter__(self) -> Self: ...
@@ -37,22 +37,22 @@ class View(Reader, Protocol):
 
 
 class LargeBatch(Protocol):
-    """A batch that is gathered in pieces. Nothing of it is in the engine before it is written, as a whole."""
+    """A batch that is built incrementally and then written atomically."""
 
     def add(self, batch: Batch, /) -> None:
-        """Add changes behind those that are there."""
+        """Append changes to the batch."""
         ...
 
     def write(self) -> None:
-        """Apply it all; once. May run in a thread, beside reads; other writes wait."""
+        """Commit the batch; call only once. May run in a thread concurrently with reads, but blocks other writes."""
         ...
 
 
 class Engine(Reader, Protocol):
-    """See the module. Any threads may read, also beside a write; one thread at a time may call `write`."""
+    """An ordered key-value store. Any thread may read at any time, but only one thread at a time may write."""
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
-        """Apply a batch as a whole; with `sync` it and all batches before it are durable on return."""
+        """Apply a batch atomically. With `sync`, it and all earlier batches are durable on return."""
         ...
 
     def barrier(self) -> Callable[[], None]:
@@ -64,15 +64,15 @@ class Engine(Reader, Protocol):
         ...
 
     def large_batch(self) -> LargeBatch:
-        """An empty batch for very many changes."""
+        """Return an empty batch to build incrementally."""
         ...
 
     def view(self) -> View:
-        """A consistent view of the present state."""
+        """Return a point-in-time view of the current state."""
         ...
 
     def size_bytes(self) -> int:
-        """The size on disk."""
+        """Return the size on disk."""
         ...
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
@@ -80,11 +80,11 @@ class Engine(Reader, Protocol):
         ...
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """Give back the room of deleted and overwritten keys of [start, end); blocks long if the range is large."""
+        """Reclaim disk space from deleted and overwritten keys in [start, end). May block for a long time."""
         ...
 
     def check_files(self) -> None:
-        """Raise `EngineDamage` if a file is missing or is not as long as it was written; does not read them."""
+        """Raise `EngineDamage` if a file is missing or has the wrong size. File contents are not read."""
         ...
 
     def release_removed(self) -> Callable[[], None] | None:
@@ -96,5 +96,5 @@ class Engine(Reader, Protocol):
         ...
 
     def close(self) -> None:
-        """Close without a sync; closing twice is allowed."""
+        """Close the engine without syncing. May be called more than once."""
         ...

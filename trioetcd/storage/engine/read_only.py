@@ -1,4 +1,4 @@
-"""An engine over the pairs of a file, to be read: a snapshot may be larger than memory."""
+"""A read-only engine backed by a snapshot file, which may be larger than memory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _AFTER_RECORDS = prefix_end(REVISION_PREFIX)
 
 
 class ReadOnlyEngine(MemoryEngine):
-    """The pairs that `read` returns, in order, at every call. Records of keys are not kept: a range reads them anew."""
+    """Serves the sorted pairs returned by `read`. MVCC records are reread on each scan instead of kept in memory."""
 
     def __init__(self, read: Callable[[], Pairs]) -> None:
         super().__init__()
@@ -21,18 +21,16 @@ class ReadOnlyEngine(MemoryEngine):
         self.write([pair for pair in read() if not pair[0].startswith(REVISION_PREFIX)])
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        """See `Engine`."""
         if start >= _AFTER_RECORDS or (end is not None and end <= REVISION_PREFIX):
             return super().range(start, end)
         return _between(self._read(), start, end)
 
     def view(self) -> MemoryView:
-        """See `Engine`."""
         return _View(self)
 
 
 class _View(MemoryView):
-    """Nobody writes, so it shows what the engine does."""
+    """A view that delegates to the engine, whose contents never change."""
 
     def __init__(self, engine: ReadOnlyEngine) -> None:
         super().__init__(engine.borrow())

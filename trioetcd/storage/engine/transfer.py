@@ -1,18 +1,17 @@
-"""An engine as a stream of bytes, as a leader sends it to a member whose log is too far behind.
+"""The stream format in which a leader sends its engine to a lagging member.
 
-    magic   "teng0001"
-    slices  of sorted pairs, about 64 KiB each
-    end     what there was in all
+A stream consists of the magic bytes "teng0001", slices of about 64 KiB of sorted pairs, and an end frame. Slices and
+the end frame share this layout, with little-endian integers:
 
-    slice and end, integers little-endian:
     offset  size  field
          0     4  length  of the body
-         4     4  crc     CRC-32C of kind and body, begun with the crc of the slice before: lost and swapped slices show
-         8     1  kind    1 a slice, 2 the end
-         9     n  body    msgpack: of a slice [key, value, key, value, ...], of the end [pairs, bytes, SHA-256]
+         4     4  crc     CRC-32C of kind and body, seeded with the previous crc to detect loss and reordering
+         8     1  kind    1 = slice, 2 = end
+         9     n  body    msgpack: [key, value, ...] for a slice, [pairs, bytes, SHA-256] for the end
 
-`bytes` counts keys and values; the SHA-256 is of everything before the end. Keys ascend over the whole stream. A
-receiver trusts nothing: a length is bounded before it is waited for, and an engine without its end is no engine.
+`bytes` is the total size of the keys and values, and the SHA-256 covers everything before the end frame. Keys ascend
+throughout the stream. The receiver checks each length before buffering the frame, and rejects a stream that has no end
+frame.
 """
 
 from __future__ import annotations
@@ -38,18 +37,18 @@ _KIND_OFFSET: Final = 8
 _SLICE, _END = 1, 2
 SLICE_BYTES: Final = 64 << 10
 SLICE_BYTES_MAX: Final = 64 << 20
-"""A slice holds one pair at least, however large; none is larger than this."""
+"""The hard limit on a slice, which can exceed `SLICE_BYTES` because pairs are never split."""
 
 _WRITE_BUFFER_BYTES: Final = 4 << 20
 """Keys arrive in order, so each full buffer becomes a table that is never merged. This is the usual table size."""
 
 
 class TransferDamage(Exception):
-    """The stream is not an engine as it was sent. What came so far is to be thrown away."""
+    """The stream is corrupt or incomplete. All data received from it must be discarded."""
 
 
 class TransferTotal(NamedTuple):
-    """The totals of a whole stream."""
+    """The totals recorded in a stream's end frame."""
 
     pairs: int
     size_bytes: int
@@ -57,12 +56,12 @@ class TransferTotal(NamedTuple):
 
 
 def write_engine(source: Reader) -> Iterator[bytes]:
-    """Iterate over the stream of an engine or a view, in pieces of about 64 KiB; a view, if writes go on meanwhile."""
+    """Serialize an engine in chunks of about 64 KiB. Pass a view if writes may occur concurrently."""
     return write_pairs(source.range(b"", None))
 
 
 def write_pairs(source: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Iterate over the stream of an engine that has these pairs; their keys ascend."""
+    """Serialize pairs, which must be sorted by key, as an engine stream."""
     digest = hashlib.sha256(STREAM_MAGIC)
     yield STREAM_MAGIC
     crc = pairs = total = 0
@@ -77,10 +76,10 @@ def write_pairs(source: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
 
 
 class TransferReader:
-    """Takes a stream in pieces of any size and gives out its pairs; sans I/O."""
+    """An incremental, sans-I/O parser for an engine stream."""
 
     def __init__(self) -> None:
-        self.total: TransferTotal | None = None  # Set when the whole stream was read and verified.
+        self.total: TransferTotal | None = None  # set once the entire stream is verified
         self._buffer = bytearray()
         self._digest = hashlib.sha256(STREAM_MAGIC)
         self._started = False
@@ -90,7 +89,7 @@ class TransferReader:
         self._last_key: bytes | None = None
 
     def feed(self, data: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Iterate over the slices that are complete now; `TransferDamage` at the first fault."""
+        """Consume `data` and yield each completed slice. Raises `TransferDamage` if the stream is invalid."""
         self._buffer += data
         if not self._started and not self._start():
             return
@@ -98,16 +97,16 @@ class TransferReader:
             yield body
 
     def finish(self) -> TransferTotal:
-        """Return the totals; `TransferDamage` unless the whole stream has come."""
+        """Return the totals, or raise `TransferDamage` if the stream is incomplete."""
         if self.total is None:
-            raise TransferDamage("the stream stopped before its end")
+            raise TransferDamage("the stream is truncated")
         return self.total
 
     def _start(self) -> bool:
         if len(self._buffer) < len(STREAM_MAGIC):
             return False
         if not self._buffer.startswith(STREAM_MAGIC):
-            raise TransferDamage(f"a stream begins with {STREAM_MAGIC!r}, this one with {bytes(self._buffer[:8])!r}")
+            raise TransferDamage(f"the stream must begin with {STREAM_MAGIC!r}, not {bytes(self._buffer[:8])!r}")
         del self._buffer[: len(STREAM_MAGIC)]
         self._started = True
         return True
@@ -119,7 +118,7 @@ class TransferReader:
             return None
         length, crc, kind = _HEADER.unpack_from(self._buffer)
         if kind not in (_SLICE, _END) or length > SLICE_BYTES_MAX:
-            raise TransferDamage(f"a slice of kind {kind} and {length} bytes is announced after {self._pairs} pairs")
+            raise TransferDamage(f"invalid slice header (kind {kind}, {length} bytes) after {self._pairs} pairs")
         if len(self._buffer) < _HEADER.size + length:
             return None
         frame = bytes(self._buffer[: _HEADER.size + length])
@@ -135,7 +134,7 @@ class TransferReader:
     def _take_slice(self, frame: bytes) -> list[tuple[bytes, bytes]]:
         flat = _unpack(frame)
         if len(flat) % 2 or {*map(type, flat)} - {bytes}:
-            raise TransferDamage(f"the slice after {self._pairs} pairs holds something else than pairs of bytes")
+            raise TransferDamage(f"the slice after {self._pairs} pairs does not contain pairs of bytes")
         keys = flat[::2]
         before = [self._last_key, *keys] if self._last_key is not None else keys
         if any(map(ge, before, before[1:])):
@@ -150,30 +149,32 @@ class TransferReader:
         counted = TransferTotal(self._pairs, self._bytes, self._digest.digest())
         announced = tuple(_unpack(frame))
         if announced != counted:
-            raise TransferDamage(f"the stream ends with {announced[:2]} pairs and bytes, and {counted[:2]} came")
+            raise TransferDamage(
+                f"totals or hash do not match: expected {announced[:2]} pairs and bytes, got {counted[:2]}"
+            )
         self.total = counted
         self._drop_padding()
 
     def _drop_padding(self) -> None:
-        """Zeros may follow the end: a snapshot in a file is filled up to whole sectors."""
+        """Discard zeros after the end frame, because snapshot files are padded to a sector boundary."""
         if self._buffer.strip(b"\0"):
-            raise TransferDamage("there are bytes behind the end of the stream")
+            raise TransferDamage("unexpected data after the end of the stream")
         self._buffer.clear()
 
 
 class EngineReceiver:
-    """Builds a `LevelEngine` at `path`, where there must be none, from a stream. Ends with `finish` or `abort`."""
+    """Builds a `LevelEngine` from a stream at `path`, which must not exist. Call `finish` or `abort` when done."""
 
     def __init__(self, *, path: Path) -> None:
         if path.exists():
-            raise FileExistsError(f"an engine is to be received at {path}, where there is something already: remove it")
+            raise FileExistsError(f"cannot receive a snapshot because {path} already exists; remove it")
         self._path = path
         self._reader = TransferReader()
         self._engine = LevelEngine.open(path, create=True, write_buffer_bytes=_WRITE_BUFFER_BYTES)
         self._is_open = True
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes; writes at most what they complete. `TransferDamage`, or `EngineDamage` of the disk."""
+        """Consume `data` and write any completed slices. Raises `TransferDamage` or `EngineDamage`."""
         for pairs in self._reader.feed(data):
             self._engine.write(pairs)
         close = self._engine.release_removed()  # nothing else does this for an engine that is not in use
@@ -181,7 +182,7 @@ class EngineReceiver:
             close()
 
     def finish(self) -> TransferTotal:
-        """Verify that all has come; the engine is closed and durable on return. `TransferDamage` if not."""
+        """Sync and close the engine. Raises `TransferDamage` if the stream is incomplete."""
         total = self._reader.finish()
         self._engine.settle()
         self._engine.write([], sync=True)
@@ -191,7 +192,7 @@ class EngineReceiver:
         return total
 
     def abort(self) -> None:
-        """Remove everything; may be called at any time before `finish` has returned, and after it failed."""
+        """Delete the partial engine. May be called unless `finish` has succeeded."""
         if self._is_open:
             with suppress(EngineDamage):  # A failed engine has no background work, and is about to be removed.
                 self._engine.settle()
@@ -225,7 +226,7 @@ def _unpack(frame: bytes) -> Any:
     try:
         items = msgpack.unpackb(frame[_HEADER.size :])
     except ValueError as error:
-        raise TransferDamage(f"a slice whose checksum holds cannot be read: {error}") from error
+        raise TransferDamage(f"a slice with a valid checksum cannot be read: {error}") from error
     if not isinstance(items, list):
-        raise TransferDamage("a slice whose checksum holds is not a list")
+        raise TransferDamage("a slice with a valid checksum is not a list")
     return items

@@ -1,1 +1,1 @@
-"""etcd's own files: its database (bbolt), its snapshots and its write-ahead log, read and written."""
+"""Readers for etcd's bbolt database, snapshots and WAL, and a writer for its database format."""

@@ -1,6 +1,6 @@
-"""Reads a bbolt file from the disk, page by page, in the order of its keys.
+"""Reads a bbolt file in key order, one page at a time.
 
-Pages have no checksums; a snapshot has one for the whole file (`source.py`).
+Data pages have no checksums, but a snapshot has a checksum of the entire file (see `source.py`).
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from trioetcd.storage.etcd_files.bolt_format import (
 )
 
 _PAGE_BYTES_ALLOWED: Final = frozenset(1 << bits for bits in range(9, 17))
-"""bbolt takes the page size of the machine that makes the file: 4 KiB on most, 16 or 64 KiB on some."""
+"""bbolt uses the page size of the machine that created the file, typically 4, 16 or 64 KiB."""
 _DEPTH_MAX: Final = 32
-"""A branch page has two children at least, so a deeper tree would have more pages than fit a disk."""
+"""Every branch has at least two children, so a deeper tree indicates corruption."""
 
 
 class _Meta(NamedTuple):
@@ -41,7 +41,7 @@ class _Meta(NamedTuple):
 
 
 class BoltReader:
-    """A bbolt file that nobody writes to. Close it, or use it in a `with`."""
+    """Reads a bbolt file, which must not be modified while open. Can be used as a context manager."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -61,7 +61,7 @@ class BoltReader:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the database; a snapshot's file has its SHA-256 behind that."""
+        """The size of the database, excluding a snapshot's trailing SHA-256."""
         return self._meta.pages * self._meta.page_bytes
 
     @property
@@ -70,7 +70,7 @@ class BoltReader:
         return list(self._buckets)
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over keys and values of a bucket, in order; over none if it is not there. Raises `BoltDamage`."""
+        """Yield a bucket's keys and values in order. A missing bucket is empty. Raises `BoltDamage`."""
         value = self._buckets.get(bucket)
         if value is None:
             return
@@ -81,7 +81,6 @@ class BoltReader:
                 yield key, found
 
     def close(self) -> None:
-        """Close the file."""
         self._opened.close()
 
     def __enter__(self) -> Self:
@@ -93,20 +92,20 @@ class BoltReader:
     # -- pages
 
     def _find_meta(self) -> _Meta:
-        """The newer of the two meta pages, if both are whole. The second stands behind the first, whatever its size."""
+        """Return the newest valid meta page. If the first is corrupt, try each page size to locate the second."""
         first = self._meta_at(0)
         places = _PAGE_BYTES_ALLOWED if first is None else {first.page_bytes}
         second = [meta for place in places if (meta := self._meta_at(place)) is not None and meta.page_bytes == place]
         found = [*second, first] if first is not None else second
         if not found:
-            raise BoltDamage(self._path, "nothing at its beginning says that it is a database of etcd (bbolt)")
+            raise BoltDamage(self._path, "it is not an etcd database (no valid bbolt meta page)")
         meta = max(found, key=lambda one: one.transaction)
         size_bytes = os.fstat(self._file).st_size
         if meta.page_bytes not in _PAGE_BYTES_ALLOWED or meta.pages * meta.page_bytes > size_bytes:
             raise BoltDamage(
                 self._path,
-                f"it should have {meta.pages} pages of {meta.page_bytes} bytes, and ends after {size_bytes} bytes: "
-                "it was not copied whole",
+                f"it should have {meta.pages} pages of {meta.page_bytes} bytes, but ends after {size_bytes} bytes: "
+                "the file is truncated",
             )
         return meta
 
@@ -121,7 +120,7 @@ class BoltReader:
         return _Meta(page_bytes, root, pages, transaction)
 
     def _leaves(self, root: int) -> Iterator[tuple[str, bytes]]:
-        """Iterate over the leaf pages below a page, in order: where each is, and its bytes."""
+        """Yield a label for error messages and the data of each leaf page under `root`, in order."""
         ahead = [(root, 0)]
         while ahead:
             number, depth = ahead.pop()
@@ -133,32 +132,34 @@ class BoltReader:
                 children = BRANCH.iter_unpack(data[PAGE.size : PAGE.size + count * BRANCH.size])
                 ahead += [(child, depth + 1) for _, _, child in children][::-1]
             else:
-                raise BoltDamage(self._path, f"{place} should hold keys, and is of kind {kind}")
+                raise BoltDamage(self._path, f"{place} is not a valid branch or leaf page (kind {kind})")
 
     def _read(self, number: int) -> tuple[int, int, bytes]:
-        """Kind, count and bytes of a page, with those that it runs over into."""
+        """Return a page's kind, element count and data, including overflow pages."""
         page_bytes, pages = self._meta.page_bytes, self._meta.pages
         data = os.pread(self._file, page_bytes, number * page_bytes) if number < pages else b""
         if len(data) < page_bytes:
-            raise BoltDamage(self._path, f"it refers to page {number}, and has {pages}")
+            raise BoltDamage(self._path, f"it refers to page {number}, but has only {pages} pages")
         found, kind, count, overflow = PAGE.unpack_from(data)
         if found != number or number + overflow >= pages:
-            raise BoltDamage(self._path, f"page {number} (at byte {number * page_bytes}) says that it is page {found}")
+            raise BoltDamage(
+                self._path, f"page {number} (at byte {number * page_bytes}) has an invalid header (page ID {found})"
+            )
         if overflow:
             data += os.pread(self._file, overflow * page_bytes, (number + 1) * page_bytes)
         return kind, count, data
 
     def _elements(self, place: str, data: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-        """Iterate over keys, values and flags of a leaf page."""
+        """Yield (key, value, flags) for each element of a leaf page."""
         (_, _, count, _) = PAGE.unpack_from(data)
         start, size = PAGE.size, len(data)
         if start + count * LEAF.size > size:
-            raise BoltDamage(self._path, f"{place} should have {count} keys, which do not fit it")
-        heads = iter(Struct(f"<{4 * count}I").unpack_from(data, start))
-        for flags, position, key_bytes, value_bytes in zip(heads, heads, heads, heads, strict=True):
+            raise BoltDamage(self._path, f"{place} is too small for its {count} keys")
+        headers = iter(Struct(f"<{4 * count}I").unpack_from(data, start))
+        for flags, position, key_bytes, value_bytes in zip(headers, headers, headers, headers, strict=True):
             middle = start + position + key_bytes
             end = middle + value_bytes
             if end > size:
-                raise BoltDamage(self._path, f"a key in {place} reaches over its end")
+                raise BoltDamage(self._path, f"a key in {place} extends past the end of the page")
             yield data[start + position : middle], data[middle:end], flags
             start += LEAF.size

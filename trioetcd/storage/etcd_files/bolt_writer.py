@@ -1,7 +1,7 @@
-"""Makes a new bbolt file from sorted pairs, in one pass and in bounded memory.
+"""Writes a bbolt file from sorted pairs, in one pass and with bounded memory.
 
-Leaf pages are as full as they can be; a branch page is written once its children fill it. So a bucket's pages follow
-each other in the file, its root last. The two meta pages, which are the first, are known once all others are.
+Leaf pages are packed full, and each branch page is emitted as soon as it fills. A bucket's pages are therefore
+contiguous, with its root last. The two meta pages at the start of the file are computed last.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PAGE_BYTES: Final = 4096
 META_BYTES: Final = 2 * PAGE_BYTES
 """The size of the two meta pages."""
 _CHILDREN_LEFT: Final = 2
-"""So many are kept back when a branch page is written: the next one has two at least."""
+"""Children held back from a full branch page, so that the next branch has at least two."""
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
@@ -45,7 +45,7 @@ class _Child(NamedTuple):
 
 
 class _Level:
-    """Pages that no branch page refers to yet, all equally far from the leaves."""
+    """The pages at one tree level that have no parent yet."""
 
     def __init__(self) -> None:
         self.children: list[_Child] = []
@@ -63,7 +63,7 @@ class _Level:
 
 
 class BoltWriter:
-    """The pages of one file: those of each bucket, then `finish`, and before all these the `meta_pages`."""
+    """Generates a file's pages. Call `bucket` for each bucket, then `finish`, and prepend `meta_pages`."""
 
     def __init__(self) -> None:
         self._next_page = META_BYTES // PAGE_BYTES
@@ -72,17 +72,17 @@ class BoltWriter:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the file with the pages that there are up to now."""
+        """The size of the file so far."""
         return self._next_page * PAGE_BYTES
 
     def bucket(self, name: bytes, pairs: Pairs) -> Iterator[bytes]:
-        """Iterate over the pages of a bucket; its keys ascend, and none is empty."""
+        """Yield a bucket's pages. Keys must be nonempty and sorted."""
         levels = [_Level()]
         for leaf in _leaves(pairs):
             page, child = self._page(LEAF_KIND, len(leaf), _leaf(leaf), leaf[0][0])
             yield page
             yield from self._add(levels, 0, child)
-        for number, level in enumerate(levels):  # grows on the way
+        for number, level in enumerate(levels):  # `levels` may grow during iteration
             if len(level.children) > 1:
                 page, child = self._branch(level.children)
                 yield page
@@ -90,17 +90,17 @@ class BoltWriter:
         root = levels[-1].children
         if root:
             self._buckets[name] = BUCKET.pack(root[0].page, 0)
-        else:  # in place: a bucket without a page of its own
+        else:  # an empty bucket is stored inline
             self._buckets[name] = BUCKET.pack(0, 0) + PAGE.pack(0, LEAF_KIND, 0, 0)
 
     def finish(self) -> bytes:
-        """The last page, which is the list of buckets."""
+        """Return the final page, which lists the buckets."""
         buckets = sorted(self._buckets.items())
         self._root = self._next_page
         return self._page(LEAF_KIND, len(buckets), _leaf(buckets, BUCKET_FLAG), b"")[0]
 
     def meta_pages(self) -> bytes:
-        """The first two pages, once the file is finished."""
+        """Return the file's first two pages. Call this after `finish`."""
         pages = []
         for transaction in (0, 1):
             head = (MAGIC, VERSION, PAGE_BYTES, 0, self._root, 0, NO_FREELIST, self._next_page, transaction)
@@ -110,7 +110,7 @@ class BoltWriter:
         return b"".join(pages)
 
     def _add(self, levels: list[_Level], number: int, child: _Child) -> Iterator[bytes]:
-        """Put a page on its level; iterate over the branch pages that this fills."""
+        """Add a page to a tree level, and yield any branch pages that become full."""
         if number == len(levels):
             levels.append(_Level())
         children = levels[number].add(child)
@@ -120,16 +120,16 @@ class BoltWriter:
             yield from self._add(levels, number + 1, branch)
 
     def _branch(self, children: Sequence[_Child]) -> tuple[bytes, _Child]:
-        heads = []
+        headers = []
         position = len(children) * BRANCH.size
         for key, page in children:
-            heads.append(BRANCH.pack(position, len(key), page))
+            headers.append(BRANCH.pack(position, len(key), page))
             position += len(key) - BRANCH.size
-        body = b"".join([*heads, *(child.key for child in children)])
+        body = b"".join([*headers, *(child.key for child in children)])
         return self._page(BRANCH_KIND, len(children), body, children[0].key)
 
     def _page(self, kind: int, count: int, body: bytes, first_key: bytes) -> tuple[bytes, _Child]:
-        """The next page, with those that it runs over into."""
+        """Allocate and encode the next page, including overflow pages."""
         pages = -(-(PAGE.size + len(body)) // PAGE_BYTES)
         number, self._next_page = self._next_page, self._next_page + pages
         page = PAGE.pack(number, kind, count, pages - 1) + body
@@ -137,7 +137,7 @@ class BoltWriter:
 
 
 def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Iterate over the pairs of each leaf page."""
+    """Group pairs into leaf pages."""
     gathered: list[tuple[bytes, bytes]] = []
     size = PAGE.size
     for pair in pairs:
@@ -152,10 +152,10 @@ def _leaves(pairs: Pairs) -> Iterator[list[tuple[bytes, bytes]]]:
 
 
 def _leaf(pairs: Sequence[tuple[bytes, bytes]], flags: int = 0) -> bytes:
-    heads: list[int] = []
+    headers: list[int] = []
     position = len(pairs) * LEAF.size
     for key, value in pairs:
         key_bytes, value_bytes = len(key), len(value)
-        heads += (flags, position, key_bytes, value_bytes)
+        headers += (flags, position, key_bytes, value_bytes)
         position += key_bytes + value_bytes - LEAF.size
-    return Struct(f"<{len(heads)}I").pack(*heads) + b"".join(chain.from_iterable(pairs))
+    return Struct(f"<{len(headers)}I").pack(*headers) + b"".join(chain.from_iterable(pairs))

@@ -1,11 +1,11 @@
-"""Reads the write-ahead log of a stopped member of etcd.
+"""Reads the WAL of a stopped etcd member.
 
-    SEQUENCE-INDEX.wal      16 hex digits each; INDEX is that of its first entry
-    frame                   length 8 (little-endian; in the last byte that of the padding) | record | padding
-    record                  walpb.Record; its CRC-32C goes on from that of the record before
+    SEQUENCE-INDEX.wal   16 hex digits each; INDEX is the index of the file's first entry
+    frame                length (8 bytes, little-endian; the top byte holds the padding size) | record | padding
+    record               a walpb.Record, whose CRC-32C is chained from the previous record
 
-A length of 0 is room that was not written yet. A broken record is what a crash left of a write that was not synced if
-nothing but zeros fills one of its sectors and no file follows, as etcd has it; anything else is damage.
+A length of 0 marks unwritten space. As in etcd, an invalid record in the last file is a torn write if it is truncated
+or one of its sectors is all zeros. Any other invalid record is corruption.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _METADATA, _ENTRY, _STATE, _CRC = 1, 2, 3, 4
 
 
 class RaftLogDamage(Exception):
-    """The log is not what was written; the message says where."""
+    """etcd's WAL is corrupt or incomplete."""
 
 
 class RaftLog(NamedTuple):
@@ -53,7 +53,7 @@ class RaftLog(NamedTuple):
 
 
 def begins_with_first_entry(directory: Path) -> bool:
-    """True if the log still has all entries."""
+    """Return whether the first WAL segment still exists."""
     return any(_numbers(path) == (0, 0) for path in directory.iterdir() if _NAME.fullmatch(path.name))
 
 
@@ -87,15 +87,15 @@ def read_log(directory: Path, after: int) -> RaftLog:
 
 
 class _Entries:
-    """The entries behind an index: each replaces the one of its index, and ends the log there.
+    """Collects the entries after an index. Each entry overwrites its index and truncates the log there.
 
-    What is cut off is kept. etcd forgets that it was, if it starts from a snapshot that lies between, and may go on
-    behind it: then it is in the log again.
+    Truncated entries are kept because etcd can miss a truncation when it restarts from a later snapshot. If it then
+    appends after those entries, they are part of the log again.
     """
 
     def __init__(self, after: int, directory: Path) -> None:
         self.kept: list[RaftEntry] = []
-        self.count = 0  # of these, the ones that are in the log
+        self.count = 0  # number of entries in `kept` that are not truncated
         self._after = after
         self._directory = directory
 
@@ -104,7 +104,7 @@ class _Entries:
         if position > len(self.kept):
             if not self.kept:
                 raise RaftLogDamage(
-                    f"{self._directory} begins with entry {entry.Index}, and the database ends with {self._after}"
+                    f"{self._directory} begins with entry {entry.Index}, but the database ends with {self._after}"
                 )
             raise RaftLogDamage(f"{place} has entry {entry.Index} after entry {self.kept[-1].Index}")
         if position >= 0:
@@ -113,10 +113,10 @@ class _Entries:
 
 
 def _files(directory: Path, after: int) -> list[Path]:
-    """The files in their order, from the last one that begins at `after` or before."""
+    """Return the segments needed to read the entries after index `after`, in order."""
     numbered = sorted((*_numbers(path), path) for path in directory.iterdir() if _NAME.fullmatch(path.name))
     if not numbered:
-        raise RaftLogDamage(f"{directory} has no file of a write-ahead log")
+        raise RaftLogDamage(f"{directory} contains no WAL files")
     for (before, _, _), (sequence, _, path) in pairwise(numbered):
         if sequence != before + 1:
             raise RaftLogDamage(f"{directory} lacks the file before {path.name}")
@@ -130,10 +130,10 @@ def _numbers(path: Path) -> tuple[int, int]:
 
 
 def _records(files: list[Path]) -> Iterator[tuple[str, WalRecord | None]]:
-    """Iterate over places and records, verified; a last one that was not written whole is None."""
+    """Yield each verified record with its location. A torn final record is yielded as None."""
     crc = None
     for path in files:
-        data = path.read_bytes()  # 64 MB, or somewhat more
+        data = path.read_bytes()  # about 64 MB
         offset = 0
         while offset + _LENGTH.size <= len(data):
             (length,) = _LENGTH.unpack_from(data, offset)
@@ -146,7 +146,7 @@ def _records(files: list[Path]) -> Iterator[tuple[str, WalRecord | None]]:
             record = _decode(data[start:end]) if padded <= len(data) else None
             if record is not None and record.type == _CRC:
                 if crc is not None and record.crc != crc:
-                    raise RaftLogDamage(f"{place} does not go on where the file before ended")
+                    raise RaftLogDamage(f"{place} does not continue the previous file's checksum chain")
                 crc = record.crc
             elif record is None or google_crc32c.extend(crc or 0, record.data) != record.crc:
                 if path == files[-1] and (padded > len(data) or has_empty_sector(data[:padded], start, padded)):

@@ -1,4 +1,4 @@
-"""The messages of etcd's write-ahead log and database that no client sends, with the fields that are read here."""
+"""Internal protobuf messages in etcd's WAL and database. Only the fields used here are declared."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from trioetcd.api.schema import bytes_, int64, message, nested, string, uint32, 
 
 @message("walpb.Record")
 class WalRecord:
-    """A record of the write-ahead log."""
-
     type: int = int64(1)
     crc: int = uint32(2)
     data: bytes = bytes_(3)
@@ -31,7 +29,7 @@ class RaftConfChange:
 
 @message("raftpb.Entry")
 class RaftEntry:
-    """An entry of the log. `Type` is 0 for a request, else a change of the members."""
+    """A Raft log entry. `Type` is 0 for a normal entry and nonzero for a configuration change."""
 
     Type: int = uint64(1)
     Term: int = uint64(2)
@@ -41,8 +39,6 @@ class RaftEntry:
 
 @message("raftpb.HardState")
 class RaftHardState:
-    """Term, vote and the last entry known to be committed."""
-
     term: int = uint64(1)
     vote: int = uint64(2)
     commit: int = uint64(3)
@@ -50,15 +46,13 @@ class RaftHardState:
 
 @message("snappb.snapshot")
 class SnapshotFile:
-    """The content of a snapshot file."""
-
     crc: int = uint32(1)
     data: bytes = bytes_(2)
 
 
 @message("raftpb.SnapshotMetadata")
 class RaftSnapshotMetadata:
-    """The last entry of the log that a snapshot stands for."""
+    """The index and term of the last entry included in a snapshot."""
 
     index: int = uint64(2)
     term: int = uint64(3)
@@ -66,7 +60,7 @@ class RaftSnapshotMetadata:
 
 @message("raftpb.Snapshot")
 class RaftSnapshot:
-    """The content of a `SnapshotFile`: the store of the v2 API as JSON."""
+    """The payload of a `SnapshotFile`. `data` is the v2 store as JSON."""
 
     data: bytes = bytes_(1)
     metadata: RaftSnapshotMetadata | None = nested(2, lambda: RaftSnapshotMetadata)
@@ -74,8 +68,6 @@ class RaftSnapshot:
 
 @message("leasepb.Lease")
 class StoredLease:
-    """A lease in the database."""
-
     ID: int = int64(1)
     TTL: int = int64(2)
     RemainingTTL: int = int64(3)
@@ -83,7 +75,7 @@ class StoredLease:
 
 @message("etcdserverpb.RequestHeader")
 class RequestHeader:
-    """The user of a request, and the revision of the auth store when it was checked."""
+    """A request's user and the auth revision at which it was authorized."""
 
     ID: int = uint64(1)
     username: str = string(2)
@@ -92,7 +84,7 @@ class RequestHeader:
 
 @message("etcdserverpb.InternalRaftRequest")
 class InternalRaftRequest:
-    """A request in the log: one of these."""
+    """A request in etcd's log. At most one operation field is set."""
 
     header: RequestHeader | None = nested(100, lambda: RequestHeader)
     ID: int = uint64(1)

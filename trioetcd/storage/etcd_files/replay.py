@@ -1,4 +1,4 @@
-"""Applies the entries of etcd's log to the state that the database gave."""
+"""Replays etcd's WAL on top of the state imported from its database."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ class EntryDamage(Exception):
 
 
 def replay(machine: StateMachine, entries: Iterable[RaftEntry], v2: V2Snapshot) -> None:
-    """Apply the entries that the database does not have, and to the v2 store those that its snapshot does not have.
+    """Apply the entries that are missing from the database or from the v2 snapshot.
 
-    Changes of the members do nothing: the new cluster has its own.
+    Configuration changes are ignored, because the new cluster has its own membership.
     """
     restore_v2(machine.v2, v2)
     applied = machine.applied.index
@@ -62,14 +62,14 @@ def _proposal(machine: StateMachine, entry: RaftEntry) -> Proposal | None:
             "directory so that it applies the entry, wait until it is healthy, stop it with SIGTERM, and try again"
         ) from error
     # Applied as root, because the state machine's own permission checks are stricter than etcd's.
-    return Proposal(entry.Index, (RaftRequest(_own(op, entry.Term), ROOT_USER, machine.auth.revision),))
+    return Proposal(entry.Index, (RaftRequest(_convert(op, entry.Term), ROOT_USER, machine.auth.revision),))
 
 
-def _own(op: object, term: int) -> object:
-    """The operation as it is in this program's log."""
+def _convert(op: object, term: int) -> object:
+    """Convert an etcd operation to its trioetcd equivalent."""
     if isinstance(op, m.LeaseCheckpointRequest):
         return LeasesRemaining(term, op.checkpoints)
     if isinstance(op, m.AuthUserAddRequest | m.AuthUserChangePasswordRequest) and op.password and not op.hashedPassword:
-        # Before 3.4.22 etcd had passwords in the clear in its log.
+        # etcd before 3.4.22 wrote plaintext passwords to its WAL.
         op.hashedPassword = base64.b64encode(bcrypt.hashpw(op.password.encode(), bcrypt.gensalt(10))).decode()
     return op

@@ -24,15 +24,15 @@ _DATABASE_PLACES: Final = ("member/snap/db", "snap/db", "db")
 
 
 class SourceRefused(Exception):
-    """There is nothing of etcd's there, or it is in use."""
+    """The path does not contain usable etcd data."""
 
 
 class SourceInUse(SourceRefused):
-    """An etcd runs on it."""
+    """A running etcd process has locked the database."""
 
 
 class Source(NamedTuple):
-    """The state that etcd's files hold: the database, an older snapshot of the v2 store, and the log behind that."""
+    """etcd's stored state: the database, the latest v2 snapshot, and the WAL entries needed to update both."""
 
     database: BoltReader
     log: RaftLog
@@ -49,14 +49,15 @@ class Source(NamedTuple):
 
 @contextmanager
 def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bool = True) -> Iterator[Source]:
-    """Open what is at `path`. A snapshot's SHA-256 is verified first, unless `check_hash` is false.
+    """Open an etcd snapshot, database file or data directory.
 
-    Raises `SourceRefused`, `BoltDamage`, `RaftLogDamage` and `OSError`.
+    A snapshot's SHA-256 is verified unless `check_hash` is false. Raises `SourceRefused`, `BoltDamage`, `RaftLogDamage`
+    or `OSError`.
     """
     if path.is_dir():
         file = next((path / one for one in _DATABASE_PLACES if (path / one).is_file()), None)
         if file is None:
-            raise SourceRefused(f"{path} has no member/snap/db: it is not a data directory of etcd")
+            raise SourceRefused(f"{path} has no member/snap/db: it is not an etcd data directory")
         with unused(file), BoltReader(file) as database:
             wal_directory = wal_directory or file.parent.parent / "wal"
             v2, applied = newest_snapshot(file.parent), position(database).index
@@ -76,13 +77,13 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
 
 @contextmanager
 def unused(file: Path) -> Iterator[None]:
-    """Hold the lock that etcd holds on its database while it runs. Raises `SourceInUse`."""
+    """Lock etcd's database file, or raise `SourceInUse` if etcd is running."""
     with file.open("rb") as locked:
         try:
             syscalls.lock_nowait(locked.fileno(), shared=True)
         except BlockingIOError as error:
             raise SourceInUse(f"{file} is in use: stop etcd first") from error
-        except OSError as error:  # a file system without locks, where no etcd runs
+        except OSError as error:  # etcd cannot be running on a file system that lacks locks
             if error.errno not in _NO_LOCKS:
                 raise
         yield

@@ -1,4 +1,4 @@
-"""The engine's pairs as etcd's database: the reverse of `state.py`."""
+"""Converts engine records to an etcd database. This is the inverse of `state.py`."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ _COMPACTIONS: Final = {META_COMPACT_SCHEDULED: b"scheduledCompactRev", META_COMP
 
 
 def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
-    """Iterate over the pages of a database that has the pairs of an engine, in their order; `writer` is a new one.
+    """Yield the pages of an etcd database built from sorted engine pairs, using a new `writer`.
 
-    Its meta pages are to stand before these. The members are left out: etcd makes its own when it restores a snapshot.
+    The caller must prepend `writer.meta_pages()`. Members are omitted, because etcd replaces them during a restore.
     """
     written = set()
     small: dict[bytes, dict[bytes, bytes]] = {name: {} for name in _SMALL_BUCKETS}
@@ -58,11 +58,11 @@ def database_pages(pairs: Pairs, writer: BoltWriter) -> Iterator[bytes]:
             yield from writer.bucket(name, translate(group))
             written.add(name)
         else:
-            for name, key, value in _few(group):
+            for name, key, value in _small_bucket_items(group):
                 small[name][key] = value
     for name, found in small.items():
         yield from writer.bucket(name, sorted(found.items(), key=itemgetter(0)))
-    for name in _ALWAYS_THERE - written:
+    for name in _REQUIRED_BUCKETS - written:
         yield from writer.bucket(name, ())
     yield writer.finish()
 
@@ -88,7 +88,7 @@ def _with_current_revision(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _groups(pairs: Pairs) -> Iterator[tuple[bytes, Pairs]]:
-    """Iterate over the parts of the engine: their prefixes and pairs."""
+    """Group engine pairs by key prefix."""
     for letter, group in groupby(pairs, key=lambda pair: pair[0][0]):
         if letter == AUTH_CONFIG[0]:
             yield from groupby(group, key=lambda pair: pair[0][: len(AUTH_CONFIG)])
@@ -96,7 +96,7 @@ def _groups(pairs: Pairs) -> Iterator[tuple[bytes, Pairs]]:
             yield bytes((letter,)), group
 
 
-# -- what there may be any number of, in the order of etcd's keys
+# -- large buckets, streamed in key order
 
 
 def _leases(pairs: Pairs) -> Iterator[tuple[bytes, bytes]]:
@@ -126,14 +126,14 @@ _LARGE_BUCKETS: Final[dict[bytes, tuple[bytes, Callable[[Pairs], Pairs]]]] = {
     AUTH_ROLE_PREFIX: (b"authRoles", _roles),
     V2_PREFIX: (OWN_BUCKET, iter),
 }
-_ALWAYS_THERE: Final = {name for name, _ in _LARGE_BUCKETS.values()} - {OWN_BUCKET}
+_REQUIRED_BUCKETS: Final = {name for name, _ in _LARGE_BUCKETS.values()} - {OWN_BUCKET}
 
 
-# -- the rest
+# -- small buckets, collected in memory
 
 
-def _few(pairs: Pairs) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Iterate over buckets, keys and values."""
+def _small_bucket_items(pairs: Pairs) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield (bucket, key, value) for pairs that belong in small buckets."""
     for key, raw in pairs:
         if key.startswith(ALARM_PREFIX):
             (member_id,) = _NUMBER.unpack_from(key, len(ALARM_PREFIX) + 1)

@@ -1,4 +1,4 @@
-"""The content of a snapshot or a database of etcd in a few numbers: those of `etcdutl snapshot status`."""
+"""Computes the statistics that `etcdutl snapshot status` reports for an etcd database."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ _ONE_GROUP_MAX: Final = 0x7F
 
 
 class DatabaseSummary(NamedTuple):
-    """`hash` is of all buckets, `total_keys` counts the keys that live, `size_bytes` is that of the pages.
+    """Statistics for an etcd database.
 
-    `version` is that of etcd whose format it is; etcd notes it from 3.6 on.
+    `hash` covers all buckets, `total_keys` counts live keys, and `size_bytes` is the total size of the pages. `version`
+    is the storage version, which etcd records since 3.6.
     """
 
     hash: int
@@ -30,7 +31,7 @@ class DatabaseSummary(NamedTuple):
 
 
 def summarise_database(path: Path) -> DatabaseSummary:
-    """Read a file through. Raises `BoltDamage` and `OSError`."""
+    """Scan a database and return its statistics. Raises `BoltDamage` or `OSError`."""
     crc = revision = 0
     living: set[bytes] = set()
     with BoltReader(path) as database:
@@ -47,7 +48,7 @@ def summarise_database(path: Path) -> DatabaseSummary:
 
 
 def _key_of(version: bytes) -> bytes:
-    """The key in a version. It comes first, and mostly its length is one byte."""
+    """Extract the key from an encoded `KeyValue`, avoiding a full decode for short keys."""
     if version[:1] == bytes((_KEY_TAG,)) and version[1] <= _ONE_GROUP_MAX:
         return version[2 : 2 + version[1]]
     return decode(m.KeyValue, version).key

@@ -1,6 +1,7 @@
-"""The store of the v2 API that etcd had until 3.5: in its snapshot files, and in requests of the log behind the newest.
+"""Imports the v2 store of etcd 3.5 and earlier.
 
-It is not in the database. So the log is read from that snapshot file on, which is older than the database.
+etcd keeps the v2 store in `.snap` files rather than in its database. The WAL must therefore be replayed from the latest
+`.snap` file, which is usually older than the database.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.v2.tree import Directory
 
 _REQUEST: Final = re.compile(rb"\x08[\x80-\xff]*[\x00-\x7f]\x12[\x03-\x06](PUT|POST|DELETE|SYNC|Q?GET)\x1a")
-"""The begin of a request of the v2 API. It stands in the log as it is, any other in an `InternalRaftRequest`."""
+"""Matches the start of a v2 request. All other requests in the WAL are wrapped in an `InternalRaftRequest`."""
 
 _TIME: Final = re.compile(r"([^.Z+]{19})(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 _NEVER: Final = "0001-01-01T00:00:00Z"
@@ -28,14 +29,14 @@ _SECOND: Final = 1_000_000_000
 
 
 class V2Snapshot(NamedTuple):
-    """The store at an entry of the log, as etcd's JSON; it is empty at entry 0, and in later versions."""
+    """etcd's v2 store at a log index, as parsed JSON. It is empty at index 0 and in newer etcd releases."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     state: dict[str, Any]
 
 
 def newest_snapshot(directory: Path) -> V2Snapshot:
-    """The newest snapshot file that can be read, as etcd takes it."""
+    """Return the newest readable snapshot, skipping unreadable files as etcd does."""
     for path in sorted(directory.glob("*.snap"), reverse=True):
         try:
             snapshot = decode(RaftSnapshot, decode(SnapshotFile, path.read_bytes()).data)
@@ -47,12 +48,12 @@ def newest_snapshot(directory: Path) -> V2Snapshot:
 
 
 def v2_request(data: bytes) -> V2Request | None:
-    """The request of the v2 API that an entry has, if it has one."""
+    """Decode an entry's payload if it is a v2 request, and return None otherwise."""
     return decode(V2Request, data) if _REQUEST.match(data) else None
 
 
 def restore_v2(store: V2Store, snapshot: V2Snapshot) -> None:
-    """Fill an empty store. Raises LookupError, TypeError and ValueError if the JSON is not that of a store."""
+    """Load a snapshot into an empty store. Raises LookupError, TypeError or ValueError if it is malformed."""
     if "Root" not in snapshot.state:
         return
     left = [(store.tree.root, snapshot.state["Root"]["Children"])]
@@ -66,7 +67,7 @@ def restore_v2(store: V2Store, snapshot: V2Snapshot) -> None:
                     directory, name.encode(), node["CreatedIndex"], node["ModifiedIndex"], expires, value
                 )
                 continue
-            child = directory.children.get(name.encode())  # the first directories are there already
+            child = directory.children.get(name.encode())  # the namespace directories already exist
             if not isinstance(child, Directory):
                 child = store.tree.add_directory(directory, name.encode(), node["CreatedIndex"], expires)
             left.append((child, node["Children"]))
@@ -74,13 +75,13 @@ def restore_v2(store: V2Store, snapshot: V2Snapshot) -> None:
 
 
 def has_keys(store: V2Store) -> bool:
-    """True if clients have written by the v2 API."""
+    """Return whether the v2 store contains any client keys."""
     keys = store.find(KEYS_PATH)
     return isinstance(keys, Directory) and bool(keys.children)
 
 
 def _events(queue: dict[str, Any]) -> Iterator[Event]:
-    """Iterate over the events of a ring buffer, the oldest first."""
+    """Yield the events in etcd's ring buffer, oldest first."""
     events, first = queue["Events"], queue["Front"]
     for place in range(first, first + queue["Size"]):
         event = events[place % len(events)]
@@ -107,7 +108,7 @@ def _info(node: dict[str, Any]) -> NodeInfo:
 
 
 def _nanoseconds(text: str) -> int:
-    """A time in Go's JSON as nanoseconds since 1970; 0 for none. Of Python's own times microseconds are the finest."""
+    """Parse a Go JSON timestamp into Unix nanoseconds (0 if unset). `datetime` only keeps microseconds."""
     if text == _NEVER:
         return 0
     found = _TIME.fullmatch(text)
