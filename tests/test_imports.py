@@ -14,11 +14,12 @@ RARE = {
 }
 OF_MEMBERS = {"plyvel", "structlog", "trioetcd.config", "trioetcd.node", "trioetcd.raft", "trioetcd.storage"}
 OF_JSON_AND_TLS = {"h11", "httptools", "orjson", "trioetcd.http11", "trioetcd.tls.contexts"}
+OF_MSGSPEC = {"decimal"}  # imported by its C extension
 PROGRAMS = {
     "import trioetcd.cli.main": {*RARE, *OF_MEMBERS, *OF_JSON_AND_TLS, "trio", "trioetcd.api", "trioetcd.client"},
     "import trioetcd.client": {*RARE, *OF_MEMBERS, *OF_JSON_AND_TLS, "click"},
     "import trioetcd.cli.ctl.keys": {*RARE, *OF_MEMBERS, *OF_JSON_AND_TLS},
-    "import trioetcd.cli.member.serve_command, trioetcd.cli.member.serve, trioetcd.nursery_server": RARE,
+    "import trioetcd.cli.member.serve_command, trioetcd.cli.member.serve, trioetcd.nursery_server": RARE - OF_MSGSPEC,
 }
 
 

@@ -96,11 +96,9 @@ class Core:
         else:
             self.messages.append(message)
 
-    def acknowledge_append(self, to: int, index: int, *, may_wait: bool = False) -> None:
+    def acknowledge_append(self, to: int, index: int) -> None:
         """Queue the response that this member's log matches the leader's up to `index`."""
-        response = Message(APP_RESP, to, self.id, self.term, 0, index)
-        response.may_wait = may_wait
-        self.messages_after_save.append(response)
+        self.messages_after_save.append(Message(APP_RESP, to, self.id, self.term, 0, index))
 
     # -- terms and roles ----------------------------------------------------------------------------------------
 

@@ -15,10 +15,13 @@ def handle_append(core: Core, message: Message) -> None:
         # The message is stale: the log is already known to match up to the commit index.
         core.acknowledge_append(message.from_, log.committed)
         return
-    is_commit_notice = not message.entries and message.commit > log.committed  # its response is not urgent
+    committed = log.committed
     last_new = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last_new is not None:
-        core.acknowledge_append(message.from_, last_new, may_wait=is_commit_notice)
+        # A commit notice needs no response. If it was also a probe, the next heartbeat response triggers another.
+        is_commit_notice = core.config.delay_commit_notices and not message.entries and log.committed > committed
+        if not is_commit_notice:
+            core.acknowledge_append(message.from_, last_new)
         return
     hint, hint_term = log.find_conflict_by_term(min(message.index, log.last_index()), message.log_term)
     core.send(

@@ -139,6 +139,11 @@ class RawNode:
         request.entries = (make(Entry, (0, 0, NORMAL, context)),)
         step.step(self._core, request)
 
+    def is_commit_unsent(self, index: int) -> bool:
+        """Return whether a follower has not been sent this commit index yet."""
+        core = self._core
+        return any(one.sent_commit < index for member, one in core.tracker.progress.items() if member != core.id)
+
     def send_commit(self, index: int) -> bool:
         """Notify followers that have not yet been sent commit index `index`. Return whether any message was queued."""
         return self._core.state is LEADER and replication.send_commit(self._core, index)

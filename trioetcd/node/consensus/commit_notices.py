@@ -30,7 +30,8 @@ class CommitNotices:
     def note(self, index: int) -> None:
         """Record that this member, as leader, has committed up to `index`."""
         self._index = index
-        self._committed.set()
+        if self._raw_node.is_commit_unsent(index):
+            self._committed.set()
 
     async def run(self, flush: Callable[[], None]) -> None:
         """Shortly after each commit, notify followers that have not been sent it. Runs until cancelled."""
