@@ -1,0 +1,19 @@
+"""The rewrite benchmark runs against a real member and includes a complete reclamation cycle."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench import rewrite
+from bench.options import parse_arguments
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_short_soak_raises_no_alarm_and_reclaims_space() -> None:
+    arguments = ["rewrite", "--servers=trioetcd", "--members=1", "--scale=0.02", "--soak-minutes=0.0001"]
+    results = rewrite.measure(parse_arguments([("rewrite", "")], arguments))
+    found = results["members"]["trioetcd"]
+    assert (found["rounds"], found["alarms"]) == (rewrite.ROUNDS, 0)
+    assert found["size_final"] < results["settings"]["quota MiB"] < found["size_late"]
+    assert "bytes written per byte put" in rewrite.page(results)
