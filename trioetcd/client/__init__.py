@@ -1,14 +1,11 @@
-"""The library: a client of etcd for Trio programs, over gRPC or the JSON gateway.
-
-import trio
-from trioetcd.client import connect
+"""An etcd client for Trio programs, over gRPC or the JSON gateway.
 
 async def main() -> None:
-    async with connect(["http://127.0.0.1:2379"]) as client:
-        await client.put("greeting", "hello")
-        async with client.watch("greeting", start_revision=1) as watch:
-            async for event in watch:
-                print(event.key, event.value)
+async with connect(["http://127.0.0.1:2379"]) as client:
+await client.put("greeting", "hello")
+async with client.watch("greeting", start_revision=1) as watch:
+async for event in watch:
+print(event.key, event.value)
 
 trio.run(main)
 """

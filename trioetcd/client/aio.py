@@ -118,7 +118,7 @@ class Runner(Asyncio):
 
     @staticmethod
     def call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], Awaitable[T]]:
-        """The same method."""
+        """Wrap an async Trio method as an asyncio method."""
 
         @wraps(method)
         async def run(self: Facade[Runner, Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -130,7 +130,7 @@ class Runner(Asyncio):
     def block(
         method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
     ) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]:
-        """The same method for an `async with` block whose value needs no facade."""
+        """Wrap a context manager method whose value needs no facade."""
         return block(method, as_it_is)
 
 
@@ -141,7 +141,7 @@ def _current_task() -> asyncio.Task[Any]:
 
 
 def _cancel_again(task: asyncio.Task[Any], requests: int) -> None:
-    """Deliver a cancellation that was put off, unless its deadline's block has ended meanwhile."""
+    """Deliver a deferred cancellation, unless its `asyncio.timeout` block has since exited."""
     if task.cancelling() >= requests:
         task.uncancel()
         task.cancel()
@@ -167,7 +167,7 @@ async def _wait_any(*results: Result[Any]) -> None:
 def block(
     method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[Any]], R]
 ) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[R]]:
-    """The same method for an `async with` block; what it gives has a facade of this module."""
+    """Wrap a context manager method, and wrap the value that it yields in `facade`."""
 
     @wraps(method)
     @asynccontextmanager
@@ -265,7 +265,7 @@ class Mirror(MirrorFacade[Runner]):
 
 
 class Election(Facade[Runner, core.Election]):
-    """One election, by its name."""
+    """A named leader election; created by `Client.election`."""
 
     _survives_fork = True
 
@@ -275,19 +275,19 @@ class Election(Facade[Runner, core.Election]):
 
 
 class Barrier(BarrierFacade[Runner]):
-    """One barrier, by its key."""
+    """A distributed barrier; created by `Client.barrier`."""
 
 
 class Queue(QueueFacade[Runner]):
-    """One queue, by its name."""
+    """A distributed FIFO queue; created by `Client.queue`."""
 
 
 class Transaction(TransactionFacade[Runner]):
-    """One run of the function that `Client.transact` is given."""
+    """One attempt at a transaction; passed to the function given to `Client.transact`."""
 
 
 class Client(ClientFacade[Runner]):
-    """Calls to a cluster; made by `connect`."""
+    """An etcd client for asyncio; created by `connect`. It has the methods of `trioetcd.client.Client`."""
 
     lease = block(core.Client.lease, Lease)
     lock = block(core.Client.lock, Lock)
@@ -309,7 +309,7 @@ class Client(ClientFacade[Runner]):
             transaction = attempts.begin()
             try:
                 result = await function(Transaction(self.runner, Handle(transaction)))
-            except core.Compacted:  # it took too long
+            except core.Compacted:  # the read revision was compacted
                 continue
             if await self.runner.run(partial(attempts.commit, transaction)):
                 return result
@@ -334,4 +334,4 @@ def in_thread(
 
 
 connect = in_thread(core.connect)
-"""A client for the length of an `async with` block, with the arguments of `trioetcd.client.connect`."""
+"""Open a client for an `async with` block. Takes the arguments of `trioetcd.client.connect`."""

@@ -1,4 +1,4 @@
-"""Waits between attempts."""
+"""Delays between retries."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from typing import Final
 
 import trio
 
-_SECONDS: Final = (0.05, 2.0)  # first and longest wait before another attempt
+_SECONDS: Final = (0.05, 2.0)  # initial and maximum delay
 
 
 class Backoff:
-    """Exponential backoff with jitter: each wait is half to all of its full length, so that clients spread out."""
+    """Exponential backoff with jitter: each delay is scaled by 0.5 to 1, so that clients do not retry in step."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
         self.reset()
 
     def reset(self) -> None:
-        """Start over with the shortest wait, after a success."""
+        """Return to the initial delay."""
         self._seconds, self._seconds_max = _SECONDS
 
     async def wait_until(self, deadline: float) -> bool:
-        """Sleep before another attempt; False at once when the deadline (by Trio's clock) has passed."""
+        """Sleep before the next attempt. Return False immediately if `deadline` (on Trio's clock) has passed."""
         left = deadline - trio.current_time()
         if left <= 0:
             return False

@@ -1,4 +1,4 @@
-"""Barriers: something that many wait for, until whoever holds it lets them through."""
+"""Distributed barriers: clients wait until the holder releases the barrier."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trioetcd.client.keys import Text, to_bytes
 
 
 class Barrier:
-    """One barrier, by its key; made by `Client.barrier`. Etcd's own clients know it as `recipe.Barrier`."""
+    """A distributed barrier; created by `Client.barrier`. Compatible with `recipe.Barrier` in etcd's Go client."""
 
     def __init__(self, calls: Calls, key: Text) -> None:
         self._calls = calls
@@ -21,10 +21,10 @@ class Barrier:
 
     @asynccontextmanager
     async def hold(self, *, ttl: int = 10) -> AsyncIterator[None]:
-        """Hold everybody back during the block.
+        """Hold the barrier for the duration of the block.
 
-        Raises FailedPrecondition when somebody holds it already. It opens too when this program dies: its key has a
-        lease of `ttl` seconds that is kept alive.
+        Raises FailedPrecondition if it is already held. The barrier's key has a lease of `ttl` seconds, so it is also
+        released if this process dies.
         """
         async with self._calls.lease(ttl) as lease:
             if not await self._calls.put_if_absent(self._key, b"", lease=lease):
@@ -32,10 +32,10 @@ class Barrier:
             yield
 
     async def wait(self) -> None:
-        """Return when nobody holds it, at once if that is so now."""
+        """Wait until the barrier is not held."""
         while (found := await self._calls.get(self._key)).kvs:
             assert found.header is not None, "every range has a header"
             start = found.header.revision + 1
-            with suppress(Compacted):  # then it is looked at again
+            with suppress(Compacted):  # read the key again
                 async with self._calls.watch(self._key, start_revision=start, filters=[m.FilterType.NOPUT]) as watch:
                     await anext(watch)

@@ -123,7 +123,7 @@ class Runner(Blocking):
 
     @staticmethod
     def call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-        """The same method, which waits."""
+        """Wrap an async Trio method as a blocking method."""
 
         @wraps(method)
         def run(self: Facade[Runner, Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -135,7 +135,7 @@ class Runner(Blocking):
     def block(
         method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
     ) -> Callable[Concatenate[Any, P], AbstractContextManager[T]]:
-        """The same method for a `with` block whose value needs no facade."""
+        """Wrap a context manager method whose value needs no facade."""
         return block(method, as_it_is)
 
     def _caller(self) -> object:
@@ -169,7 +169,7 @@ def _cancel_and_wait(work: Work[Any]) -> None:
 def block(
     method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[Any]], R]
 ) -> Callable[Concatenate[Any, P], AbstractContextManager[R]]:
-    """The same method for a `with` block; what it gives has a facade of this module."""
+    """Wrap a context manager method, and wrap the value that it yields in `facade`."""
 
     @wraps(method)
     @contextmanager
@@ -189,7 +189,7 @@ class Items(Facade[Runner, AsyncIterator[T]], Iterator[T]):
 
     def __init__(self, runner: Runner, inner: Handle[AsyncIterator[T]]) -> None:
         super().__init__(runner, inner)
-        self._kept: list[T] = []  # an item that came while Ctrl-C interrupted the wait for it
+        self._kept: list[T] = []  # an item that arrived at the same time as Ctrl-C
 
     def __next__(self) -> T:
         if self._kept:
@@ -280,7 +280,7 @@ class _Changes(Items[int]):
 
 
 class Election(Facade[Runner, core.Election]):
-    """One election, by its name."""
+    """A named leader election; created by `Client.election`."""
 
     _survives_fork = True
 
@@ -290,30 +290,34 @@ class Election(Facade[Runner, core.Election]):
 
 
 class Barrier(BarrierFacade[Runner]):
-    """One barrier, by its key."""
+    """A distributed barrier; created by `Client.barrier`."""
 
 
 class Queue(QueueFacade[Runner]):
-    """One queue, by its name."""
+    """A distributed FIFO queue; created by `Client.queue`."""
 
     def get(self) -> bytes:
-        """Take the next item out, or wait for one.
+        """Remove and return the next item, waiting if the queue is empty.
 
-        Ctrl-C loses none: an item that is being taken out is returned, and the next call raises KeyboardInterrupt.
+        Ctrl-C does not lose items: one that is already being removed is returned, and the next call raises
+        KeyboardInterrupt.
         """
         return self.runner.take(self._inner.get)
 
 
 class Transaction(TransactionFacade[Runner]):
-    """One run of the function that `Client.transact` is given."""
+    """One attempt at a transaction; passed to the function given to `Client.transact`."""
 
 
 class Client(ClientFacade[Runner]):
-    """Calls to a cluster; made by `connect`, and closed by the end of its `with` block or by `close`."""
+    """A blocking etcd client; created by `connect`. It has the methods of `trioetcd.client.Client`.
+
+    Use it as a context manager, or call `close`.
+    """
 
     def __init__(self, runner: Runner, inner: Handle[core.Client], held: Held[core.Client] | None = None) -> None:
         super().__init__(runner, inner)
-        self._held = held  # None: somebody else closes it
+        self._held = held  # None for a view that does not own the connections
 
     def __enter__(self) -> Self:
         return self
@@ -324,14 +328,14 @@ class Client(ClientFacade[Runner]):
             self.runner.raise_deferred()
 
     def close(self) -> None:
-        """Cancel what is under way, close the connections, and end the thread."""
+        """Cancel pending calls, close the connections, and stop the background thread."""
         if self._held is not None:
             self.runner.thread.stop()
 
     def within(self, seconds: float | None) -> Client:
-        """This client with a deadline for each call, which raises TimeoutError: `client.within(2).get("key")`.
+        """Return a view of this client whose calls raise TimeoutError after `seconds`: `client.within(2).get("key")`.
 
-        It holds for everything that is made by it too: `next(watch)` waits as long at most.
+        Objects created from the view inherit the timeout, so it also applies to `next(watch)`.
         """
         return Client(self.runner.within(seconds), self._handle)
 
@@ -355,7 +359,7 @@ class Client(ClientFacade[Runner]):
             transaction = attempts.begin()
             try:
                 result = function(Transaction(self.runner, Handle(transaction)))
-            except core.Compacted:  # it took too long
+            except core.Compacted:  # the read revision was compacted
                 continue
             if self.runner.run(partial(attempts.commit, transaction)):
                 return result
@@ -383,4 +387,4 @@ def _connected(
 
 
 connect = _connected(core.connect)
-"""A client, with the arguments of `trioetcd.client.connect`. Close it, or use it as a `with` block."""
+"""Open a client, with the arguments of `trioetcd.client.connect`. Close it, or use it as a context manager."""

@@ -27,9 +27,9 @@ HELD_LEASES: Final[ContextVar[tuple[HeldLease, ...]]] = ContextVar("trioetcd.cli
 
 @asynccontextmanager
 async def beside(run: Callable[..., Awaitable[object]]) -> AsyncIterator[None]:
-    """Start a task (with `task_status`), run the block beside it, and cancel the task at its end.
+    """Run a background task for the duration of the block. The task must accept `task_status`.
 
-    An exception of either one cancels the other and is raised as it is, not in an exception group.
+    An exception in the task or the block cancels the other, and is raised without an exception group.
     """
     async with background() as nursery:
         await nursery.start(run)
@@ -38,7 +38,7 @@ async def beside(run: Callable[..., Awaitable[object]]) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def background() -> AsyncIterator[trio.Nursery]:
-    """A nursery for tasks that end with the block; their errors, and those of the block, come out as they are."""
+    """Open a nursery that is cancelled when the block exits. Errors are raised without an exception group."""
     error: BaseException | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -51,7 +51,7 @@ async def background() -> AsyncIterator[trio.Nursery]:
 
 
 class Tasks:
-    """Tasks that go on when the block they belong to is cancelled, so that it can clean up; `cancel` ends them."""
+    """Tasks that are shielded from the enclosing block's cancellation, so that its cleanup can still use them."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -59,15 +59,14 @@ class Tasks:
         self._is_over = False
 
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
-        """Start one."""
         self._nursery.start_soon(self._run, function, *args)
 
     async def start(self, function: Callable[..., Awaitable[object]]) -> None:
-        """Start one with `task_status`, and wait until it has started; a cancellation here ends it until then."""
+        """Start a task like `Nursery.start`. The task is only shielded once it has started."""
         await self._nursery.start(self._start, function)
 
     def cancel(self) -> None:
-        """End all of them, and those that are started later."""
+        """Cancel all tasks, including any that are started later."""
         self._is_over = True
         for scope in self._scopes:
             scope.cancel()
@@ -82,7 +81,6 @@ class Tasks:
 
     @contextmanager
     def _scope(self, *, shield: bool) -> Iterator[trio.CancelScope]:
-        """A scope that `cancel` cancels."""
         with trio.CancelScope(shield=shield) as scope:
             self._scopes.add(scope)
             if self._is_over:
@@ -94,7 +92,7 @@ class Tasks:
 
 
 class _Shielding:
-    """The status of a task whose scope is shielded from the moment in which it has started."""
+    """A task status that shields the task's cancel scope when `started` is called."""
 
     def __init__(self, scope: trio.CancelScope, task_status: trio.TaskStatus[None]) -> None:
         self._scope = scope
@@ -106,6 +104,6 @@ class _Shielding:
 
 
 def sole_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first error of a block and a task beside it: cancellations are what it led to."""
+    """Return the first exception in the group, preferring real errors to the cancellations that they caused."""
     errors = [error for error in group.exceptions if not isinstance(error, trio.Cancelled)]
     return (errors or group.exceptions)[0]

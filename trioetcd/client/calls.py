@@ -1,4 +1,4 @@
-"""The calls of etcd's API, one method each: typed requests and responses."""
+"""The client methods that map directly to etcd's RPCs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Calls:
-    """The calls to a cluster, as methods; the base of `Client`."""
+    """The methods of `Client` that map directly to etcd's RPCs."""
 
     def __init__(self, *, channel: Caller, random: Random) -> None:
         self._channel = channel
@@ -41,10 +41,10 @@ class Calls:
         keys_only: bool = False,
         count_only: bool = False,
     ) -> m.RangeResponse:
-        """The key, or the keys of a range: up to `range_end` (exclusive), or all that begin with `key` (`prefix`).
+        """Read a key, the keys from `key` up to `range_end` (exclusive), or with `prefix` all keys starting with `key`.
 
-        `serializable` reads what the member that answers has, which may be stale, and asks no other.
-        Raises Compacted and FutureRevision for a `revision` that is not there.
+        A `serializable` read is served from one member's local state and may be stale. Raises Compacted or
+        FutureRevision if `revision` is not available.
         """
         start, end = key_range(key, prefix=prefix, range_end=range_end)
         return await self._channel.call(
@@ -72,7 +72,11 @@ class Calls:
         ignore_value: bool = False,
         ignore_lease: bool = False,
     ) -> m.PutResponse:
-        """Write a key. `ignore_value` and `ignore_lease` keep what the key has (KeyNotFound when there is none)."""
+        """Write a key.
+
+        `ignore_value` and `ignore_lease` keep the key's current value or lease. With either, a missing key raises
+        KeyNotFound.
+        """
         return await self._channel.call(
             m.PutRequest(
                 key=to_bytes(key),
@@ -86,16 +90,16 @@ class Calls:
         )
 
     async def get_value(self, key: Text) -> bytes | None:
-        """The value of a key; None when there is no such key."""
+        """Return the value of a key, or None if the key does not exist."""
         found = await self.get(key)
         return found.kvs[0].value if found.kvs else None
 
     async def put_if_absent(self, key: Text, value: Text, *, lease: LeaseId = 0) -> bool:
-        """Create a key, unless it is there; whether it was created."""
+        """Create a key unless it exists. Return True if it was created."""
         return await self.put_if_unchanged(key, value, mod_revision=0, lease=lease)
 
     async def put_if_unchanged(self, key: Text, value: Text, *, mod_revision: int, lease: LeaseId = 0) -> bool:
-        """Write a key if `mod_revision` is still that of its last write; whether it was written."""
+        """Write a key only if it was last modified at `mod_revision`. Return True if it was written."""
         guard, put = mod_revision_of(key) == mod_revision, put_op(key, value, lease=lease)
         return (await self.txn(compare=[guard], success=[put])).succeeded
 
@@ -109,7 +113,7 @@ class Calls:
         keys_only: bool = False,
         page_size: int = 1000,
     ) -> Scan:
-        """The pairs of a range of any size, one after the other, all of one revision.
+        """Iterate over a range of any size, reading it in pages at a single revision.
 
         async for pair in client.scan("hosts/", prefix=True):
             print(pair.key, pair.value)
@@ -121,7 +125,7 @@ class Calls:
     async def delete(
         self, key: Text, *, prefix: bool = False, range_end: Text | None = None, prev_kv: bool = False
     ) -> m.DeleteRangeResponse:
-        """Delete the key, or the keys of a range as in `get`; `deleted` says how many there were."""
+        """Delete a key or a range, selected as in `get`. The response's `deleted` is the number of keys removed."""
         start, end = key_range(key, prefix=prefix, range_end=range_end)
         request = m.DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv)
         return await self._channel.call(request, m.DeleteRangeResponse)
@@ -133,72 +137,75 @@ class Calls:
         success: Sequence[m.RequestOp] = (),
         failure: Sequence[m.RequestOp] = (),
     ) -> m.TxnResponse:
-        """Do `success` if all of `compare` hold, else `failure`, at one revision. The parts are made as in `txn`."""
+        """Atomically run `success` if every comparison in `compare` holds, and `failure` otherwise.
+
+        Build the arguments with helpers such as `version_of` and `put_op`.
+        """
         request = txn_request(compare, success, failure)
         return await self._channel.call(request, m.TxnResponse, repeatable=is_read_only(request))
 
     async def compact(self, revision: int, *, physical: bool = False) -> m.CompactionResponse:
-        """Drop the history before `revision`; `physical` waits until it is gone from the member's disk."""
+        """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk."""
         return await self._channel.call(
             m.CompactionRequest(revision=to_int(revision, "revision"), physical=physical), m.CompactionResponse
         )
 
     def lease(self, ttl: int, *, lease_id: int = 0) -> AbstractAsyncContextManager[Lease]:
-        """A lease of `ttl` seconds that is kept alive during the block, and revoked at its end.
+        """Grant a lease of `ttl` seconds, keep it alive during the block, and revoke it on exit.
 
             async with client.lease(10) as lease:
                 await client.put("host/7", "here", lease=lease)
 
-        A server may raise a short `ttl`; what it granted is `lease.ttl_seconds`. When the lease ends all the same, or
-        no server can be reached for that long, `lease.lost` is set, the block is cancelled, and LeaseLost is raised at
-        its end. An error of the block comes out as it is.
+        The server may increase a short `ttl`; the granted TTL is `lease.ttl_seconds`. If the lease is revoked or cannot
+        be renewed in time, `lease.lost` is set, the block is cancelled, and LeaseLost is raised. Exceptions from the
+        block propagate unchanged.
         """
         grant = m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id)
         return open_lease(channel=self._channel, grant=grant, random=self._random)
 
     async def lease_grant(self, ttl: int, *, lease_id: int = 0) -> m.LeaseGrantResponse:
-        """Grant a lease that nobody keeps alive; with ID 0 the server chooses one."""
+        """Grant a lease without keeping it alive. If `lease_id` is 0, the server chooses the ID."""
         return await self._channel.call(m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id), m.LeaseGrantResponse)
 
     async def lease_revoke(self, lease_id: LeaseId) -> m.LeaseRevokeResponse:
-        """End a lease and delete its keys. Raises LeaseNotFound."""
+        """Revoke a lease and delete its keys. Raises LeaseNotFound if it does not exist."""
         return await self._channel.call(m.LeaseRevokeRequest(ID=lease_id_of(lease_id)), m.LeaseRevokeResponse)
 
     async def lease_keep_alive(self, lease_id: LeaseId) -> m.LeaseKeepAliveResponse:
-        """Renew a lease once; `TTL` is 0 when there is no such lease."""
+        """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
         return await keep_alive(self._channel, lease_id_of(lease_id))
 
     async def lease_time_to_live(self, lease_id: LeaseId, *, keys: bool = False) -> m.LeaseTimeToLiveResponse:
-        """The remaining time of a lease, and with `keys` its keys; `TTL` is -1 when there is no such lease."""
+        """Return a lease's remaining `TTL` (-1 if the lease does not exist) and, with `keys`, its attached keys."""
         return await self._channel.call(
             m.LeaseTimeToLiveRequest(ID=lease_id_of(lease_id), keys=keys), m.LeaseTimeToLiveResponse
         )
 
     async def leases(self) -> m.LeaseLeasesResponse:
-        """All leases."""
+        """List all leases."""
         return await self._channel.call(m.LeaseLeasesRequest(), m.LeaseLeasesResponse)
 
     async def member_list(self, *, linearizable: bool = True) -> m.MemberListResponse:
-        """The members of the cluster; not `linearizable`: those that the member that answers knows of."""
+        """List the cluster's members. With `linearizable=False`, the list may be stale."""
         return await self._channel.call(m.MemberListRequest(linearizable=linearizable), m.MemberListResponse)
 
     def snapshot(self) -> AbstractAsyncContextManager[Snapshot]:
-        """The whole state of the member that answers, as a stream, for a backup.
+        """Stream a backup of the connected member's state.
 
-        async with client.snapshot() as pieces:
-            async for piece in pieces:
-                await file.write(piece)
+        async with client.snapshot() as chunks:
+            async for chunk in chunks:
+                await file.write(chunk)
         """
         return open_snapshot(self._channel)
 
     async def status(self) -> m.StatusResponse:
-        """The status of the member that answers: its version, its database, its leader."""
+        """Return the connected member's status, including its version, database size and leader."""
         return await self._channel.call(m.StatusRequest(), m.StatusResponse)
 
     async def call(self, request: object) -> Any:
-        """Any unary call by its request message, for instance `m.LeaseGrantRequest(TTL=10)`; its response message.
+        """Send any unary request, such as `m.LeaseGrantRequest(TTL=10)`, and return the response.
 
-        Raises TypeError for what is not the request of a unary call.
+        Raises TypeError if `request` is not the request message of a unary RPC.
         """
         method = METHODS.get(type(request))
         if method is None or method.is_streamed:
@@ -216,14 +223,14 @@ class Calls:
         progress_notify: bool = False,
         filters: Sequence[m.FilterType] = (),
     ) -> AbstractAsyncContextManager[Watch]:
-        """Watch the key, or the keys of a range as in `get`, from `start_revision` or from now on.
+        """Watch a key or a range, selected as in `get`, starting at `start_revision` (default: now).
 
             async with client.watch("config/", prefix=True) as watch:
                 async for event in watch:
                     ...
 
-        The block begins when the server has created the watch. It goes on over broken connections and members that
-        are away, without a gap and without a repetition; it raises Compacted when that is not possible.
+        The block is entered once the server has created the watch. After a connection or member fails, the watch
+        resumes without missing or repeating events. It raises Compacted if those events are no longer available.
         """
         start, end = key_range(key, prefix=prefix, range_end=range_end)
         request = m.WatchCreateRequest(

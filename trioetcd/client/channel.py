@@ -41,7 +41,7 @@ from trioetcd.tls.reasons import TlsFailure
 T = TypeVar("T")
 
 _START_SECONDS: Final = 3.0
-"""The time for which a restarted member waits for a quorum before it serves what needs none."""
+"""How long a restarted member waits for a quorum before it serves requests that do not need one."""
 
 _SUSPECT_SECONDS: Final = 0.04
 """A call that is cancelled after waiting this long counts against its endpoint, which may be frozen or partitioned."""
@@ -49,7 +49,7 @@ _SUSPECT_SECONDS: Final = 0.04
 STALE_TOKEN: Final = (
     ErrorKind.INVALID_AUTH_TOKEN.message,
     ErrorKind.AUTH_OLD_REVISION.message,
-    ErrorKind.USER_EMPTY.message,  # no token was sent, as auth was off when it was asked for
+    ErrorKind.USER_EMPTY.message,  # auth was enabled after the client last tried to authenticate
 )
 """Errors after which the call succeeds with a new token."""
 
@@ -64,63 +64,61 @@ class Credentials(NamedTuple):
 
     @classmethod
     def of(cls, given: tuple[str, str]) -> Credentials:
-        """Take them as a caller gives them. Raises TypeError for anything but a pair."""
-        if isinstance(given, str) or len(given) != 2:  # without the value: it may hold a password
+        """Validate the caller's credentials. Raises TypeError unless they are a pair."""
+        if isinstance(given, str) or len(given) != 2:  # the message omits the value, which may contain a password
             raise TypeError("expected credentials as a pair: (user, password)")
         return cls(*given)
 
 
 class Caller(Protocol):
-    """Sends requests to a cluster: a `Channel`, or what changes them on their way to one."""
+    """Sends requests to a cluster: a `Channel`, or a wrapper such as `Namespace`."""
 
     def at(self, url: str) -> Caller:
-        """The same for one endpoint alone."""
+        """Return a caller that uses only the given endpoint."""
         ...
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
-        """One call; `repeatable` says whether it may be sent twice, by default whether it only reads."""
+        """Send a unary request. `repeatable` allows retries; by default, only reads are retried."""
         ...
 
     def stream(self, request: object) -> AbstractAsyncContextManager[Messages]:
-        """A call whose answers stream during the block."""
+        """Open a response stream for the duration of the block."""
         ...
 
     def retry_deadline(self) -> float:
-        """The time, by Trio's clock, until which an attempt that begins now is repeated."""
+        """Return the time, on Trio's clock, at which to stop retrying a call that starts now."""
         ...
 
     @property
-    def endpoint_count(self) -> int:
-        """Number of endpoints there are to try."""
-        ...
+    def endpoint_count(self) -> int: ...
 
     @property
     def has_credentials(self) -> bool:
-        """True if a call gets a new token after one was refused."""
+        """True if a rejected token can be replaced by authenticating again."""
         ...
 
     def prefer_next(self) -> None:
-        """Prefer the next endpoint, because the present one failed."""
+        """Fail over to the next endpoint."""
 
 
 class Session:
-    """The token that all calls of a client carry. None: it has to be asked for; empty: auth is off."""
+    """The auth token shared by a client's calls: None until authenticated, and empty if auth is disabled."""
 
     def __init__(self, credentials: Credentials | None) -> None:
         self.credentials = credentials
         self.token: str | None = None if credentials is not None else ""
 
     def may_renew(self, token: str, error: EtcdError) -> bool:
-        """True if an error means that `token` was refused and the next call gets another one."""
+        """Return True, and discard `token`, if authenticating again can fix `error`."""
         if self.credentials is None or error.message not in STALE_TOKEN:
             return False
-        if self.token == token:  # else another call has got a new one meanwhile
+        if self.token == token:  # otherwise another call has already replaced it
             self.token = None
         return True
 
 
 class _Login:
-    """A token that is being asked for, for all who wait for it."""
+    """A pending Authenticate request, shared by all calls that need a token."""
 
     def __init__(self) -> None:
         self.done = trio.Event()
@@ -128,7 +126,7 @@ class _Login:
 
 
 class Channel:
-    """Calls to the servers behind `links`, the one that answered last first."""
+    """Sends calls over `links`, starting with the endpoint that last responded."""
 
     def __init__(
         self,
@@ -144,22 +142,22 @@ class Channel:
         self._retry_seconds = retry_seconds
         self._random = random
         self._methods = methods
-        self._login: _Login | None = None  # the one under way
+        self._login: _Login | None = None
 
     def at(self, url: str) -> Channel:
-        """The same for one endpoint alone. Raises ValueError for one that is not among those of the client."""
+        """Return a channel that uses only the given endpoint. Raises ValueError if the endpoint is unknown."""
         return Channel(
             links=self._links.at(url), session=self._session, retry_seconds=self._retry_seconds, random=self._random
         )
 
     def with_token(self, token: str) -> Channel:
-        """The same with a token that somebody else has got; empty is none."""
+        """Return a channel that sends the given auth token, or no token if it is empty."""
         session = Session(None)
         session.token = token
         return Channel(links=self._links, session=session, retry_seconds=self._retry_seconds, random=self._random)
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
-        """One unary call. A cancelled write may or may not have happened."""
+        """Send a unary request. A cancelled write may or may not have been applied."""
         for lease in HELD_LEASES.get():
             if lease.is_lost:
                 lease.abandon()  # the next checkpoint, which precedes sending, raises Cancelled
@@ -171,7 +169,7 @@ class Channel:
         try:
             preferred = self._links.preferred
             shared = preferred.shared
-            if shared is not None:  # most calls end here; the rest looks for another way
+            if shared is not None:  # the common case: the preferred endpoint has an open gRPC connection
                 started_at = trio.current_time()
                 try:
                     answer: T = await shared.call(method, request, token)
@@ -205,7 +203,7 @@ class Channel:
         return [link.endpoint for link in self._links.in_order()]
 
     async def _get_token(self) -> str:
-        """The token to send; if there is none, one call asks for it and the others wait."""
+        """Return the auth token, authenticating if needed. Concurrent callers share one request."""
         session, deadline = self._session, self.retry_deadline()
         while session.token is None:
             login = self._login
@@ -214,7 +212,7 @@ class Channel:
                 continue
             await login.done.wait()
             is_over = not isinstance(login.error, Unavailable) or trio.current_time() >= deadline
-            if login.error is not None and is_over:  # else that call gave up: another one goes on
+            if login.error is not None and is_over:  # otherwise retry until this call's own deadline
                 raise login.error
         return session.token
 
@@ -250,7 +248,7 @@ class Channel:
         raise Unavailable(failure.code, failure.message) from failure.__cause__
 
     async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
-        """Ask each endpoint in turn. Raises `_NobodyServes` when the call may begin again."""
+        """Try each endpoint once. Raises `_NobodyServes` if the call can be retried."""
         method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
@@ -278,7 +276,7 @@ class Channel:
             self._links.avoid(link)
 
     def _judge(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
-        """Add a failure to those after which another endpoint may be asked; raise the others."""
+        """Append `error` to `failures` if the call can move to another endpoint; otherwise raise."""
         if isinstance(error, CannotConnect | Untouched):
             failures.append(_at(link, "cannot connect", error))
         elif isinstance(error, BROKEN):
@@ -297,10 +295,10 @@ class Channel:
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
-        """A call whose answers stream, to the first endpoint that can be connected to.
+        """Open a response stream at the first reachable endpoint.
 
-        Raises Unavailable when there is none; what breaks later comes out as one of BROKEN. When the block raises that
-        the token was refused, the next call gets another one.
+        Raises Unavailable if no endpoint is reachable, and one of BROKEN if the connection fails later. If the block
+        raises a stale-token error, the next call authenticates again.
         """
         token = await self._get_token()
         try:
@@ -346,9 +344,9 @@ class Channel:
             raise
 
     async def sync_endpoints(self) -> None:
-        """Go on with the client URLs of the voting members, whichever endpoints there were before.
+        """Replace the endpoints with the client URLs of the voting members.
 
-        Raises EtcdError when nobody tells them.
+        Raises EtcdError if the member list cannot be fetched.
         """
         told = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
         urls = [url for member in told.members if member.name and not member.isLearner for url in member.clientURLs]
@@ -356,26 +354,22 @@ class Channel:
             self._links.replace(parse_endpoints(urls))
 
     def retry_deadline(self) -> float:
-        """The time, by Trio's clock, until which an attempt that begins now is repeated."""
         return trio.current_time() + self._retry_seconds
 
     @property
     def endpoint_count(self) -> int:
-        """Number of endpoints there are to try."""
         return len(self._links)
 
     @property
     def has_credentials(self) -> bool:
-        """True if a call gets a new token after one was refused."""
         return self._session.credentials is not None
 
     def prefer_next(self) -> None:
-        """Prefer the next endpoint, because the present one failed."""
         self._links.prefer_next()
 
 
 class _Answers:
-    """The answers of a stream that is opened once more if its token was refused."""
+    """A response stream that is reopened once if the server rejects its token."""
 
     def __init__(
         self, messages: Messages, may_renew: Callable[[EtcdError], bool], open_again: Callable[[], Awaitable[Messages]]
@@ -383,10 +377,9 @@ class _Answers:
         self._messages: Messages | None = messages
         self._may_renew = may_renew
         self._open_again = open_again
-        self._may_repeat = True  # nothing has come, and it was opened once
+        self._may_repeat = True  # until the first response or the first retry
 
     async def receive(self) -> Any:
-        """The next message; None at the end."""
         if self._messages is None:
             self._messages = await self._open_again()
         try:
@@ -407,14 +400,14 @@ def _at(link: Link, what: str, cause: Exception) -> Exception:
 
 
 def _is_final(failure: BaseException | None) -> bool:
-    """True if the two sides do not agree on TLS, certificates or gRPC: trying again would not change that."""
+    """Return True for a TLS, certificate or protocol mismatch, which retrying cannot fix."""
     while failure is not None and not isinstance(failure, TlsFailure | WrongScheme | NoGrpc):
         failure = failure.__cause__
     return failure is not None
 
 
 class _NobodyServes(Unavailable):
-    """No endpoint processed the call: it may start again."""
+    """No endpoint processed the call, so it is safe to retry."""
 
     def __init__(self, failures: Sequence[Exception]) -> None:
         super().__init__(Code.UNAVAILABLE, _told("no endpoint could serve the request", failures))

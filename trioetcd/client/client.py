@@ -1,4 +1,4 @@
-"""The client: the calls of etcd's API, and what is made of them."""
+"""`connect`, and the `Client` class, which adds locks, elections and other recipes to etcd's RPCs."""
 
 from __future__ import annotations
 
@@ -50,27 +50,33 @@ async def connect(
     random: Random | None = None,
     transport: Transport | None = None,
 ) -> AsyncIterator[Client]:
-    """A client of the cluster whose members' client URLs are `endpoints`, for the length of the block.
-
-    Connections are opened when they are needed, and nothing is left after the block. `credentials` are user and
-    password. `tls` is for https endpoints; with it, endpoints without a scheme are https. Raises ValueError for
-    certificates that cannot be used. `ssl_context` is the former name of `tls`.
-
-    An endpoint that does not answer for `dial_seconds` while it is connected to counts as away. While no endpoint can
-    serve, reads are tried again, and so are writes that were surely not sent, for `retry_seconds` or until the caller's
-    own deadline. `open_stream` opens connections by other means than the network.
-
-    `transport` is "auto" (gRPC where the server has it, else JSON), "grpc" or "json"; with `open_stream` it is "json",
-    unless it is given. Over JSON at most `connections_max` calls are under way, and further ones wait.
+    """Open a client for the duration of an `async with` block.
 
         async with connect(["http://127.0.0.1:2379"]) as client:
             await client.put("greeting", "hello")
             response = await client.get("greeting")
             assert response.kvs[0].value == b"hello"
 
-    Deadlines are cancel scopes: `with trio.fail_after(2): await client.get("greeting")`.
+    Connections are opened on demand and closed on exit. Use cancel scopes for timeouts:
+    `with trio.fail_after(2): await client.get("greeting")`.
+
+    Args:
+        endpoints: The client URLs of the cluster's members.
+        credentials: A `(user, password)` pair.
+        tls: TLS options for https endpoints. If given, endpoints without a scheme default to https.
+        ssl_context: The former name of `tls`.
+        connections_max: The maximum number of concurrent JSON calls. Further calls wait.
+        dial_seconds: The connection timeout for each endpoint.
+        retry_seconds: How long to retry reads and unsent writes while no endpoint is available.
+        open_stream: A function that opens connections, for example on a simulated network.
+        random: The source of randomness for backoff jitter, lease IDs and queue keys.
+        transport: "grpc", "json", or "auto" (gRPC with a fallback to JSON). The default is "auto", or "json" if
+            `open_stream` is given.
+
+    Raises:
+        ValueError: An endpoint, the transport or a certificate file is invalid.
     """
-    random = random or Random()  # noqa: S311 # it spreads waits, it guards nothing
+    random = random or Random()  # noqa: S311 # not used for security
     async with open_channel(
         endpoints,
         credentials=credentials,
@@ -134,24 +140,24 @@ async def open_channel(
 
 
 class Client(Calls):
-    """Calls to a cluster; made by `connect`. Any number of tasks may use it at once.
+    """An etcd client; created by `connect`. It is safe to use from many tasks concurrently.
 
-    Keys and values are bytes, or text that stands for its UTF-8. A call that fails raises an `EtcdError`. While no
-    endpoint can serve, reads are tried again (see `retry_seconds` of `connect`). A write is never repeated once it was
-    sent: when it raises `Unavailable` or `DeadlineExceeded`, or is cancelled, it may or may not have happened.
+    Keys and values are `bytes`, or `str` encoded as UTF-8. Failed calls raise `EtcdError`. Reads are retried while no
+    endpoint is available (see `retry_seconds` in `connect`). A write is never retried once it has been sent: if it
+    raises `Unavailable` or `DeadlineExceeded`, or is cancelled, it may or may not have been applied.
     """
 
     def mirror(
         self, key: Text, *, prefix: bool = False, range_end: Text | None = None
     ) -> AbstractAsyncContextManager[Mirror]:
-        """The key, or the keys of a range as in `get`, as a mapping that follows the server during the block.
+        """Keep a local, read-only copy of a key or a range, selected as in `get`, up to date during the block.
 
             async with client.mirror("config/", prefix=True) as config:
                 async for _ in config.changes():
                     print(config["config/color"])
 
-        The block begins when the mapping is filled. Nothing is missed, over broken connections and compactions too. An
-        error by which the server refuses ends the block.
+        The block is entered once the mapping is loaded. The mirror recovers from connection failures and compactions.
+        Other errors, such as PermissionDenied, cancel the block and are raised.
         """
 
         def read() -> Scan:
@@ -163,19 +169,19 @@ class Client(Calls):
         return open_mirror(read=read, watch=watch, random=self._random)
 
     def lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
-        """Wait for the lock of a name, first come, first served, and hold it during the block.
+        """Acquire a named lock and hold it during the block. Waiters acquire it in FIFO order.
 
             async with client.lock("jobs") as lock:
                 await client.txn(compare=[lock.guard], success=[put_op("jobs/next", "8")])
 
-        The lock has a lease of `ttl` seconds that is kept alive. When the lease is lost the block is cancelled, as with
-        `lease`. Requests that the block has sent may still arrive after another client has got the lock. To prevent
-        that, write in transactions with `lock.guard`, or send `lock.revision` along as a fencing token.
+        The lock has a lease of `ttl` seconds that is kept alive. If the lease is lost, the block is cancelled, as with
+        `lease`. Requests already sent may still arrive after another client has acquired the lock. To reject them,
+        write in transactions with `lock.guard`, or use `lock.revision` as a fencing token.
         """
         return open_lock(queue=self._key_queue(name), lease=self.lease(ttl))
 
     def election(self, name: Text) -> Election:
-        """The election of a name: to campaign in, to observe, to ask who leads."""
+        """Return the named leader election."""
 
         def watch(prefix: bytes, *, start_revision: int) -> AbstractAsyncContextManager[Watch]:
             return self.watch(prefix, prefix=True, start_revision=start_revision)
@@ -183,39 +189,39 @@ class Client(Calls):
         return Election(queue=self._key_queue(name), open_lease=self.lease, open_watch=watch)
 
     def read_lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
-        """Wait until no writer holds or waits for the read-write lock of a name, and keep writers out in the block.
+        """Hold a named read-write lock in shared mode during the block, after waiting for earlier writers.
 
-        Any number of clients may hold it so at once. Leases and guards are as with `lock`, which is another lock.
+        Leases and guards work as in `lock`, but `lock(name)` is a separate lock.
         """
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=False)
         return open_lock(queue=queue, lease=self.lease(ttl))
 
     def write_lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
-        """Wait until nobody else holds the read-write lock of a name, and hold it alone during the block."""
+        """Hold a named read-write lock exclusively during the block, after waiting for earlier readers and writers."""
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=True)
         return open_lock(queue=queue, lease=self.lease(ttl))
 
     def barrier(self, key: Text) -> Barrier:
-        """A barrier: `async with barrier.hold():` keeps those back who call `await barrier.wait()`."""
+        """Return the barrier stored at `key`. `barrier.wait()` blocks while any client is inside `barrier.hold()`."""
         return Barrier(self, key)
 
     def queue(self, name: Text) -> Queue:
-        """A queue: `put` an item, `get` the next one, or `work` on it, so that it is not lost if this program dies."""
+        """Return the named FIFO queue."""
         return Queue(self, self._random, name)
 
     def register(self, key: Text, value: Text = b"", *, ttl: int = 10) -> AbstractAsyncContextManager[Registration]:
-        """Have a key there during the block, to say that something is: a service, a host.
+        """Keep a key present during the block, for example to announce a service.
 
             async with client.register("services/web/7", "10.0.0.7:80"):
                 await serve()
 
-        Its lease of `ttl` seconds is kept alive. If it is lost all the same, the key is written anew as soon as a
-        server can be reached, and the block goes on.
+        The key has a lease of `ttl` seconds that is kept alive. If the lease is lost, the block keeps running and the
+        key is recreated as soon as a server is reachable.
         """
         return open_registration(Registration(self, self._random, key=key, value=value, ttl=ttl))
 
     async def transact(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run a function that reads and writes as if it were alone; what it returns.
+        """Run a function as a serializable transaction, and return its result.
 
             async def move(txn: Transaction) -> None:
                 txn.put("to", await txn.get("from") or b"")
@@ -223,34 +229,34 @@ class Client(Calls):
 
             await client.transact(move)
 
-        Nothing is written before the function has returned. When others have changed what it read or writes, it is run
-        again; so it should do nothing else.
+        Writes are committed after the function returns. If another client has changed a key that it read or wrote, the
+        function runs again, so it should have no other side effects.
         """
         attempts = self.attempts()
         while True:
             transaction = attempts.begin()
             try:
                 result = await function(transaction)
-            except Compacted:  # the revision that it reads at: it took too long
+            except Compacted:  # the read revision was compacted
                 continue
             if await attempts.commit(transaction):
                 return result
 
     def attempts(self) -> Attempts:
-        """The loop of `transact`, for what calls the function in another way."""
+        """Return the retry state of `transact`, for callers that run the retry loop themselves."""
         return Attempts(self, self._random)
 
     def namespace(self, prefix: Text) -> Client:
-        """This client for the keys that begin with `prefix`, as if there were no others and they had no prefix.
+        """Return a view of this client that adds `prefix` to every key, and strips it from responses.
 
-        It holds for all that it offers, locks and elections too. Connections are shared.
+        The prefix also applies to locks, elections and other recipes. The view shares this client's connections.
         """
         return Client(channel=Namespace(self._channel, to_bytes(prefix)), random=self._random)
 
     def at(self, endpoint: str) -> Client:
-        """This client for one of its endpoints alone: `await client.at("http://10.0.0.7:2379").status()`.
+        """Return a view of this client that uses only one endpoint: `await client.at("http://10.0.0.7:2379").status()`.
 
-        Connections are shared. Raises ValueError for an endpoint that was not given to `connect`.
+        The view shares this client's connections. Raises ValueError if the endpoint was not passed to `connect`.
         """
         return Client(channel=self._channel.at(endpoint), random=self._random)
 

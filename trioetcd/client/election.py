@@ -1,4 +1,4 @@
-"""Elections: one of many candidates leads. Observers follow who it is and which value it proclaims."""
+"""Leader elections. Observers can follow the current leader and the value that it proclaims."""
 
 from __future__ import annotations
 
@@ -17,11 +17,9 @@ from trioetcd.client.watch import Watch
 
 
 class WatchOpener(Protocol):
-    """Watches a prefix from a revision on."""
+    """Opens a watch on a prefix, starting at a revision."""
 
-    def __call__(self, prefix: bytes, *, start_revision: int) -> AbstractAsyncContextManager[Watch]:
-        """Open it."""
-        ...
+    def __call__(self, prefix: bytes, *, start_revision: int) -> AbstractAsyncContextManager[Watch]: ...
 
 
 def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
@@ -33,7 +31,7 @@ def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
 
 
 class Leadership(Turn):
-    """An election that is won."""
+    """A won election. Fence writes with `guard` or `revision`."""
 
     def __init__(
         self, *, queue: KeyQueue | None = None, place: Place, lease: Lease, line: KeyQueue | None = None
@@ -42,15 +40,15 @@ class Leadership(Turn):
         self._queue = _either(queue, line)
 
     async def proclaim(self, value: Text) -> None:
-        """Proclaim another value; raises LeaseLost when the leadership is gone."""
+        """Update the leader's value. Raises LeaseLost if leadership has been lost."""
         await self._queue.write(self._place, value)
 
 
 class Observation:
-    """The leaders of an election and the values that they proclaim: `async for kv in leaders`. For one task at a time.
+    """An async iterator over an election's leaders and their proclaimed values. Use it from one task at a time.
 
-    It starts with the present leader, if there is one, and continues after broken connections. No leader is missed,
-    unless the history was compacted while no server could be reached.
+    It starts with the current leader, if any, and resumes after connection failures. No leader is missed unless the
+    history was compacted while the client was disconnected.
     """
 
     def __init__(self, *, queue: KeyQueue | None = None, open_watch: WatchOpener, line: KeyQueue | None = None) -> None:
@@ -61,7 +59,7 @@ class Observation:
         self._candidates: dict[bytes, m.KeyValue] = {}
         self._told: m.KeyValue | None = None
         self.header = m.ResponseHeader()
-        """That of the answer which told of the leader."""
+        """The header of the response that reported the latest leader."""
 
     def __aiter__(self) -> Observation:
         return self
@@ -78,12 +76,12 @@ class Observation:
             await self._follow()
 
     async def aclose(self) -> None:
-        """End the watch."""
+        """Close the underlying watch."""
         self._watch = None
         await self._connection.aclose()
 
     async def _look(self) -> None:
-        """Take the queue as it is now, and watch what becomes of it."""
+        """Read the current candidates and start watching for changes."""
         found = await self._queue.candidates()
         assert found.header is not None, "every range has a header"
         self._candidates = {kv.key: kv for kv in found.kvs}
@@ -92,7 +90,7 @@ class Observation:
         self._watch = await self._connection.enter_async_context(watch)
 
     async def _follow(self) -> None:
-        """Take the next change of the queue."""
+        """Wait for the next change to the candidates and apply it."""
         assert self._watch is not None
         try:
             event = await anext(self._watch)
@@ -108,7 +106,7 @@ class Observation:
 
 
 class Election:
-    """One election, by its name; made by `Client.election`. It is the one that etcd's own clients know by that name."""
+    """A named leader election; created by `Client.election`. Compatible with elections in etcd's Go client."""
 
     def __init__(
         self,
@@ -124,20 +122,20 @@ class Election:
 
     @asynccontextmanager
     async def campaign(self, value: Text = b"", *, ttl: int = 10) -> AsyncIterator[Leadership]:
-        """Wait until elected, and lead during the block; its end is the resignation.
+        """Wait until elected, remain the leader during the block, and resign on exit.
 
             async with client.election("scheduler").campaign("host-7") as leadership:
                 await leadership.proclaim("host-7, 12 jobs")
 
-        The candidacy has a lease of `ttl` seconds that is kept alive. When the lease is lost, while waiting or leading,
-        the block is cancelled and LeaseLost is raised at its end.
+        The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost, while waiting or as leader,
+        the block is cancelled and LeaseLost is raised.
         """
         async with self._open_lease(ttl) as lease:
             place = await self._queue.take_turn(lease.id, value)
             yield Leadership(queue=self._queue, place=place, lease=lease)
 
     async def leader(self) -> m.KeyValue | None:
-        """The leader's key, whose value is what it has proclaimed; None when there is no leader."""
+        """Return the leader's key and proclaimed value, or None if there is no leader."""
         return await self._queue.first()
 
     @asynccontextmanager

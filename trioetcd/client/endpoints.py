@@ -1,4 +1,4 @@
-"""Addresses of a cluster, and the opening of connections to its members."""
+"""Parses endpoint URLs and opens connections to them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Endpoint(NamedTuple):
-    """The client URL of a member. That of a socket in the file system has its path as the host, and the port 0."""
+    """A member's client URL. For a Unix socket, `host` is the path and `port` is 0."""
 
     url: str
     host: str
@@ -35,20 +35,20 @@ class Endpoint(NamedTuple):
 
     @property
     def is_path(self) -> bool:
-        """True if it is a socket in the file system."""
+        """True if the endpoint is a Unix socket."""
         return self.port == 0
 
 
 OpenStream = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
-"""Opens a connection; raises OSError or trio.BrokenResourceError when it cannot. A simulation passes its own."""
+"""A function that opens a connection, or raises OSError or trio.BrokenResourceError."""
 
 _PORT: Final = 2379
-_SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether TLS is spoken there
+_SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme uses TLS
 _KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
 
 
 def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
-    """`http://host:2379`, `https://...` or `host:2379`; port and `scheme` may be left out. Or `unix://path`, `unixs://`."""
+    """Parse `[http[s]://]HOST[:PORT]` or `unix[s]://PATH`. `scheme` is the default scheme."""
     url = text if "://" in text else f"{scheme}://{text}"
     kind, _, path = url.partition("://")
     if kind in _SCHEMES_OF_PATHS and path:
@@ -57,7 +57,7 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
     try:
         parts = urlsplit(url)
         port = parts.port or _PORT
-        host = parts.hostname or ("localhost" if parts.netloc.startswith(":") else "")  # as Go reads `:2379`
+        host = parts.hostname or ("localhost" if parts.netloc.startswith(":") else "")  # Go accepts `:2379`
     except ValueError as error:
         raise ValueError(f"{text!r} is not an endpoint: {error}; {expected}") from error
     if parts.scheme not in ("http", "https") or not host or parts.path not in ("", "/"):
@@ -66,21 +66,21 @@ def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
 
 
 def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endpoint, ...]:
-    """Parse endpoints, of which there must be one at least."""
+    """Parse a non-empty list of endpoints."""
     if isinstance(texts, str) or not texts:
         raise ValueError(f"expected a list of endpoints such as ['http://127.0.0.1:2379'], not {texts!r}")
     return tuple(parse_endpoint(text, scheme=scheme) for text in texts)
 
 
 def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
-    """Connections over TCP or to a path, with TLS where the endpoint says so. Raises ValueError for unusable files.
+    """Return a function that opens TCP or Unix connections, with TLS if the endpoint requires it.
 
-    With `has_grpc` they are for HTTP/2 alone: servers that are offered both may prefer HTTP/1.1. Opening one raises
-    NoGrpc where the server refuses that.
+    With `has_grpc`, ALPN offers only HTTP/2, because servers that are offered both may prefer HTTP/1.1. Connecting then
+    raises NoGrpc if the server rejects HTTP/2. Raises ValueError if a TLS file is unusable.
     """
 
     def make_connector() -> SecureConnector:
-        from trioetcd.client.secure import SecureConnector  # noqa: PLC0415 # most clients speak clear text
+        from trioetcd.client.secure import SecureConnector  # noqa: PLC0415 # only needed for TLS
 
         return SecureConnector(tls, has_grpc=has_grpc)
 
@@ -95,15 +95,15 @@ def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
         if not endpoint.tls:
             return LeanSocketStream(sock)
         nonlocal connector
-        connector = connector or make_connector()  # to load whom the system trusts takes a while
+        connector = connector or make_connector()  # lazy, because loading the system CAs is slow
         return await connector.secure(sock, "localhost" if endpoint.is_path else endpoint.host)
 
     return open_stream
 
 
 def _keep_alive(sock: socket.socket) -> None:
-    """A watch may be silent for hours: let the kernel find out (in 25 s) when its server is gone."""
+    """Enable TCP keepalive, so that an idle watch detects a dead server within 25 s."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _KEEPALIVE:
-        if hasattr(socket, name):  # they are not there on every system
+        if hasattr(socket, name):  # not available on all platforms
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -1,20 +1,21 @@
-"""The client's exceptions, as one tree. `code` is the gRPC status code, `message` the server's text.
+"""The client's exception hierarchy.
 
-EtcdError
-├─ Unavailable              no endpoint answered, or the cluster cannot; a write may or may not have happened
-├─ DeadlineExceeded         the server gave up; a write may or may not have happened
-├─ Compacted                the revision that was asked for is gone: `revision` is the oldest that is left, or 0
-│  └─ RolledBack            a watch found the cluster at a lower revision than before
-├─ FutureRevision           the revision that was asked for has not been written yet
-├─ NotFound                 ├─ LeaseNotFound   ├─ MemberNotFound   └─ KeyNotFound
-├─ InvalidArgument          the request itself is wrong   └─ RequestTooLarge
-├─ FailedPrecondition       right request, wrong moment
-├─ ResourceExhausted        └─ NoSpace
-├─ Unauthenticated          └─ AuthFailed
-├─ PermissionDenied
-├─ LeaseLost                a block lost its lease, or the key of its lock
-├─ Unimplemented
-└─ ProtocolError            the answer is not one of an etcd server
+    EtcdError
+    ├─ Unavailable
+    ├─ DeadlineExceeded
+    ├─ Compacted            RolledBack
+    ├─ FutureRevision
+    ├─ NotFound             LeaseNotFound, MemberNotFound, KeyNotFound
+    ├─ InvalidArgument      RequestTooLarge
+    ├─ FailedPrecondition
+    ├─ ResourceExhausted    NoSpace
+    ├─ Unauthenticated      AuthFailed
+    ├─ PermissionDenied
+    ├─ LeaseLost
+    ├─ Unimplemented
+    └─ ProtocolError
+
+The second column lists subclasses.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from trioetcd.api.errors import Code, ErrorKind
 
 
 class EtcdError(Exception):
-    """The server refused or could not; `code` and `message` are its own words."""
+    """The base class of client errors. `code` is the gRPC status code, and `message` is the error text."""
 
     def __init__(self, code: Code, message: str) -> None:
         super().__init__(message)
@@ -41,20 +42,20 @@ class EtcdError(Exception):
 
 
 class Unavailable(EtcdError):
-    """No endpoint answered, or the cluster cannot serve now. A write may or may not have happened."""
+    """No endpoint responded, or the cluster is unavailable. A write may or may not have been applied."""
 
 
 class DeadlineExceeded(EtcdError):
-    """The server gave the request up. A write may or may not have happened."""
+    """The request timed out on the server. A write may or may not have been applied."""
 
 
 class Compacted(EtcdError):
-    """The history that was asked for has been compacted away."""
+    """The requested revision has been compacted."""
 
     def __init__(self, code: Code, message: str, revision: int = 0) -> None:
         super().__init__(code, message)
         self.revision = revision
-        """The oldest revision that can be asked for; 0 when the server did not say."""
+        """The oldest available revision, or 0 if the server did not report it."""
 
 
 class RolledBack(Compacted):
@@ -65,11 +66,11 @@ class RolledBack(Compacted):
 
 
 class FutureRevision(EtcdError):
-    """The revision that was asked for has not been written yet."""
+    """The requested revision is higher than the current revision."""
 
 
 class NotFound(EtcdError):
-    """Something that the request names does not exist."""
+    """The request refers to a resource that does not exist."""
 
 
 class LeaseNotFound(NotFound):
@@ -81,23 +82,23 @@ class MemberNotFound(NotFound):
 
 
 class KeyNotFound(NotFound):
-    """A put that keeps the value or the lease found no key to keep them of."""
+    """A put with `ignore_value` or `ignore_lease` refers to a key that does not exist."""
 
 
 class InvalidArgument(EtcdError):
-    """The request itself is wrong."""
+    """The request is invalid."""
 
 
 class RequestTooLarge(InvalidArgument):
-    """The request is larger than the server takes (1.5 MiB by default)."""
+    """The request exceeds the server's size limit (1.5 MiB by default)."""
 
 
 class FailedPrecondition(EtcdError):
-    """The request is right, but not in the cluster's present state."""
+    """The request is not allowed in the cluster's current state."""
 
 
 class ResourceExhausted(EtcdError):
-    """A limit of the server was reached."""
+    """A server limit was exceeded."""
 
 
 class NoSpace(ResourceExhausted):
@@ -105,30 +106,30 @@ class NoSpace(ResourceExhausted):
 
 
 class Unauthenticated(EtcdError):
-    """The server does not know who asks."""
+    """The request has no valid credentials."""
 
 
 class AuthFailed(Unauthenticated):
-    """User name or password is wrong."""
+    """The user name or password is incorrect."""
 
 
 class PermissionDenied(EtcdError):
-    """The user may not do this."""
+    """The user does not have permission for this request."""
 
 
 class LeaseLost(EtcdError):
-    """A block lost its lease or its key: the lease ended or could not be kept alive, or the key was deleted."""
+    """The lease that a block depends on expired or was revoked, or the block's key was deleted."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.NOT_FOUND, message)
 
 
 class Unimplemented(EtcdError):
-    """The server does not have this call."""
+    """The server does not implement this RPC."""
 
 
 class ProtocolError(EtcdError):
-    """The answer is not one of an etcd server."""
+    """The server's response is not a valid etcd response."""
 
 
 _BY_CODE: Final[dict[Code, type[EtcdError]]] = {
@@ -155,13 +156,13 @@ _BY_KIND: Final[dict[ErrorKind, type[EtcdError]]] = {
     ErrorKind.PROPOSAL_DEADLINE: DeadlineExceeded,  # etcd 3.5.1 sends it as UNKNOWN
 }
 _TOO_LARGE: Final = "received message larger than max"
-"""The beginning of gRPC's own refusal of a large request, which etcd never sees."""
+"""Part of the error with which gRPC rejects a large request before it reaches etcd."""
 _CODES: Final = {code.value: code for code in Code}
 _BY_MESSAGE: Final = {kind.message: error for kind, error in _BY_KIND.items()}
 
 
 def error_of(code: int, message: str) -> EtcdError:
-    """The exception for a status that a server sent."""
+    """Return the exception for a gRPC status."""
     known = _CODES.get(code, Code.UNKNOWN)
     if known is Code.RESOURCE_EXHAUSTED and _TOO_LARGE in message:
         return RequestTooLarge(known, message)
@@ -169,7 +170,7 @@ def error_of(code: int, message: str) -> EtcdError:
 
 
 def error_of_reason(reason: str) -> EtcdError:
-    """The exception for the words with which a server canceled a watch; they carry no code of their own."""
+    """Return the exception for a watch's `cancel_reason`, which has no status code."""
     for kind in ErrorKind:
         code, message = kind.value
         if message in reason:

@@ -128,7 +128,7 @@ class Attribute(Generic[T]):
 
 
 class Call(Generic[P, T]):
-    """A method that waits."""
+    """A descriptor that wraps an async method."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], Awaitable[T]]) -> None:
         self._method = method
@@ -140,12 +140,11 @@ class Call(Generic[P, T]):
     @overload
     def __get__(self, instance: Facade[Asyncio, Any], owner: Any) -> Callable[P, Awaitable[T]]: ...
     def __get__(self, instance: Any, owner: Any) -> Any:
-        """Bind it, as functions are."""
         return self._method if instance is None else _bound(instance, type(instance.runner).call, self._method)
 
 
 class Block(Generic[P, T]):
-    """A method for a block whose value needs no facade."""
+    """A descriptor that wraps a context manager method whose value needs no facade."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]) -> None:
         self._method = method
@@ -157,7 +156,6 @@ class Block(Generic[P, T]):
     @overload
     def __get__(self, instance: Facade[Asyncio, Any], owner: Any) -> Callable[P, AbstractAsyncContextManager[T]]: ...
     def __get__(self, instance: Any, owner: Any) -> Any:
-        """Bind it, as functions are."""
         return self._method if instance is None else _bound(instance, type(instance.runner).block, self._method)
 
 
@@ -167,7 +165,6 @@ def _bound(instance: Any, make: Callable[[Any], Callable[..., Any]], method: Any
 
 @cache
 def _made(make: Callable[[Any], Callable[..., Any]], method: Any) -> Callable[..., Any]:
-    """The method of one of the clients, made when it is first used."""
     return make(method)
 
 
@@ -289,7 +286,7 @@ class RegistrationFacade(Facade[RunnerT, core.Registration]):
 
 
 class BarrierFacade(Facade[RunnerT, core.Barrier]):
-    """One barrier, by its key."""
+    """A distributed barrier."""
 
     _survives_fork = True
 
@@ -298,7 +295,7 @@ class BarrierFacade(Facade[RunnerT, core.Barrier]):
 
 
 class QueueFacade(Facade[RunnerT, core.Queue]):
-    """One queue, by its name."""
+    """A distributed FIFO queue."""
 
     _survives_fork = True
 
@@ -308,7 +305,7 @@ class QueueFacade(Facade[RunnerT, core.Queue]):
 
 
 class TransactionFacade(Facade[RunnerT, core.Transaction]):
-    """One run of the function that `Client.transact` is given."""
+    """One attempt at a transaction."""
 
     get = Call(core.Transaction.get)
 

@@ -1,9 +1,9 @@
-"""Calls over gRPC: one HTTP/2 connection for any number of them at once.
+"""The gRPC transport: concurrent calls multiplexed on one HTTP/2 connection.
 
-Theory of operation. One task reads and one writes, in the nursery of the client. A call puts its request into the
-connection's output and sleeps; the reader wakes it when its answer is whole. So what many callers ask in one turn of
-the scheduler leaves in one piece, and a lone caller sends by itself. A stream that nobody reads is held back by its
-window (`http2.client`), the others go on. A server that is silent while calls wait is asked for a sign of life.
+A reader task and a writer task run in the client's nursery. A call appends its request to the output buffer and sleeps
+until the reader has the complete response. Requests from one event loop iteration are sent in a single write; a call on
+an otherwise idle connection writes directly. Flow control (`http2.client`) pauses an unread stream without affecting
+the others. The server is pinged if it sends nothing while calls are pending.
 """
 
 from __future__ import annotations
@@ -29,19 +29,21 @@ from trioetcd.sockets import InlineStream
 _RECEIVE_BYTES: Final = 65_536
 _PREFIX_BYTES: Final = 5
 _SILENCE_SECONDS: Final = 5.0
-"""The silence after which a server is pinged while calls wait, and the time that it has to answer. So it is pinged
-every 10 seconds at most: etcd closes connections that ping more often than every 5."""
+"""The idle time before a ping, and the ping timeout.
+
+This sends at most one ping every 10 s. etcd closes connections that ping more often than every 5 s.
+"""
 _READS_MAX: Final = 16
 _WRITES_MAX: Final = 32
-"""Calls that leave together; later ones are made while the server works on these.
+"""The maximum batch size. The client prepares the next batch while the server processes this one.
 
-Writes leave in larger groups, as each group costs a sync of the server's log. Two groups that take turns are faster
-than one as long as a sync takes less time than both sides need for a group.
+Write batches are larger because each costs a WAL fsync. Two alternating batches are faster than one as long as an fsync
+takes less time than client and server spend processing a batch.
 """
 _PING: Final = b"are you?"
 _CONTENT_TYPE: Final = b"application/grpc"
 _NOT_SERVED: Final = {b"404", b"405", b"415", b"501", b"505"}
-"""HTTP statuses of a server that has not looked at the request."""
+"""HTTP statuses that mean the server did not process the request."""
 _CODE_OF_STATUS: Final = {
     b"400": Code.INTERNAL,
     b"401": Code.UNAUTHENTICATED,
@@ -51,15 +53,15 @@ _CODE_OF_STATUS: Final = {
     b"503": Code.UNAVAILABLE,
     b"504": Code.UNAVAILABLE,
 }
-"""The gRPC status for the HTTP status of a proxy, by the rules of gRPC."""
+"""gRPC's standard mapping from a proxy's HTTP status to a gRPC status."""
 
 
 class GrpcConnection:
-    """One connection; `run` serves it."""
+    """A gRPC connection, driven by `run`."""
 
     def __init__(self, stream: trio.abc.Stream, *, scheme: str, authority: str) -> None:
         self._stream = stream
-        self._inline = stream if isinstance(stream, InlineStream) else None  # can be sent to without a wait
+        self._inline = stream if isinstance(stream, InlineStream) else None  # supports `send_nowait`
         self._http = ClientConnection()
         self._fields = [
             (b":method", b"POST"),
@@ -70,25 +72,25 @@ class GrpcConnection:
             (b"user-agent", b"trioetcd"),
         ]
         self._blocks: dict[tuple[str, str | None, bool], Block] = {}
-        self._writer: trio.lowlevel.Task | None = None  # while it has nothing to send
-        self._is_sending = False  # the writer waits for the socket
+        self._writer: trio.lowlevel.Task | None = None  # set while the writer is idle
+        self._is_sending = False  # the writer is blocked on the socket
         self._unsent: bytes | memoryview = b""
-        self._watches: dict[str | None, SharedWatches] = {}  # by their token
-        self._room = trio.lowlevel.ParkingLot()  # callers that the server has no room for yet
+        self._watches: dict[str | None, SharedWatches] = {}  # by auth token
+        self._room = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self.is_silent = True
-        """True if the server has not said anything yet."""
-        self._failure = "this client was closed"  # unless something else ends the connection
+        """True until the first bytes arrive from the server."""
+        self._failure = "this client was closed"  # replaced if the connection fails
 
     @property
     def usable(self) -> bool:
-        """True if calls may be begun here."""
+        """True if the connection accepts new calls."""
         return not self._http.is_going
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Serve until the connection ends, which raises nothing; `started` when the server has said that it is HTTP/2.
+        """Drive the connection until it closes or fails, then close the stream.
 
-        Raises NoGrpc when it says something else. The stream is closed at the end.
+        Calls `started` after the server's HTTP/2 preface. Raises NoGrpc if the preface never arrives.
         """
         try:
             async with trio.open_nursery() as nursery:
@@ -109,7 +111,7 @@ class GrpcConnection:
     # -- calls
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
-        """One call. A cancellation gives it up; the others go on."""
+        """Send a unary request. Cancellation resets only this call's stream."""
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self._http.can_open:
             await self._wait_room()
@@ -126,14 +128,14 @@ class GrpcConnection:
         if trailers is None or trailers.get(b"grpc-status") != b"0" or not stream.parts:
             raise self._error_of(stream)
         data = stream.parts[0] if len(stream.parts) == 1 else b"".join(stream.parts)
-        end = _PREFIX_BYTES + int.from_bytes(data[:_PREFIX_BYTES])  # with the byte that says whether it is compressed
+        end = _PREFIX_BYTES + int.from_bytes(data[:_PREFIX_BYTES])  # a set compression flag makes this too large
         if len(data) < end:
             raise ProtocolError(Code.INTERNAL, "the answer is compressed, or not whole")
         return _decoded(method.response, data[_PREFIX_BYTES:end])
 
     @asynccontextmanager
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
-        """A call whose answers stream; leaving the block gives it up. Watches share one stream."""
+        """Open a response stream, and cancel it when the block exits. Watches share one stream."""
         if isinstance(request, m.WatchRequest) and method.shares_stream:
             async with self._watches_of(method, token).watch(request) as watch:
                 yield watch
@@ -145,7 +147,7 @@ class GrpcConnection:
         watches = self._watches.get(token)
         if watches is None or watches.is_over:
             watches = SharedWatches(lambda first: self._own_stream(method, first, token))
-            self._watches = {token: watches}  # those with an older token go on until they end
+            self._watches = {token: watches}  # streams with older tokens keep running
             self._tasks.start_soon(watches.run)
         return watches
 
@@ -160,14 +162,14 @@ class GrpcConnection:
             self.give_up(stream)
 
     def give_up(self, stream: ClientStream) -> None:
-        """Nobody wants the answer any more."""
+        """Cancel a stream if it is still open."""
         if not stream.is_closed:
             self._http.cancel(stream)
             self.flush()
             self._admit()
 
     async def wait_news(self, stream: ClientStream) -> None:
-        """Wait until more of a stream has come, or its end."""
+        """Wait until a stream receives data or closes."""
 
         def abort(_: object) -> trio.lowlevel.Abort:
             stream.owner = None
@@ -177,32 +179,32 @@ class GrpcConnection:
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     def send(self, stream: ClientStream, request: object) -> None:
-        """Send one more request of a stream."""
+        """Send another request on an open stream."""
         self._http.send(stream, _framed(request))
         self.flush()
 
     def take(self, stream: ClientStream) -> list[bytes]:
-        """The data that has come."""
+        """Consume a stream's received data, and send any resulting window update."""
         parts = self._http.take(stream)
         if self._http.has_output:
             self.flush()
         return parts
 
     def error_of(self, stream: ClientStream) -> Exception | None:
-        """Return the error that ended a stream; None for a good end."""
+        """Return the error that closed a stream, or None if its status is OK."""
         trailers = stream.trailers
         is_good = trailers is not None and trailers.get(b"grpc-status") == b"0"
         return None if is_good else self._error_of(stream)
 
     async def _wait_room(self) -> None:
-        """Wait while the server takes no more calls at once. Raises Untouched when it never will here."""
+        """Wait for a free stream slot. Raises Untouched if this connection will never have one."""
         while not self._http.can_open:
-            if self._http.is_going or not self._http.streams:  # or its limit is 0
+            if self._http.is_going or not self._http.streams:  # no open streams means that the limit is 0
                 raise Untouched("the server takes no further calls on this connection")
             await self._room.park()
 
     def _admit(self) -> None:
-        """Wake as many of those who wait for room as there is room for."""
+        """Wake one waiting call for each free stream slot."""
         if self._room:
             self._room.unpark(count=len(self._room) if self._http.is_going else self._http.room)
 
@@ -222,11 +224,11 @@ class GrpcConnection:
 
     def _encode_block(self, path: str, token: str | None, *, requires_leader: bool) -> Block:
         fields = [*self._fields, (b":path", path.encode())]
-        fields.sort(key=lambda field: not field[0].startswith(b":"))  # those of HTTP/2 itself come first
+        fields.sort(key=lambda field: not field[0].startswith(b":"))  # pseudo-headers must come first
         if token:
             fields.append((b"token", token.encode()))
         if requires_leader:
-            fields.append((b"hasleader", b"true"))  # else a stream is silent while its member has no leader
+            fields.append((b"hasleader", b"true"))  # fail instead of stalling when the member has no leader
         if len(self._blocks) > 256:
             self._blocks.clear()  # tokens change
         block = self._blocks[path, token, requires_leader] = encode_block(fields)
@@ -249,7 +251,7 @@ class GrpcConnection:
         status = trailers.get(b"grpc-status", b"")
         if status.isdigit():
             message = unquote(trailers.get(b"grpc-message", b"").decode("latin-1"))
-            code = int(status[:3]) or Code.UNKNOWN  # 0 is the code of an answer, which is missing
+            code = int(status[:3]) or Code.UNKNOWN  # status OK without a response message is an error
             return error_of(code, message or "the server gave no answer, and no reason")
         http_status = head.get(b":status", b"")
         if http_status in _NOT_SERVED:
@@ -260,13 +262,13 @@ class GrpcConnection:
     # -- the connection
 
     def flush(self) -> None:
-        """Send what there is, together with what others ask in this turn."""
+        """Wake the writer, which sends all output from this event loop iteration together."""
         writer, self._writer = self._writer, None
         if writer is not None:
             trio.lowlevel.reschedule(writer)
 
     def _send_now(self) -> None:
-        """Send at once, without a turn of the writer."""
+        """Write directly to the socket if possible, bypassing the writer task."""
         if self._is_sending or self._unsent or self._inline is None:
             self.flush()
             return
@@ -274,13 +276,13 @@ class GrpcConnection:
         try:
             sent = self._inline.send_nowait(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            return  # the reader finds out, and wakes who waits
+            return  # the reader detects the failure and wakes the callers
         if sent < len(data):
             self._unsent = memoryview(data)[sent:]
             self.flush()
 
     async def _send(self, scope: trio.CancelScope) -> None:
-        """Send until cancelled; what breaks the connection ends `scope`."""
+        """Send buffered output until cancelled. Cancel `scope` if the connection fails."""
 
         def abort(_: object) -> trio.lowlevel.Abort:
             self._writer = None
@@ -328,7 +330,7 @@ class GrpcConnection:
             self._failure = str(group.exceptions[0])
 
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
-        """End `scope` when the server gives no sign of life."""
+        """Ping an idle server while calls are pending, and cancel `scope` if it does not respond."""
         is_asked = False
         while True:
             self._has_received = False
@@ -345,7 +347,7 @@ class GrpcConnection:
 
 
 class GrpcMessages:
-    """The messages of a stream."""
+    """The decoded responses of a gRPC stream."""
 
     def __init__(self, connection: GrpcConnection, stream: ClientStream, response: type[Any]) -> None:
         self._connection = connection
@@ -357,11 +359,9 @@ class GrpcMessages:
         """The encoded size of the last message, in bytes."""
 
     def send(self, request: object) -> None:
-        """Send another request."""
         self._connection.send(self._stream, request)
 
     async def receive(self) -> Any:
-        """The next message; None at the end."""
         if self._messages:
             await trio.lowlevel.checkpoint()
         while not self._messages:

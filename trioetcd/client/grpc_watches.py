@@ -1,11 +1,11 @@
-"""All watches of a client at one server, in one gRPC stream, as etcd's own clients have them.
+"""Multiplexes a client's watches on one gRPC stream per server, as etcd's Go client does.
 
-A stream costs the server 35 KB, a watch in it next to nothing.
+A stream costs the server about 35 KB, while an additional watch on it costs very little.
 
-Theory of operation. One task reads the stream and hands each response to its watch. Watches are created one after the
-other, since a server names a new one only in its answer. What a watch has not read yet is bounded: one that falls
-behind is cancelled at the server, and its owner creates it anew, at the revision that it has reached, once it has read
-the rest. So a slow reader costs no memory and holds up no other. The stream ends with its last watch.
+One task reads the stream and dispatches each response to its watch. Watches are created one at a time, because the
+server only assigns the watch ID in its response. Each watch has a bounded buffer. On overflow the watch is cancelled on
+the server, and its owner recreates it after draining the buffer, so a slow reader never blocks other watches. The
+stream closes with its last watch.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from trioetcd.api import messages as m
 from trioetcd.client.transport import Messages
 
 HELD_BYTES_MAX: Final = 1 << 20
-"""Limit of what a watch holds unread, but for one response more."""
+"""The buffer limit for each watch. It may be exceeded by one response."""
 
 
 class FellBehind(Exception):
-    """The watch was given up because it was read too slowly: create it anew where it is."""
+    """The watch was cancelled because its buffer overflowed. Recreate it from its next revision."""
 
 
 class OpenMessages(Messages, Protocol):
@@ -34,9 +34,7 @@ class OpenMessages(Messages, Protocol):
     last_size: int
     """The encoded size of the last message, in bytes."""
 
-    def send(self, request: object) -> None:
-        """Send another request."""
-        ...
+    def send(self, request: object) -> None: ...
 
 
 class OneWatch:
@@ -44,7 +42,7 @@ class OneWatch:
 
     def __init__(self, request: m.WatchRequest) -> None:
         self.request = request
-        self.id: int | None = None  # until the server has created it
+        self.id: int | None = None  # assigned by the server
         self.held_bytes = 0
         self.is_given_up = False
         self._responses: deque[tuple[m.WatchResponse, int]] = deque()
@@ -53,22 +51,20 @@ class OneWatch:
 
     @property
     def is_behind(self) -> bool:
-        """True if too much waits to be read; a single response is never too much."""
+        """True if the buffer is over its limit. A single response of any size is allowed."""
         return self.held_bytes > HELD_BYTES_MAX and len(self._responses) > 1
 
     def put(self, response: m.WatchResponse, size: int) -> None:
-        """Take a response."""
         self._responses.append((response, size))
         self.held_bytes += size
         self._news.set()
 
     def end(self, error: Exception) -> None:
-        """End the watch: nothing more comes. `error` is raised behind the last response."""
+        """Close the watch. `receive` raises `error` once the buffered responses have been read."""
         self._end = self._end or error
         self._news.set()
 
     async def receive(self) -> m.WatchResponse:
-        """The next response."""
         await trio.lowlevel.checkpoint()
         while not self._responses:
             if self._end is not None:
@@ -84,16 +80,16 @@ class SharedWatches:
     """A gRPC stream and its watches."""
 
     def __init__(self, open_stream: Callable[[m.WatchRequest], AbstractAsyncContextManager[OpenMessages]]) -> None:
-        """`open_stream` opens it with the first request; `run` it once there is a watch."""
+        """`open_stream` is called with the first watch's request, so add a watch before `run` starts."""
         self._open_stream = open_stream
         self._stream: OpenMessages | None = None
-        self._waiting: deque[OneWatch] = deque()  # to be created; the first one has been asked for
+        self._waiting: deque[OneWatch] = deque()  # not yet created; only the first request has been sent
         self._created: dict[int, OneWatch] = {}
         self._scope = trio.CancelScope()
         self.is_over = False
 
     async def run(self) -> None:
-        """Serve until the last watch has gone, or the stream ends, which all watches are told."""
+        """Dispatch responses until the last watch closes. If the stream fails, pass the error to every watch."""
         error: Exception = trio.BrokenResourceError("the connection was closed")
         try:
             with self._scope:
@@ -101,7 +97,7 @@ class SharedWatches:
                     while (response := await self._stream.receive()) is not None:
                         self._take(response, self._stream.last_size)
                 error = trio.BrokenResourceError("the server ended the stream of watches")
-        except Exception as failure:  # noqa: BLE001 # it is raised where the watches are read
+        except Exception as failure:  # noqa: BLE001 # re-raised by each watch's `receive`
             error = failure
         finally:
             self.is_over = True
@@ -110,7 +106,7 @@ class SharedWatches:
 
     @asynccontextmanager
     async def watch(self, request: m.WatchRequest) -> AsyncIterator[OneWatch]:
-        """A watch for the length of the block."""
+        """Add a watch for the duration of the block."""
         watch = OneWatch(request)
         self._waiting.append(watch)
         if len(self._waiting) == 1:
@@ -121,14 +117,14 @@ class SharedWatches:
             self._give_up(watch)
 
     def _ask(self) -> None:
-        """Ask for the first watch that waits."""
+        """Send the create request of the first waiting watch."""
         if self._stream is not None and self._waiting:
             self._stream.send(self._waiting[0].request)
 
     def _take(self, response: m.WatchResponse, size: int) -> None:
         if response.created:
             if not self._waiting:
-                return  # nobody has asked for it
+                return  # unsolicited response
             watch = self._waiting.popleft()
             watch.id = response.watch_id
             if not response.canceled:
@@ -140,7 +136,7 @@ class SharedWatches:
             return
         known = self._created.get(response.watch_id)
         if known is None:
-            return  # it was given up, and the server had not heard of it
+            return  # sent before the server received our cancel request
         known.put(response, size)
         if response.canceled:
             del self._created[response.watch_id]

@@ -20,24 +20,23 @@ from trioetcd.http11 import ServerGone as HttpServerGone
 _CONTENT: Final = (b"Content-Type", b"application/json")
 _LINE_BYTES_MAX: Final = 512 * 1024 * 1024
 _REQUIRE_LEADER: Final = (b"Grpc-Metadata-hasleader", b"true")
-"""Makes a stream end when its member loses the leader; otherwise it would stay silent until there is one again."""
+"""Makes a stream fail when its member has no leader, instead of stalling until one is elected."""
 
 
 class JsonConnection:
-    """One connection."""
+    """An HTTP/1.1 connection to the JSON gateway."""
 
     def __init__(self, stream: trio.abc.Stream, *, authority: str) -> None:
         self._http = ClientConnection(stream, host=authority)
         self.since = trio.current_time()
-        """The time at which its last call ended."""
+        """The time at which the connection became idle."""
 
     @property
     def reusable(self) -> bool:
-        """True if another call may follow."""
         return self._http.reusable
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
-        """One call. A cancellation leaves the connection not reusable."""
+        """Send a unary request. After a cancellation, the connection cannot be reused."""
         with _failures():
             response = await self._http.request("POST", method.json_path, _headers(token), json_codec.encode(request))
         self.since = trio.current_time()
@@ -46,16 +45,16 @@ class JsonConnection:
         return _line(method, response.body) if method.is_streamed else _decoded(method.response, response.body, method)
 
     async def greet(self) -> None:
-        """Have the server say something, whatever it is."""
+        """Check that the server responds, with any status."""
         with _failures():
             await self._http.request("GET", "/version")
         self.since = trio.current_time()
 
     @asynccontextmanager
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[JsonMessages]:
-        """A call whose answers stream.
+        """Open a response stream.
 
-        The request's body ends with `request`: Go's HTTP/1.1 server, which is etcd's, begins no answer before that.
+        Only one request can be sent, because Go's HTTP/1.1 server does not respond until the request body is complete.
         """
         headers = [*_headers(token), _REQUIRE_LEADER]
         with _failures():
@@ -63,23 +62,22 @@ class JsonConnection:
                 yield JsonMessages(exchange, method)
 
     async def discard(self) -> None:
-        """Close at once, also when cancelled: a closing handshake is not worth a wait."""
+        """Close the connection immediately, even when cancelled, without a closing handshake."""
         with trio.CancelScope(shield=True) as scope:
             scope.cancel()
             await self._http.aclose()
 
 
 class JsonMessages:
-    """The lines of a stream."""
+    """The responses of a JSON stream, one per line."""
 
     def __init__(self, exchange: ClientExchange, method: Method) -> None:
         self._exchange = exchange
         self._method = method
-        self._buffer = bytearray()  # the beginning of the next line
+        self._buffer = bytearray()
         self._has_begun = False
 
     async def receive(self) -> Any:
-        """The next message; None at the end."""
         with _failures():
             return await self._receive()
 
@@ -107,7 +105,7 @@ class JsonMessages:
 
 @contextmanager
 def _failures() -> Iterator[None]:
-    """Raise the errors of HTTP as those of any transport."""
+    """Translate HTTP errors into transport errors."""
     try:
         yield
     except HttpError as error:

@@ -1,8 +1,8 @@
-"""Queues of keys, the basis of locks and elections. They have etcd's own form, so other clients can take part.
+"""The wait queue behind locks and elections. It uses etcd's key layout, so it interoperates with other clients.
 
-A client that wants its turn creates the key `<name>/<lease in hexadecimal>` with its lease. The client whose key was
-created first has the turn; each of the others watches the key that was created last before its own. Entering is retried
-until a server answers. That is safe: the key belongs to the lease, so a second attempt finds the key of the first.
+Each waiter creates the key `<name>/<lease ID in hex>`, attached to its lease. The oldest key holds the lock, and every
+other waiter watches its predecessor. Joining the queue is safe to retry: the key is derived from the lease, so a second
+attempt finds the key that the first one created.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class Place(NamedTuple):
-    """A place in a queue: a key and the revision that created it. The place is lost when that key is deleted."""
+    """A position in the queue: a key and its create revision. Deleting the key gives up the position."""
 
     key: bytes
     revision: int
@@ -35,12 +35,12 @@ class Place(NamedTuple):
 
     @property
     def guard(self) -> m.Compare:
-        """A compare that holds while the place exists: for transactions that must fail once it is lost."""
+        """A comparison that holds until the key is deleted."""
         return create_revision_of(self.key) == self.revision
 
 
 class Turn:
-    """A turn that has come; it lasts as long as its key, which is attached to `lease`."""
+    """A held lock or a won election. It lasts as long as its key, which is attached to `lease`."""
 
     def __init__(self, *, place: Place, lease: Lease) -> None:
         self._place = place
@@ -56,22 +56,22 @@ class Turn:
 
     @property
     def key(self) -> bytes:
-        """The key that stands for the turn."""
+        """The key that represents ownership."""
         return self._place.key
 
     @property
     def revision(self) -> int:
-        """The revision that created the key; it grows from turn to turn."""
+        """The key's create revision. It increases with each new holder, so it can serve as a fencing token."""
         return self._place.revision
 
     @property
     def guard(self) -> m.Compare:
-        """A compare that holds while the turn lasts: for transactions that must fail otherwise."""
+        """A transaction comparison that succeeds only while this client is still the holder."""
         return self._place.guard
 
 
 class KeyQueue:
-    """The queue of a lock or an election, as a client sees it."""
+    """The wait queue of a lock or an election."""
 
     def __init__(self, *, channel: Caller, random: Random, name: Text) -> None:
         self.prefix = to_bytes(name) + b"/"
@@ -79,13 +79,13 @@ class KeyQueue:
         self._random = random
 
     async def take_turn(self, lease: int, value: Text) -> Place:
-        """Enter with a value and wait for the turn. The end of the lease gives it back, also after a cancellation.
+        """Join the queue and wait to reach its front. Revoke the lease to leave, including after a cancellation.
 
-        Raises LeaseLost when the key is gone by then.
+        Raises LeaseLost if the key was deleted while waiting.
         """
         place = await self._enter(self._key_of(lease), lease, value)
         while (ahead := await self._ahead_of(place)) is not None:
-            with suppress(Compacted):  # then the queue is read again
+            with suppress(Compacted):  # read the queue again
                 await self._wait_deleted(*ahead)
         own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
         if not own.kvs or own.kvs[0].create_revision != place.revision:
@@ -93,30 +93,30 @@ class KeyQueue:
         return place
 
     async def write(self, place: Place, value: Text) -> None:
-        """Write another value to the key of this place; raises LeaseLost when it is gone."""
+        """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
         put = put_op(place.key, value, lease=place.lease)
         if not (await self._txn(m.TxnRequest(compare=[place.guard], success=[put]))).succeeded:
             raise LeaseLost(f"the key {place.key!r} is gone")
 
     def is_candidate(self, pair: m.KeyValue) -> bool:
-        """True if a key was made by a candidate. Other programs may write under the same prefix, and take no turns."""
+        """Return True if the key belongs to a waiter. Unrelated keys may share the prefix."""
         return pair.lease != 0 and pair.key == self._key_of(pair.lease)
 
     async def candidates(self) -> m.RangeResponse:
-        """All keys of the queue."""
+        """Read the keys of all waiters, including the holder."""
         found = await self._range(m.RangeRequest(key=self.prefix, range_end=prefix_end(self.prefix)))
         found.kvs = [pair for pair in found.kvs if self.is_candidate(pair)]
         return found
 
     async def first(self) -> m.KeyValue | None:
-        """The key whose turn it is."""
+        """Return the holder's key, or None if the queue is empty."""
         while True:
             pair, _ = await self._created_next(m.SortOrder.ASCEND)
             if pair is None:
                 return None
             found = await self._range(m.RangeRequest(key=pair.key))
             if found.kvs and found.kvs[0].create_revision == pair.create_revision:
-                return found.kvs[0]  # else its turn has ended meanwhile
+                return found.kvs[0]  # otherwise the holder changed between the two reads
 
     def _key_of(self, lease: int) -> bytes:
         return self.prefix + f"{lease:x}".encode()
@@ -125,7 +125,7 @@ class KeyQueue:
         request = m.TxnRequest(
             compare=[create_revision_of(key) == 0],
             success=[put_op(key, value, lease=lease), get_op(key)],
-            failure=[get_op(key)],  # no put: an attempt that arrives late must not take a proclaimed value back
+            failure=[get_op(key)],  # no put, so that a delayed retry cannot overwrite a proclaimed value
         )
         response = await self._repeat(lambda: self._txn(request))
         found = response.responses[-1].response_range
@@ -133,15 +133,15 @@ class KeyQueue:
         return Place(key, found.kvs[0].create_revision, lease)
 
     async def _ahead_of(self, place: Place) -> tuple[bytes, int] | None:
-        """The key that was created last before this place's own, and the revision at which it was read."""
+        """Return the predecessor's key and the revision at which it was read, or None if `place` is first."""
         before = place.revision - 1
         pair, seen_at = await self._repeat(lambda: self._created_next(m.SortOrder.DESCEND, max_create_revision=before))
         return None if pair is None else (pair.key, seen_at)
 
     async def _created_next(self, order: m.SortOrder, *, max_create_revision: int = 0) -> tuple[m.KeyValue | None, int]:
-        """The first candidate's key in order of creation, and the revision at which it was read.
+        """Return the first waiter when sorted by create revision, and the revision of the read.
 
-        The value comes with it, since etcd leaves out the lease where it is asked for keys alone (3.7).
+        Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses.
         """
         request = m.RangeRequest(
             key=self.prefix,
@@ -153,7 +153,7 @@ class KeyQueue:
         )
         found = await self._range(request)
         if found.kvs and not self.is_candidate(found.kvs[0]):
-            request.limit = 0  # somebody else's key: the candidates are behind it
+            request.limit = 0  # an unrelated key sorts first, so read them all
             found = await self._range(request)
         pair = next(filter(self.is_candidate, found.kvs), None)
         return pair, found.header.revision if found.header else 0
@@ -174,7 +174,7 @@ class KeyQueue:
         return await self._channel.call(request, m.RangeResponse)
 
     async def _repeat(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Call until a server answers, however long that takes: the caller has a deadline, or a lease that ends."""
+        """Retry until a server responds. The caller's timeout or lease bounds the wait."""
         backoff = Backoff(self._random)
         while True:
             with suppress(Unavailable, DeadlineExceeded):

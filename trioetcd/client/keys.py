@@ -1,4 +1,4 @@
-"""Keys, values and ranges as callers write them."""
+"""Validates and converts the keys, values, ranges and leases that callers pass."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from trioetcd.api import messages as m
 E = TypeVar("E", bound=IntEnum)
 
 Text = bytes | str
-"""A key or a value: bytes, or text that stands for its UTF-8."""
+"""A key or a value. A `str` is encoded as UTF-8."""
 
 
 class HasLeaseId(Protocol):
-    """A lease as `Client.lease` gives it."""
+    """A lease object, as yielded by `Client.lease`."""
 
     @property
     def id(self) -> int:
@@ -23,16 +23,16 @@ class HasLeaseId(Protocol):
 
 
 LeaseId = int | HasLeaseId | m.LeaseGrantResponse
-"""A lease: its ID, the object of `Client.lease`, or the answer of `Client.lease_grant`."""
+"""A lease ID, a lease from `Client.lease`, or the response of `Client.lease_grant`."""
 
 FROM_KEY: Final = b"\0"
-"""As the end of a range: all keys from its first one on."""
+"""A `range_end` that selects every key greater than or equal to the start key."""
 
 
 def to_bytes(text: Text) -> bytes:
-    """The bytes of a key or a value. Raises TypeError for anything else: None would silently empty a key."""
-    given: object = text  # programs without a type checker pass anything
-    if type(given) is bytes:  # to make and ask the union below would take longer than all else
+    """Convert a key or a value to bytes. Other types raise TypeError, so that None cannot silently erase a value."""
+    given: object = text  # untyped callers can pass anything
+    if type(given) is bytes:  # the common case, and much cheaper than the union check below
         return given
     if isinstance(given, str):
         return given.encode()
@@ -42,7 +42,7 @@ def to_bytes(text: Text) -> bytes:
 
 
 def to_int(number: int, name: str) -> int:
-    """Return the number. Raises TypeError for anything else, which transports would refuse in words of their own."""
+    """Validate an integer argument, so that both transports raise the same TypeError. None means 0."""
     given: object = number
     if given is not None and not isinstance(given, int):
         raise TypeError(f"expected an int for {name}, not {number!r:.60}")
@@ -50,7 +50,7 @@ def to_int(number: int, name: str) -> int:
 
 
 def to_enum(member: E, kind: type[E]) -> E:
-    """Return the member of an enumeration, or its number. Raises TypeError for anything else, as its name."""
+    """Validate an enum argument. Members and integers are accepted; other values raise TypeError."""
     given: object = member
     if not isinstance(given, int):
         names = ", ".join(f"{kind.__name__}.{each.name}" for each in kind)
@@ -59,7 +59,7 @@ def to_enum(member: E, kind: type[E]) -> E:
 
 
 def lease_id_of(lease: LeaseId) -> int:
-    """The ID of a lease. Raises TypeError for anything that is not a lease."""
+    """Return the ID of a lease. Raises TypeError for other objects."""
     if type(lease) is int:
         return lease
     if isinstance(lease, m.LeaseGrantResponse):
@@ -71,13 +71,13 @@ def lease_id_of(lease: LeaseId) -> int:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The end of the range of the keys that begin with `prefix`: the first key behind them."""
+    """Return the `range_end` that selects all keys starting with `prefix`."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else FROM_KEY
 
 
 def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes, bytes]:
-    """Key and range end as requests carry them; the empty prefix means every key."""
+    """Return the `key` and `range_end` fields of a request. An empty prefix selects all keys."""
     if prefix and range_end is not None:
         raise ValueError("prefix=True and range_end both say where the range ends: give one of them")
     start = to_bytes(key)

@@ -24,24 +24,30 @@ from trioetcd.client.channel import Caller
 from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
 
 REVOKE_SECONDS: Final = 2.0
-"""Limit for revoking the lease at the end of a block, also when it is cancelled."""
+"""The timeout for revoking a lease when its block exits or is cancelled."""
 
 _UNANSWERED_REVOKE_SECONDS: Final = 0.5
-"""The same for a grant that was cancelled unanswered: perhaps no server is there, and the caller has a deadline."""
+"""The revoke timeout after a cancelled grant. It is short because the server may be unreachable."""
 
 _EXISTS: Final = ErrorKind.LEASE_EXIST.message
-_ATTEMPTS: Final = 6  # requests a time to live, when none is answered
+_ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
 
 
 class Lease:
-    """A lease that is kept alive. `lost` is set when it is gone; the block of `Client.lease` is cancelled then."""
+    """A lease that is kept alive; created by `Client.lease`.
+
+    Attributes:
+        id: The lease ID.
+        ttl_seconds: The TTL that the server granted.
+        lost: An event that is set if the lease is lost. The lease's block is then cancelled.
+    """
 
     def __init__(self, *, channel: Caller, lease_id: int, ttl_seconds: int, granted_at: float) -> None:
         self.id = lease_id
         self.ttl_seconds = ttl_seconds
         self.lost = trio.Event()
         self._channel = channel
-        self._renewed_at = granted_at  # or later, by the server's count
+        self._renewed_at = granted_at  # never later than the server's renewal time
         self._life = trio.CancelScope(deadline=granted_at + ttl_seconds)
         self._clock = trio.lowlevel.current_clock()
         self._block: trio.CancelScope | None = None  # while the block runs
@@ -79,12 +85,12 @@ class Lease:
             HELD_LEASES.set(tuple(lease for lease in HELD_LEASES.get() if lease is not self))
 
     async def catch_up(self) -> None:
-        """Renew a lease whose grant took longer than it lives: it may have been asked for until a server was there."""
+        """Renew the lease if granting it, including retries, took longer than its TTL."""
         while trio.current_time() >= self._life.deadline and await self._ask():
             pass
 
     async def keep(self, block: trio.CancelScope) -> None:
-        """Keep the lease alive until cancelled; raises nothing. When it is gone: set `lost`, and cancel `block`."""
+        """Renew the lease until cancelled. If it is lost, set `lost` and cancel `block`."""
         HELD_LEASES.set(())  # renewals need no check of the enclosing leases
         with self._life:
             while await self._renew():
@@ -93,7 +99,7 @@ class Lease:
         block.cancel()
 
     async def _renew(self) -> bool:
-        """Renew the lease when a third of its time is over; False when the server has no such lease."""
+        """Renew the lease after a third of its TTL. Return False if it no longer exists."""
         await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
         attempt_seconds = self.ttl_seconds / _ATTEMPTS
         while True:
@@ -102,7 +108,7 @@ class Lease:
                 try:
                     return await self._ask()
                 except EtcdError as error:
-                    if not isinstance(error, Unavailable):  # after which it has moved on too
+                    if not isinstance(error, Unavailable):  # on Unavailable, the channel has already failed over
                         self._channel.prefer_next()
             await trio.sleep_until(sent_at + attempt_seconds)
 
@@ -114,13 +120,13 @@ class Lease:
 
 
 async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse:
-    """Renew a lease once; `TTL` is 0 when there is no such lease."""
+    """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
     return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
 
 
 @asynccontextmanager
 async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Random) -> AsyncIterator[Lease]:
-    """Grant a lease, keep it alive during the block, and revoke it at its end."""
+    """Grant a lease, keep it alive during the block, and revoke it on exit."""
     granted_at = trio.current_time()
     granted = await (_grant_new(channel, grant, random) if grant.ID == 0 else channel.call(grant, m.LeaseGrantResponse))
     lease = Lease(channel=channel, lease_id=granted.ID, ttl_seconds=granted.TTL, granted_at=granted_at)
@@ -144,7 +150,7 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
 
 
 async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, chance: Random) -> m.LeaseGrantResponse:
-    """Grant a lease under an ID that is chosen here: so a grant whose answer is lost can be repeated, or revoked."""
+    """Grant a lease with a client-chosen ID, so that it can be retried or revoked if the response is lost."""
     grant = replace(grant, ID=chance.getrandbits(63) or 1)
     try:
         return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)

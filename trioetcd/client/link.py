@@ -1,10 +1,10 @@
-"""The connections to one endpoint: how they are opened, kept, and which protocol they speak.
+"""Connection pooling and protocol negotiation for one endpoint.
 
-    gRPC    one connection for all calls; opened by a task of its own, so that a caller who gives up takes nothing away
-    JSON    a connection for each call that is under way, kept for the next one
+    gRPC    one shared connection, opened in its own task so that cancelling one caller does not affect others
+    JSON    one connection per concurrent call, pooled for reuse
 
-HTTP/2 is tried first. Over TLS the two sides agree on it. In clear text a server that has it says so before it is asked
-anything; another one closes or answers in HTTP/1.1. Servers that do not have it are asked in JSON from then on.
+HTTP/2 is tried first. Over TLS it is negotiated with ALPN. Over plaintext, an HTTP/2 server sends its preface before
+any request, while other servers close the connection or respond in HTTP/1.1. The link then falls back to JSON.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 Transport = Literal["auto", "grpc", "json"]
 
 IDLE_SECONDS_MAX: Final = 60.0
-"""Kept connections older than this are not used again: servers and proxies close idle ones, some after 60 s."""
+"""The maximum idle time of a pooled connection. Some servers and proxies close idle connections after 60 s."""
 
 _CANNOT_CONNECT: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError)
 _MAYBE_REJECTED: Final = "if the server rejected our certificate, its log has the reason"
@@ -41,11 +41,11 @@ class CannotConnect(Exception):
 
 
 class SaysNothing(CannotConnect):
-    """The server takes connections and says nothing: it is frozen, or has just started and waits for a quorum."""
+    """The server accepts connections but does not respond. It is frozen, or is waiting for a quorum at startup."""
 
 
 class _Dial:
-    """A connection that is being opened for all who wait for it."""
+    """A pending connection attempt, shared by all calls that need it."""
 
     def __init__(self) -> None:
         self.done = trio.Event()
@@ -77,21 +77,21 @@ class Link:
         self._grpc: GrpcConnection | None = None
         self._dial: _Dial | None = None
         self._kept: list[JsonConnection] = []
-        self._has_spoken = False  # HTTP/1.1, since it was last silent
+        self._has_spoken = False  # the server has responded over HTTP/1.1 since the last failure
         self._silence = SilenceWatch(self._is_alive, tasks)
         self.closed = False
 
     @property
     def shared(self) -> GrpcConnection | None:
-        """The connection for all calls, when there is one that takes them now."""
+        """The gRPC connection, if it is open and accepts new calls."""
         connection = self._grpc
         return connection if connection is not None and connection.usable else None
 
     async def call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
-        """One call. A read is repeated when its connection was a kept one, which the server may have closed.
+        """Send a unary request. A read that fails on a reused connection is retried on a new one.
 
-        Raises CannotConnect, one of BROKEN when the server may have seen the request, `Untouched` when it has not, and
-        EtcdError for its refusals.
+        Raises CannotConnect or Untouched if the request was not processed, one of BROKEN if it may have been, and
+        EtcdError if the server rejected it.
         """
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
             connection, was_kept = taken
@@ -100,7 +100,7 @@ class Link:
             except NoGrpc as error:
                 self._note_no_grpc(error)
             except Untouched as error:
-                if connection.usable or not was_kept:  # one that goes on was not closed: the server refuses this call
+                if connection.usable or not was_kept:  # not a stale connection: the server refused this stream
                     raise CannotConnect(str(error)) from error
             except BROKEN:
                 if connection.usable or not (repeatable and was_kept):
@@ -134,7 +134,7 @@ class Link:
 
     @asynccontextmanager
     async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
-        """A call whose answers stream during the block. Over JSON it has a connection of its own."""
+        """Open a response stream for the duration of the block. Over JSON, it uses a dedicated connection."""
         connection = await self._take_for_stream()
         try:
             async with connection.stream(method, request, token) as messages:
@@ -153,7 +153,7 @@ class Link:
         return await self._take_kept() or await self._dial_json()
 
     async def aclose(self) -> None:
-        """Close the kept connections. Those of gRPC end with their tasks."""
+        """Close the pooled JSON connections. gRPC connections close when their tasks are cancelled."""
         self.closed = True
         while self._kept:
             await self._kept.pop().discard()
@@ -161,7 +161,7 @@ class Link:
     # -- gRPC
 
     async def _take_grpc(self) -> tuple[GrpcConnection, bool] | None:
-        """The connection, and whether it was there before; None when the endpoint has no gRPC."""
+        """Return the gRPC connection and whether it is reused, or None if the endpoint does not support gRPC."""
         connection = self._grpc
         if connection is not None and connection.usable:
             return connection, True
@@ -195,7 +195,7 @@ class Link:
                 if connection is not None and connection.is_silent and self.endpoint.tls:
                     error.add_note(_MAYBE_REJECTED)
                 elif connection is not None and (connection.is_silent or self._transport == "grpc"):
-                    await self._refuse_wrong_scheme()  # else the answer in JSON tells
+                    await self._refuse_wrong_scheme()  # otherwise the JSON fallback detects a wrong scheme
                 if connection is not None and connection.is_silent and self._transport == "grpc":
                     raise CannotConnect(f"it is down, or it does not serve gRPC: {reason_of(error)}") from None
                 self._note_no_grpc(error)
@@ -207,7 +207,7 @@ class Link:
                 await self._refuse_wrong_scheme()
             except CannotConnect as failure:
                 dial.error = failure
-        except Exception as error:  # noqa: BLE001 # it is raised where the connection is waited for
+        except Exception as error:  # noqa: BLE001 # re-raised in the waiting calls
             dial.error = error
         finally:
             self._dial = None
@@ -221,7 +221,7 @@ class Link:
     # -- JSON
 
     async def _take_kept(self) -> JsonConnection | None:
-        """A connection that can be used again; those that cannot are closed."""
+        """Return a reusable connection from the pool, closing any stale ones."""
         while self._kept:
             connection = self._kept.pop()
             if trio.current_time() - connection.since < IDLE_SECONDS_MAX and connection.reusable:
@@ -241,7 +241,7 @@ class Link:
         return await self._greet(connection, is_new=True) or await self._open_json()
 
     async def _greet(self, connection: JsonConnection, *, is_new: bool = False) -> JsonConnection | None:
-        """Have the server say something there; None if it ended the connection with that. Raises CannotConnect."""
+        """Probe the server, and return the connection if it is still reusable. Raises CannotConnect."""
         is_usable = False
         try:
             with trio.fail_after(self._dial_seconds):
@@ -266,7 +266,7 @@ class Link:
         return connection if is_usable else None
 
     async def _is_alive(self) -> bool:
-        """False if the server is silent on another connection too. One that takes no more may end the calls it has."""
+        """Return False if a probe times out. A server that refuses connections may still finish its pending calls."""
         self._has_spoken = False
         kept = await self._take_kept()
         try:
@@ -282,19 +282,19 @@ class Link:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_stream(self.endpoint)
         except _CANNOT_CONNECT as error:
-            self._has_grpc = self._transport != "json"  # another server may be there next time
+            self._has_grpc = self._transport != "json"  # negotiate again, because the server may be replaced
             if isinstance(error, ConnectionResetError):
                 await self._refuse_wrong_scheme()
             raise CannotConnect(reason_of(error)) from error
         return self._speak_json(stream)
 
     def _speak_json(self, stream: trio.abc.Stream) -> JsonConnection:
-        from trioetcd.client.json_transport import JsonConnection  # noqa: PLC0415 # no server with gRPC needs it
+        from trioetcd.client.json_transport import JsonConnection  # noqa: PLC0415 # only needed without gRPC
 
         return JsonConnection(stream, authority=self.endpoint.authority)
 
     async def _refuse_wrong_scheme(self) -> None:
-        """Raise CannotConnect if the URL's scheme is not the one that is spoken there."""
+        """Raise CannotConnect if the URL's scheme does not match the server's use of TLS."""
         try:
             await refuse_wrong_scheme(self.endpoint, self._open_stream, seconds=self._dial_seconds)
         except WrongScheme as error:
@@ -312,7 +312,7 @@ class Link:
 
 
 class _Watched:
-    """Messages of a server that is watched for silence."""
+    """A response stream that fails if the server becomes unresponsive."""
 
     def __init__(self, messages: Messages, silence: SilenceWatch) -> None:
         self._messages = messages
@@ -324,9 +324,9 @@ class _Watched:
 
 
 def reason_of(error: Exception) -> str:
-    """Return its text, with the hints that were noted on it."""
+    """Return an error's message, followed by its notes."""
     text = str(error) or ("no answer in time" if isinstance(error, trio.TooSlowError) else type(error).__name__)
-    if type(error) is OSError:  # Trio's, which tells of several addresses
+    if type(error) is OSError:  # Trio wraps the errors of all attempted addresses
         causes = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error.__cause__,)
         text = ", ".join(dict.fromkeys(cause.strerror or "" for cause in causes if isinstance(cause, OSError))) or text
     return "; ".join((text, *getattr(error, "__notes__", ())))

@@ -1,4 +1,4 @@
-"""The endpoints of a client, of which one is preferred; they may change while calls are under way."""
+"""A client's endpoints and its preferred one. Both can change while calls are in progress."""
 
 from __future__ import annotations
 
@@ -16,20 +16,19 @@ class Links:
         self._known: dict[Endpoint, Link] = {}
         self._active = self._find(endpoints)
         self.preferred = self._active[0]
-        """The one that answered last."""
+        """The link that new calls try first."""
 
     def __len__(self) -> int:
-        """The number of endpoints."""
         return len(self._active)
 
     def in_order(self) -> list[Link]:
-        """All of them, the preferred one first."""
+        """Return the active links, starting with the preferred one."""
         active = self._active
         first = active.index(self.preferred) if self.preferred in active else 0
         return active[first:] + active[:first]
 
     def at(self, url: str) -> Links:
-        """The link to one endpoint alone. Raises ValueError for one that is not among them."""
+        """Return a view with only the given endpoint. Raises ValueError if the endpoint is unknown."""
         for link in self._active:
             if link.endpoint.url == url.rstrip("/"):
                 return Links([link.endpoint], self._known.__getitem__)
@@ -37,7 +36,7 @@ class Links:
         raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
 
     def prefer_next(self) -> None:
-        """Prefer the next endpoint, because the present one failed."""
+        """Fail over to the next endpoint."""
         order = self.in_order()
         self.preferred = order[1 % len(order)]
 
@@ -47,21 +46,17 @@ class Links:
             self.prefer_next()
 
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
-        """Send new calls to these endpoints, of which there must be one at least.
-
-        What is under way at another one goes on there, until it ends or its connection does.
-        """
+        """Send new calls to these endpoints, which must not be empty. Calls in progress are not affected."""
         self._active = self._find(endpoints)
         if self.preferred not in self._active:
             self.preferred = self._active[0]
 
     async def aclose(self) -> None:
-        """Close the connections."""
         for link in self._known.values():
             await link.aclose()
 
     def _find(self, endpoints: Sequence[Endpoint]) -> list[Link]:
-        """Find the link of each; one that comes back has its connections still."""
+        """Return the link for each endpoint, reusing the links of previously removed endpoints."""
         for endpoint in endpoints:
             if endpoint not in self._known:
                 self._known[endpoint] = self._make_link(endpoint)

@@ -1,4 +1,4 @@
-"""Locks: only one of many clients runs the block at a time."""
+"""Distributed mutual exclusion locks."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from trioetcd.client.lease import Lease
 
 
 class Lock(Turn):
-    """A lock that is held. `revision` grows from holder to holder: a guarded resource can refuse older ones by it."""
+    """A held lock. Fence writes with `guard` or `revision`."""
 
 
 @asynccontextmanager
 async def open_lock(*, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease]) -> AsyncIterator[Lock]:
-    """Hold a lock during the block, on a lease that is kept alive for as long."""
+    """Hold a lock, and keep its lease alive, for the duration of the block."""
     async with lease as kept:
         yield Lock(place=await queue.take_turn(kept.id, b""), lease=kept)

@@ -9,9 +9,10 @@ from trioetcd.api.services import RPCS
 
 
 class Method(NamedTuple):
-    """One call. `is_streamed`: its answers are a stream, of which a request that ends has one at least.
+    """Describes one RPC.
 
-    `has_one_request`: no more can follow in the same stream, and a server may wait to see that none does.
+    `is_streamed` means that the server sends a stream of responses. `has_one_request` means that the client must
+    half-close the stream after its request, because the server may wait for that.
     """
 
     response: type[Any]
@@ -53,6 +54,6 @@ METHODS: Final[dict[type[Any], Method]] = {
         has_one_request=not rpc.client_streaming,
         repeatable=rpc.request in _READS,
     )
-    for rpc in reversed(RPCS)  # of two calls with one request, the first is meant: Range, and Leader
+    for rpc in reversed(RPCS)  # if two RPCs share a request type, the first wins (Range, Leader)
     if rpc.http_paths
 }

@@ -1,6 +1,6 @@
-"""A part of the key space as if it were all there is: every key of a request gets a prefix, and loses it in answers.
+"""Key namespaces: a prefix is added to the keys in requests and stripped from the keys in responses.
 
-It is what etcd's own clients call a namespace, so both see the same keys.
+Compatible with the `namespace` package of etcd's Go client.
 """
 
 from __future__ import annotations
@@ -19,44 +19,37 @@ T = TypeVar("T")
 
 
 class Namespace:
-    """Passes requests on, to the keys below a prefix alone."""
+    """A `Caller` that confines requests to the keys under a prefix."""
 
     def __init__(self, caller: Caller, prefix: bytes) -> None:
         self._caller = caller
         self._prefix = prefix
 
     def at(self, url: str) -> Namespace:
-        """The same at one endpoint alone."""
         return Namespace(self._caller.at(url), self._prefix)
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
-        """One call."""
         response = await self._caller.call(self.enter(request), response_type, repeatable=repeatable)
         self.strip(response)
         return response
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
-        """A call whose answers stream during the block."""
         async with self._caller.stream(self.enter(request)) as messages:
             yield _Without(messages, self)
 
     def retry_deadline(self) -> float:
-        """The time until which an attempt that begins now is repeated."""
         return self._caller.retry_deadline()
 
     @property
     def endpoint_count(self) -> int:
-        """Number of endpoints there are to try."""
         return self._caller.endpoint_count
 
     @property
     def has_credentials(self) -> bool:
-        """True if a call gets a new token after one was refused."""
         return self._caller.has_credentials
 
     def prefer_next(self) -> None:
-        """Prefer the next endpoint."""
         self._caller.prefer_next()
 
     # -- requests
@@ -79,7 +72,7 @@ class Namespace:
         return self._txn(request) if isinstance(request, m.TxnRequest) else request
 
     def _range(self, request: Any) -> Any:
-        """A key, or a range that ends where the namespace does."""
+        """Add the prefix to a key or a range. An open-ended range stops at the end of the namespace."""
         end = request.range_end
         if end:
             end = prefix_end(self._prefix) if end == FROM_KEY else self._prefix + end
@@ -101,10 +94,10 @@ class Namespace:
             request_txn=self.enter(op.request_txn),
         )
 
-    # -- answers
+    # -- responses
 
     def strip(self, response: Any) -> None:
-        """Take the prefix off the keys of an answer."""
+        """Remove the prefix from the keys of a response, in place."""
         if isinstance(response, m.RangeResponse):
             self._strip_pairs(response.kvs)
         elif isinstance(response, m.PutResponse):
@@ -135,14 +128,13 @@ class Namespace:
 
 
 class _Without:
-    """A stream's messages without the prefix."""
+    """A response stream with the prefix stripped from its keys."""
 
     def __init__(self, messages: Messages, namespace: Namespace) -> None:
         self._messages = messages
         self._namespace = namespace
 
     async def receive(self) -> Any:
-        """The next message; None at the end."""
         response = await self._messages.receive()
         self._namespace.strip(response)
         return response

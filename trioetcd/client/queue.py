@@ -1,7 +1,7 @@
-"""Queues: what some put in, others take out, first in, first out.
+"""Distributed FIFO queues, compatible with `recipe.Queue` in etcd's Go client.
 
-NAME/<anything>      an item, as etcd's own clients (`recipe.Queue`) put it too; the oldest key is the next item
-__NAME/<the same>    the claim on an item that somebody works on: a key with that client's lease
+NAME/<id>      an item; items are ordered by create revision
+__NAME/<id>    a worker's claim on that item, attached to the worker's lease
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from trioetcd.client.keys import LeaseId, Text, to_bytes
 from trioetcd.client.txn import create_revision_of, delete_op, mod_revision_of, put_op
 
 _ANSWER_SECONDS: Final = 2.0
-"""How long a cancelled `get` waits for the answer that has its item."""
+"""How long `get` defers cancellation while it removes an item."""
 
 
 class Queue:
-    """One queue, by its name; made by `Client.queue`."""
+    """A distributed FIFO queue; created by `Client.queue`."""
 
     def __init__(self, calls: Calls, random: Random, name: Text) -> None:
         self._calls = calls
@@ -34,21 +34,22 @@ class Queue:
         self._claims = b"__" + self._items
 
     async def put(self, value: Text) -> None:
-        """Put an item in at the end."""
+        """Append an item to the queue."""
         while not await self._calls.put_if_absent(self._items + b"%016x" % self._random.getrandbits(64), value):
             pass
 
     async def get(self) -> bytes:
-        """Take the next item out, or wait for one. If this program dies then, nobody else gets the item.
+        """Remove and return the next item, waiting if the queue is empty.
 
-        A cancellation loses none: once the item is being taken out, it waits for the answer, for two seconds at most.
+        The item is lost if this process dies before handling it; use `work` to avoid that. Once removal has started,
+        cancellation is deferred for up to two seconds so that the item can still be returned.
         """
         while True:
             pair, revision = await self._next()
             if pair is None:
                 await self._wait_change(revision)
                 continue
-            with trio.CancelScope(shield=True) as shield:  # an item that was taken out would be lost with the answer
+            with trio.CancelScope(shield=True) as shield:  # dropping the response would lose the removed item
                 async with background() as nursery:
                     nursery.start_soon(_lift, shield)
                     taken = await self._calls.txn(compare=self._free(pair), success=[delete_op(pair.key)])
@@ -57,13 +58,13 @@ class Queue:
 
     @asynccontextmanager
     async def work(self, *, ttl: int = 10) -> AsyncIterator[bytes]:
-        """Work on the next item during the block; its good end takes the item out.
+        """Claim the next item, and remove it from the queue if the block succeeds.
 
             async with client.queue("mails").work() as mail:
                 await send(mail)
 
-        An exception or a cancellation leaves the item for others, and so does the death of this program, after `ttl`
-        seconds. Raises LeaseLost when others may have got the item before the block's end.
+        If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
+        seconds. Raises LeaseLost if another worker may have received the item before the block finished.
         """
         async with self._calls.lease(ttl) as lease:
             item, claim = await self._claim(lease)
@@ -90,11 +91,11 @@ class Queue:
         return self._claims + pair.key[len(self._items) :]
 
     def _free(self, pair: m.KeyValue) -> list[m.Compare]:
-        """What holds while an item is there and nobody works on it."""
+        """Return comparisons that hold while the item is unchanged and unclaimed."""
         return [mod_revision_of(pair.key) == pair.mod_revision, create_revision_of(self._claim_of(pair)) == 0]
 
     async def _next(self) -> tuple[m.KeyValue | None, int]:
-        """The oldest item that nobody works on, and the revision at which there was none."""
+        """Return the oldest unclaimed item, if any, and the revision after which to watch for changes."""
         claims = await self._calls.get(self._claims, prefix=True, keys_only=True)
         assert claims.header is not None, "every range has a header"
         size = len(self._claims)
@@ -109,10 +110,10 @@ class Queue:
         return next((pair for pair in items.kvs if pair.key not in taken), None), claims.header.revision
 
     async def _wait_change(self, revision: int) -> None:
-        """Wait until, after a revision, an item has come or somebody has stopped to work on one."""
+        """Wait until an item is added or a claim is released after `revision`."""
 
         async def wait(prefix: bytes, unwanted: m.FilterType) -> None:
-            with suppress(Compacted):  # then the queue is looked at again
+            with suppress(Compacted):  # the caller reads the queue again
                 async with self._calls.watch(
                     prefix, prefix=True, start_revision=revision + 1, filters=[unwanted]
                 ) as watch:
@@ -127,6 +128,6 @@ class Queue:
 
 
 async def _lift(shield: trio.CancelScope) -> None:
-    """Let cancellations through after a while."""
+    """Remove the shield after a grace period."""
     await trio.sleep(_ANSWER_SECONDS)
     shield.shield = False

@@ -1,4 +1,4 @@
-"""Registration: a key that says that something is there, for as long as it is."""
+"""Service registration: a key that exists while its owner is running."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from trioetcd.client.lease import Lease
 
 
 class Registration:
-    """A key that is kept there; made by `Client.register`."""
+    """A key that exists for the duration of a block; created by `Client.register`."""
 
     def __init__(self, calls: Calls, random: Random, *, key: Text, value: Text, ttl: int) -> None:
         self._calls = calls
@@ -33,16 +33,16 @@ class Registration:
         self._value = to_bytes(value)
         self._ttl = ttl
         self._changed = trio.Event()
-        # Errors after which it is tried again. The first time, a cluster without space is told to the caller.
+        # Errors to retry. ResourceExhausted is added after the first write; until then it is raised to the caller.
         self._passing: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
 
     def update(self, value: Text) -> None:
-        """Have the key say something else; it is written as soon as a server takes it."""
+        """Change the value. It is written in the background."""
         self._value = to_bytes(value)
         self._changed.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Keep the key there until cancelled; `started` when it is there for the first time."""
+        """Maintain the key until cancelled. Calls `started` after the first successful write."""
         backoff = Backoff(self._random)
         while True:
             with suppress(LeaseLost, LeaseNotFound, *self._passing):
@@ -57,7 +57,7 @@ class Registration:
             await trio.sleep(backoff.next_seconds())
 
     async def _write(self, lease: Lease) -> None:
-        """Write the value until a server takes it: the key and its lease stay there meanwhile."""
+        """Write the value, retrying without giving up the lease."""
         backoff = Backoff(self._random)
         while True:
             self._changed = trio.Event()
@@ -69,6 +69,6 @@ class Registration:
 
 @asynccontextmanager
 async def open_registration(registration: Registration) -> AsyncIterator[Registration]:
-    """The block begins when the key is there, and its end takes it away."""
+    """Create the key before entering the block, and delete it on exit."""
     async with beside(registration.run):
         yield registration

@@ -12,10 +12,10 @@ from trioetcd.api import messages as m
 
 
 class Scan:
-    """The pairs of a range in the order of their keys: `async for pair in client.scan(...)`.
+    """An async iterator over a range, in key order; created by `Client.scan`.
 
-    Every page is of the revision of the first one, so writes meanwhile do no harm. Raises Compacted when that revision
-    is compacted away before the end.
+    All pages are read at the same revision, so concurrent writes are not visible. Raises Compacted if that revision is
+    compacted during the scan.
     """
 
     def __init__(
@@ -27,7 +27,7 @@ class Scan:
         self._request: m.RangeRequest | None = replace(request, limit=page_size)
         self._pairs: deque[m.KeyValue] = deque()
         self.revision = request.revision
-        """The revision that is read; 0 until the first page has come, unless one was asked for."""
+        """The revision being read. If none was requested, it is 0 until the first page arrives."""
 
     def __aiter__(self) -> Scan:
         return self

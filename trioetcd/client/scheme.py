@@ -1,7 +1,7 @@
-"""Finds out that an endpoint speaks TLS though its URL says http://, or clear text though it says https://.
+"""Detects an http:// URL that points to a TLS port, or an https:// URL that points to a plaintext port.
 
-Some servers hang up without a word then, as one does that is about to start. So the port is asked in the other scheme:
-if it answers, trying again has no use, and the caller is told which URL is right.
+Some servers just close the connection in that case, which looks like a server that is still starting. If a probe with
+the other scheme gets a response, the client reports the correct scheme instead of retrying.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from trioetcd.client.endpoints import Endpoint, OpenStream
 
 _REQUEST: Final = b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 _BAD_REQUEST: Final = b" 400"
-"""The status with which a port of TLS answers a request in clear text."""
+"""The status that a TLS port returns for a plaintext request."""
 _TLS_RECORDS: Final = (b"\x15\x03", b"\x16\x03")  # an alert, a handshake
 
 
 class WrongScheme(ConnectionError):
-    """The endpoint speaks the other scheme."""
+    """The URL's scheme does not match the server's use of TLS."""
 
 
 async def refuse_wrong_scheme(endpoint: Endpoint, open_stream: OpenStream, *, seconds: float) -> None:
-    """Ask for `seconds` at most. Raises `WrongScheme`."""
+    """Probe the endpoint with the other scheme, and raise WrongScheme if it responds within `seconds`."""
     answer = b""
     with trio.move_on_after(seconds):
         try:
@@ -33,7 +33,7 @@ async def refuse_wrong_scheme(endpoint: Endpoint, open_stream: OpenStream, *, se
                 await stream.send_all(_REQUEST if endpoint.tls else _client_hello())
                 answer = bytes(await stream.receive_some())
         except (OSError, trio.BrokenResourceError):
-            return  # it speaks neither: it may be starting
+            return  # neither scheme works; the server may be starting
     if endpoint.tls and answer.startswith(b"HTTP/") and answer[8:12] != _BAD_REQUEST:
         raise WrongScheme("the server does not speak TLS there: its URL begins with http://, not https://")
     if not endpoint.tls and answer.startswith(_TLS_RECORDS):
@@ -44,6 +44,6 @@ def _client_hello() -> bytes:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     outgoing = ssl.MemoryBIO()
-    with suppress(ssl.SSLWantReadError):  # for the answer
+    with suppress(ssl.SSLWantReadError):  # only the ClientHello is needed
         context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
     return outgoing.read()

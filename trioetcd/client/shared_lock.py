@@ -1,7 +1,7 @@
-"""Read-write locks: any number of readers at a time, or one writer. Etcd's own clients know them as `recipe.RWMutex`.
+"""Read-write locks, compatible with `recipe.RWMutex` in etcd's Go client.
 
-A reader creates a key below `NAME/read/` and waits for the writers before it; a writer creates one below `NAME/write/`
-and waits for everybody before it. So who comes first goes first, and a writer is not kept out by later readers.
+A reader creates a key under `NAME/read/` and waits for earlier writers. A writer creates a key under `NAME/write/` and
+waits for all earlier readers and writers, so later readers cannot starve it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trioetcd.client.keys import Text
 
 
 class SharedKeyQueue(KeyQueue):
-    """The queue of a read-write lock, as a reader or a writer sees it."""
+    """The wait queue of a read-write lock, for one reader or writer."""
 
     def __init__(self, *, channel: Caller, random: Random, name: Text, writes: bool) -> None:
         super().__init__(channel=channel, random=random, name=name)
@@ -26,7 +26,7 @@ class SharedKeyQueue(KeyQueue):
             self.prefix = writers
 
     def is_candidate(self, pair: m.KeyValue) -> bool:
-        """True if a key is waited for. Other clients give their keys other names, below the same prefixes."""
+        """Return True if the key conflicts with ours. Only the prefix is checked: other clients use other suffixes."""
         return pair.lease != 0 and pair.key.startswith(self._candidates)
 
     def _key_of(self, lease: int) -> bytes:

@@ -1,7 +1,7 @@
-"""Ends calls over HTTP/1.1 at a server that has taken them and is gone without a word: frozen, or cut off.
+"""Fails HTTP/1.1 calls whose server is frozen or partitioned.
 
-HTTP/1.1 has no ping. When a call has waited for a while, the server is asked something else on another connection. One
-that works on a long call answers that. If it does not, the calls end as if their connections had broken.
+HTTP/1.1 has no ping, so a slow call triggers a probe on another connection. If the probe also times out, the pending
+calls fail as if their connections had broken.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SILENCE_SECONDS: Final = 5.0
 
 
 class SilenceWatch:
-    """The calls that wait for one server; `is_alive` asks it."""
+    """Tracks the pending calls to one server, and probes it with `is_alive` when they are slow."""
 
     def __init__(self, is_alive: Callable[[], Awaitable[bool]], tasks: Tasks) -> None:
         self._is_alive = is_alive
@@ -29,7 +29,7 @@ class SilenceWatch:
 
     @contextmanager
     def wait(self) -> Iterator[None]:
-        """A block that waits for the server. Raises `ServerSilent`."""
+        """Cancel the block and raise `ServerSilent` if the server becomes unresponsive."""
         with trio.CancelScope() as scope:
             self._since[scope] = trio.current_time()
             if not self._is_running:
@@ -43,7 +43,7 @@ class SilenceWatch:
             raise ServerSilent("the server takes connections and says nothing")
 
     async def _run(self) -> None:
-        """Look after the calls until there is none."""
+        """Check the pending calls periodically until none remain."""
         try:
             while self._since:
                 await trio.sleep(_SILENCE_SECONDS)

@@ -1,4 +1,4 @@
-"""The state of a member as a stream, for backups."""
+"""Streams a member's state for backups."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from trioetcd.client.transport import BROKEN, Messages, Untouched
 
 
 class Snapshot:
-    """A member's state in pieces: `async for piece in snapshot`. The last 32 bytes are the SHA-256 of the others."""
+    """An async iterator over the chunks of a backup. The last 32 bytes are the SHA-256 of the preceding data."""
 
     def __init__(self, messages: Messages) -> None:
         self.remaining_bytes = 0
-        """The number of bytes still to come, as the server said with the last piece."""
+        """The number of bytes remaining, as reported with the latest chunk."""
         self.version = ""
-        """That of the state, as etcd 3.6 and later say with the first piece."""
+        """The storage version, which etcd 3.6 and later report with the first chunk."""
         self._messages = messages
 
     def __aiter__(self) -> Snapshot:
@@ -41,6 +41,6 @@ class Snapshot:
 
 @asynccontextmanager
 async def open_snapshot(channel: Caller) -> AsyncIterator[Snapshot]:
-    """The present state of the member that answers, streamed during the block."""
+    """Stream the connected member's current state during the block."""
     async with channel.stream(m.SnapshotRequest()) as messages:
         yield Snapshot(messages)

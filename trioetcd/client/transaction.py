@@ -1,7 +1,7 @@
-"""Transactions as functions: they read and write as if they were alone, and are run again when they were not.
+"""Optimistic transactions written as functions, known as STM in etcd's Go client.
 
-All reads are of one revision, that of the first one. The writes are kept until the function returns, and are done
-together, if no key that was read or written has changed since. Etcd's own clients call this STM.
+All reads use the revision of the first read. Writes are buffered until the function returns, then committed atomically
+if no key that was read or written has changed. Otherwise the function runs again.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Transaction:
-    """One run of the function."""
+    """One attempt at a transaction; passed to the function given to `Client.transact`."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
@@ -30,7 +30,7 @@ class Transaction:
         self._written: dict[bytes, tuple[bytes | None, m.RequestOp]] = {}
 
     async def get(self, key: Text) -> bytes | None:
-        """The value of a key; None when there is no such key. What this run has written is seen."""
+        """Return the value of a key, or None if it does not exist. The transaction sees its own writes."""
         name = to_bytes(key)
         if name in self._written:
             await trio.lowlevel.checkpoint()
@@ -44,17 +44,17 @@ class Transaction:
         return None if pair is None else pair.value
 
     def put(self, key: Text, value: Text, *, lease: LeaseId = 0) -> None:
-        """Write a key, once the function has returned."""
+        """Write a key when the transaction commits."""
         self._written[to_bytes(key)] = (to_bytes(value), put_op(key, value, lease=lease))
 
     def delete(self, key: Text) -> None:
-        """Delete a key, once the function has returned."""
+        """Delete a key when the transaction commits."""
         self._written[to_bytes(key)] = (None, delete_op(key))
 
     async def commit(self) -> bool:
-        """Do all writes together; False when something has changed meanwhile."""
+        """Apply the buffered writes atomically. Return False on a conflict."""
         if not self._written:
-            return True  # all reads were of one revision
+            return True  # reads at a single revision are already consistent
         compare = [mod_revision_of(key) == (pair.mod_revision if pair else 0) for key, pair in self._seen.items()]
         if self._revision:
             unread = self._written.keys() - self._seen.keys()
@@ -64,18 +64,18 @@ class Transaction:
 
 
 class Attempts:
-    """Runs of a function, until nothing came between its reads and its writes."""
+    """Creates and commits the attempts of one transaction, with backoff between conflicts."""
 
     def __init__(self, calls: Calls, random: Random) -> None:
         self._calls = calls
         self._backoff = Backoff(random)
 
     def begin(self) -> Transaction:
-        """The transaction of the next run."""
+        """Start a new attempt."""
         return Transaction(self._calls)
 
     async def commit(self, transaction: Transaction) -> bool:
-        """Do what a run wrote; False, after a pause, when it must be run again."""
+        """Commit an attempt. On a conflict, back off and return False."""
         is_done = await transaction.commit()
         if not is_done:
             await trio.sleep(self._backoff.next_seconds())

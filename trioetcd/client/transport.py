@@ -1,4 +1,4 @@
-"""The interface of a connection to a server, which JSON and gRPC implement alike."""
+"""The connection interface and errors shared by the JSON and gRPC transports."""
 
 from __future__ import annotations
 
@@ -11,38 +11,38 @@ from trioetcd.client.methods import Method
 
 
 class Messages(Protocol):
-    """The answers of a streamed call."""
+    """The responses of a streaming call."""
 
     async def receive(self) -> Any:
-        """The next message; None at the end. Raises EtcdError for the error that ends the stream.
+        """Return the next response, or None at the end of the stream. Raises EtcdError if the server sent an error.
 
-        A cancellation loses nothing: the next call goes on where this one was.
+        Cancellation does not lose messages.
         """
         ...
 
 
 class Connection(Protocol):
-    """One connection. What breaks it comes out as one of BROKEN."""
+    """A connection to a server. Connection failures raise one of BROKEN."""
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
-        """Send a request and wait for its answer, the first one of a stream. Raises EtcdError for what refuses it."""
+        """Send a request and return its first response. Raises EtcdError if the server rejects it."""
         ...
 
     def stream(self, method: Method, request: object, token: str | None) -> AbstractAsyncContextManager[Messages]:
-        """Send a request whose answers stream during the block."""
+        """Send a request and stream its responses during the block."""
         ...
 
 
 class ConnectionFailed(Exception):
-    """The connection ended, or the server broke the protocol, after a request was sent."""
+    """The connection closed, or the server violated the protocol, after a request was sent."""
 
 
 class ServerGone(ConnectionFailed):
-    """The server closed the connection before it answered."""
+    """The server closed the connection before responding."""
 
 
 class ServerSilent(ConnectionFailed):
-    """The server has taken the request, and gives no sign of life."""
+    """The server became unresponsive after the request was sent."""
 
 
 BROKEN: Final = (trio.BrokenResourceError, ConnectionFailed)
@@ -50,7 +50,7 @@ BROKEN: Final = (trio.BrokenResourceError, ConnectionFailed)
 
 
 class Untouched(Exception):
-    """No server has looked at the request: it can be sent again, whatever it is."""
+    """The server did not process the request, so even a write is safe to retry."""
 
 
 class NoGrpc(Untouched):

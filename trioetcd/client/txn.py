@@ -1,9 +1,9 @@
-"""The parts of a transaction, written so that they read aloud.
+"""Builders for the comparisons and operations of a transaction.
 
 await client.txn(
-    compare=[version_of("lock") == 0],
-    success=[put_op("lock", "mine")],
-    failure=[get_op("lock")],
+compare=[version_of("lock") == 0],
+success=[put_op("lock", "mine")],
+failure=[get_op("lock")],
 )
 """
 
@@ -21,19 +21,19 @@ _LEASE_FIELD: Final = "lease"
 
 
 class Operand(Generic[V]):
-    """One side of a guard: comparing it with a value makes the guard, an `m.Compare`."""
+    """The left side of a comparison. Comparing it with a value returns an `m.Compare`."""
 
-    __hash__ = None  # type: ignore[assignment] # it is compared to build guards, never looked up
+    __hash__ = None  # type: ignore[assignment] # `==` does not test equality
 
     def __init__(self, target: m.CompareTarget, field: str, key: Text, *, prefix: bool) -> None:
         self._target = target
         self._field = field
         self._key, self._range_end = key_range(key, prefix=prefix, range_end=None)
 
-    def __eq__(self, value: V) -> m.Compare:  # type: ignore[override] # it makes a guard, not a truth
+    def __eq__(self, value: V) -> m.Compare:  # type: ignore[override] # returns a Compare, not a bool
         return self._compare(m.CompareResult.EQUAL, value)
 
-    def __ne__(self, value: V) -> m.Compare:  # type: ignore[override] # it makes a guard, not a truth
+    def __ne__(self, value: V) -> m.Compare:  # type: ignore[override] # returns a Compare, not a bool
         return self._compare(m.CompareResult.NOT_EQUAL, value)
 
     def __gt__(self, value: V) -> m.Compare:
@@ -61,57 +61,57 @@ class Operand(Generic[V]):
 
 
 def version_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare the number of writes since the key was created; 0 when there is no such key."""
+    """Compare a key's version: the number of writes since its creation, or 0 if it does not exist."""
     return Operand(m.CompareTarget.VERSION, "version", key, prefix=prefix)
 
 
 def create_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """The revision that created the key; 0 when there is no such key."""
+    """Compare the revision at which a key was created, or 0 if it does not exist."""
     return Operand(m.CompareTarget.CREATE, "create_revision", key, prefix=prefix)
 
 
 def mod_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """The revision that last wrote the key; 0 when there is no such key."""
+    """Compare the revision at which a key was last modified, or 0 if it does not exist."""
     return Operand(m.CompareTarget.MOD, "mod_revision", key, prefix=prefix)
 
 
 def value_of(key: Text, *, prefix: bool = False) -> Operand[Text]:
-    """The key's value; of a key that is not there every comparison is false."""
+    """Compare a key's value. The comparison always fails if the key does not exist."""
     return Operand(m.CompareTarget.VALUE, "value", key, prefix=prefix)
 
 
 def lease_of(key: Text, *, prefix: bool = False) -> Operand[LeaseId]:
-    """The lease that the key is attached to, or 0."""
+    """Compare a key's lease ID, or 0 if it has no lease."""
     return Operand(m.CompareTarget.LEASE, "lease", key, prefix=prefix)
 
 
 def get_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, **options: Any) -> m.RequestOp:
-    """A range; `options` are fields of `m.RangeRequest`."""
+    """Return an operation that reads a key or a range. `options` are fields of `m.RangeRequest`."""
     start, end = key_range(key, prefix=prefix, range_end=range_end)
     return m.RequestOp(request_range=m.RangeRequest(key=start, range_end=end, **options))
 
 
 def put_op(key: Text, value: Text, *, lease: LeaseId = 0, **options: Any) -> m.RequestOp:
-    """A put; `options` are fields of `m.PutRequest`."""
+    """Return an operation that writes a key. `options` are fields of `m.PutRequest`."""
     put = m.PutRequest(key=to_bytes(key), value=to_bytes(value), lease=lease_id_of(lease), **options)
     return m.RequestOp(request_put=put)
 
 
 def delete_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, prev_kv: bool = False) -> m.RequestOp:
-    """A deletion of a key or a range."""
+    """Return an operation that deletes a key or a range."""
     start, end = key_range(key, prefix=prefix, range_end=range_end)
     return m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv))
 
 
 def txn_op(request: m.TxnRequest) -> m.RequestOp:
-    """A transaction inside a transaction."""
+    """Return an operation that runs a nested transaction."""
     return m.RequestOp(request_txn=request)
 
 
 def txn_request(
     compare: Sequence[m.Compare], success: Sequence[m.RequestOp], failure: Sequence[m.RequestOp]
 ) -> m.TxnRequest:
-    """The request of these parts. Raises TypeError for what is none."""
+    """Build a transaction request. Raises TypeError if a comparison or an operation has the wrong type."""
     request = m.TxnRequest(compare=list(compare), success=list(success), failure=list(failure))
     for guard in request.compare:
         if not isinstance(guard, m.Compare):
@@ -123,7 +123,7 @@ def txn_request(
 
 
 def is_read_only(request: m.TxnRequest) -> bool:
-    """True if neither branch writes: such a transaction may be repeated."""
+    """Return True if neither branch writes, so that the transaction is safe to retry."""
     return all(
         op.request_range is not None or (op.request_txn is not None and is_read_only(op.request_txn))
         for op in (*request.success, *request.failure)

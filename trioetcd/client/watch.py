@@ -1,11 +1,11 @@
-"""A watch that continues after broken connections, without missing or repeating an event.
+"""A watch that resumes after connection failures, without missing or repeating events.
 
-Over JSON iterating over it reads its stream, and a slow reader holds the server back. Over gRPC all watches share one
-stream; there the watch of a slow reader is given up, and created anew where it is (`grpc_watches`).
+Over JSON, each watch has its own stream, and a slow reader applies backpressure to the server. Over gRPC, watches share
+a stream, so a slow reader's watch is cancelled and later recreated (see `grpc_watches`).
 
-    next revision   the one that the server is asked to go on from. Set by the `created` answer (the store's revision
-                    then, plus one, when no start was given), by each batch of events (the last one's revision plus
-                    one; a revision's events are never split) and by progress notifications.
+A watch resumes at `next_revision`, which is one past the revision of the latest event or progress notification. Without
+a start revision, it is initialized from the `created` response. This relies on servers never splitting a revision's
+events across responses.
 """
 
 from __future__ import annotations
@@ -28,25 +28,25 @@ from trioetcd.client.grpc_watches import FellBehind
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 
 _EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
-"""Decoders give plain numbers; people write `event.type is EventType.DELETE`."""
+"""Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
 _BROKEN: Final = (*BROKEN, Untouched, Unavailable)
 """Errors after which another attempt, at the same or another endpoint, may succeed."""
 
 
 class Watch:
-    """The events of a key or a range: `async for event in watch`. For one task at a time.
+    """An async iterator over the events of a key or a range; created by `Client.watch`.
 
-    Iterating raises `Compacted` when the revision to go on from has been compacted away, and the error by which a
-    server refuses the watch; broken connections and members that are away are met by going on elsewhere.
-    A cancellation loses no event.
+    The watch resumes automatically after a connection or member fails. Iteration raises `Compacted` if the next
+    revision has been compacted, or another `EtcdError` if the server rejects the watch. Cancellation does not lose
+    events. Use a watch from one task at a time.
     """
 
     def __init__(self, *, channel: Caller, request: m.WatchCreateRequest, random: Random) -> None:
         self._channel = channel
         self._request = request
         self._backoff = Backoff(random)
-        self._next_revision = request.start_revision  # 0 until the server has said where it begins
-        self.header = m.ResponseHeader()  # of the newest response
+        self._next_revision = request.start_revision  # if 0, set by the `created` response
+        self.header = m.ResponseHeader()  # from the latest response
         self.reconnects = True
         """If False, a broken connection raises Unavailable instead of resuming the watch."""
         self._highest_revision = 0  # in any response header
@@ -74,7 +74,7 @@ class Watch:
         return self._events.popleft()
 
     async def next_response(self) -> m.WatchResponse:
-        """The next response with events, or with news of how far the server is (`progress_notify`)."""
+        """Return the next response that contains events or a progress notification."""
         while True:
             if self._failure is not None:
                 await trio.lowlevel.checkpoint()
@@ -87,25 +87,25 @@ class Watch:
                     return replace(response, events=events)
 
     def revisions(self) -> Revisions:
-        """The same events in lists, one for each revision: what one transaction wrote comes together."""
+        """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
         return Revisions(self)
 
     async def next_revision_events(self) -> list[m.Event]:
-        """The events of the next revision."""
+        """Return all events of the next revision."""
         events = [await anext(self)]
-        revision = _revision_of(events[0])  # a server never splits a revision, so the rest of it has come too
+        revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
         while self._events and _revision_of(self._events[0]) == revision:
             events.append(self._events.popleft())
         return events
 
     async def start(self) -> None:
-        """Wait until a server has created the watch: what is written from then on will be seen.
+        """Wait until a server has created the watch. All later writes will be reported.
 
-        Raises Unavailable when no endpoint could do so for the client's `retry_seconds`, and the error by which a
-        server refuses the watch.
+        Raises Unavailable if no endpoint succeeds within `retry_seconds`, or another EtcdError if the server rejects
+        the watch.
         """
         deadline = self._channel.retry_deadline()
-        # Twice at least before a wait: a token that has expired is only known to have done so once it was tried.
+        # Try at least twice before backing off, because the first attempt may only reveal an expired token.
         attempts = max(self._channel.endpoint_count, 2)
         while True:
             attempts -= 1
@@ -121,12 +121,12 @@ class Watch:
                 return
 
     async def aclose(self) -> None:
-        """Close the connection; the server then drops the watch."""
+        """Close the watch and cancel it on the server."""
         self._messages = None
         await self._connection.aclose()
 
     async def _receive(self) -> m.WatchResponse | None:
-        """Do one step: return the next response, or note a lost connection, or open a new one."""
+        """Return the next response, or None after losing or reopening the connection."""
         try:
             if self._messages is None:
                 await self._connect()
@@ -135,7 +135,7 @@ class Watch:
                 self._backoff.reset()
                 self._take(response)
                 return response
-        except FellBehind:  # what was read slowly goes on where it is
+        except FellBehind:  # the next call recreates the watch at `next_revision`
             await self.aclose()
         except _BROKEN as error:
             self._messages = None
@@ -147,7 +147,7 @@ class Watch:
         return None
 
     async def _connect(self) -> None:
-        """Open a stream, create the watch on it and wait for the answer; on any failure nothing stays open."""
+        """Open a stream and wait until the watch is created. Close the stream on failure."""
         async with AsyncExitStack() as connection:
             request = m.WatchRequest(create_request=self._create_request())
             messages = await connection.enter_async_context(self._channel.stream(request))
@@ -197,7 +197,7 @@ class Watch:
         return response
 
     def _take(self, response: m.WatchResponse) -> None:
-        """Note what a response says. Raises when it ends the watch."""
+        """Buffer a response's events and advance `next_revision`. Raises if the server cancelled the watch."""
         self.header = response.header or self.header
         revision = response.header.revision if response.header is not None else 0
         self._highest_revision = max(self._highest_revision, revision)
@@ -212,7 +212,7 @@ class Watch:
             self._next_revision = max(self._next_revision, revision + 1)
 
     def _refused(self, error: EtcdError) -> EtcdError:
-        """Remember why the watch is over, unless another try can help."""
+        """Return the error to raise, and record it as permanent unless a retry can succeed."""
         if error.message in STALE_TOKEN and self._channel.has_credentials:
             return Unavailable(Code.UNAVAILABLE, error.message)
         if not isinstance(error, Unavailable):
@@ -221,7 +221,7 @@ class Watch:
 
 
 class Revisions:
-    """The events of a watch by revision; made by `Watch.revisions`."""
+    """The iterator returned by `Watch.revisions`."""
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
@@ -253,7 +253,7 @@ def _without_repetitions(events: list[m.Event], next_revision: int) -> Iterator[
 
 @asynccontextmanager
 async def open_watch(*, channel: Caller, request: m.WatchCreateRequest, random: Random) -> AsyncIterator[Watch]:
-    """A watch that the server has created, closed at the end of the block."""
+    """Create a watch on the server, and close it when the block exits."""
     watch = Watch(channel=channel, request=request, random=random)
     try:
         await watch.start()

@@ -15,7 +15,7 @@ _SPEAKS_TLS: Final = b"Client sent an HTTP request to an HTTPS server"
 
 @message("trioetcd.client.ErrorBody")
 class ErrorBody:
-    """The body of an answer that is not 200."""
+    """The body of a non-200 response."""
 
     error: str = string(1)
     code: int = uint32(2)
@@ -42,7 +42,7 @@ class WatchLine:
 
 @message("trioetcd.client.KeepAliveLine")
 class KeepAliveLine:
-    """The answer to one keep-alive: a response or the error that ends the stream."""
+    """One line of a keep-alive stream: a response or an error."""
 
     result: m.LeaseKeepAliveResponse | None = nested(1, lambda: m.LeaseKeepAliveResponse)
     error: StreamError | None = nested(2, lambda: StreamError)
@@ -50,7 +50,7 @@ class KeepAliveLine:
 
 @message("trioetcd.client.SnapshotLine")
 class SnapshotLine:
-    """One piece of a snapshot, or the error that ends the stream."""
+    """One line of a snapshot stream: a chunk or an error."""
 
     result: m.SnapshotResponse | None = nested(1, lambda: m.SnapshotResponse)
     error: StreamError | None = nested(2, lambda: StreamError)
@@ -61,15 +61,15 @@ LINES: Final[dict[type, type[Any]]] = {
     m.LeaseKeepAliveResponse: KeepAliveLine,
     m.SnapshotResponse: SnapshotLine,
 }
-"""The lines of a stream by its messages."""
+"""The envelope type for each streamed response type."""
 
 
 def error_of_body(status: int, body: bytes) -> EtcdError:
-    """The exception for an answer that is not 200."""
+    """Return the exception for a non-200 response."""
     try:
         answer = json_codec.decode(ErrorBody, body)
     except json_codec.JsonError:
-        answer = ErrorBody()  # a stream's error in another shape, a proxy's page, a plain-text 404
+        answer = ErrorBody()  # for example a stream error, a proxy's error page or a plain-text 404
     if body.startswith(_SPEAKS_TLS):
         return ProtocolError(Code.UNKNOWN, "the server speaks TLS there: its URL begins with https://, not http://")
     if answer.code:

@@ -1,4 +1,4 @@
-"""A whole cluster in one process, on a clock, disks and a network that a test controls.
+"""An in-process cluster whose clock, disks and network are controlled by the test.
 
     async def test_a_leader_is_replaced(autojump_clock):
         async with MemoryCluster(3) as cluster:
@@ -6,10 +6,10 @@
             await (await cluster.wait_leader()).kill()
             assert (await cluster.client.get("key")).kvs[0].value == b"value"
 
-Every member is the production tree (`nursery_server.run_member`), down to its listeners and up from its log. What is
-simulated is what lies outside: machines (`testing.member`), disks (`testing.disk`, `testing.engines`), the network
-(`testing.network`), the clock (Trio's, so `trio.testing.MockClock(autojump_threshold=0)` makes hours pass in seconds).
-`simulation.simulate` runs a function on such a clock and with a seeded scheduler, so that a run can be repeated.
+Each member runs the production code (`nursery_server.run_member`), from its listeners to its WAL. Only the environment
+is simulated: machines (`testing.member`), disks (`testing.disk`, `testing.engines`) and the network
+(`testing.network`). Members use Trio's clock, so `trio.testing.MockClock(autojump_threshold=0)` skips idle time.
+`simulation.simulate` also seeds the scheduler, which makes runs reproducible.
 """
 
 from __future__ import annotations
@@ -37,27 +37,25 @@ T = TypeVar("T")
 _PEER_PORT, _CLIENT_PORT = 2380, 2379
 _LOOK_SECONDS = 0.05
 
-# Temporary refusals of a change of the members.
+# Errors after which a membership change can be retried.
 _NOT_YET = {
     kind.message for kind in (ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY, ErrorKind.MEMBER_NOT_ENOUGH_STARTED)
 }
 
 
 class MemoryCluster:
-    """`async with MemoryCluster(3, seed=7, snapshot_count=10) as cluster:` starts all members and waits for a leader.
+    """A simulated cluster: `async with MemoryCluster(3, seed=7, snapshot_count=10) as cluster`.
 
-    Keyword arguments that are not named here are those of `MemberConfig`, for every member. `disk_seconds` is how long
-    a sync takes. With a small `slice_size`, small
-    requests too are served in slices, with others in between. Members are named m0, m1, ...; so are their hosts on
-    `network`, and clients dial from a host called `client`. `client_urls` are where the members listen for them, if not
-    there. All members end with the block, at once.
+    Entering the block starts all members and waits for a leader. Leaving it cancels them. Members and their hosts are
+    named m0, m1 and so on, and clients connect from a host named `client`.
 
-    Members are added and removed, as clients do it, by `add_member` and its neighbours.
+    `disk_seconds` is the fsync latency. A small `slice_size` makes even small requests yield to other work.
+    `client_urls` overrides the members' client URLs. Additional keyword arguments are passed to every `MemberConfig`.
 
     Attributes:
-        members: a `MemoryMember` each, running or not.
-        client: a `trioetcd.client.Client` that knows the first of them.
-        network: cut it with `partition`, mend it with `heal`.
+        members: All members, whether running or not.
+        client: A `trioetcd.client.Client` connected to the initial members.
+        network: The simulated network.
     """
 
     members: Sequence[MemoryMember]
@@ -78,7 +76,7 @@ class MemoryCluster:
     ) -> None:
         self.network = MemoryNetwork()
         self.members = ()
-        self._random = Random(f"{seed} cluster")  # noqa: S311 # a test's chance, that a seed repeats
+        self._random = Random(f"{seed} cluster")  # noqa: S311 # reproducible by design
         self._seed = seed
         self._size = size
         self._disk_seconds = disk_seconds
@@ -121,7 +119,7 @@ class MemoryCluster:
             config=config,
             network=self.network,
             nursery=self._nursery,
-            random=Random(f"{self._seed} {name}"),  # noqa: S311 # as above
+            random=Random(f"{self._seed} {name}"),  # noqa: S311 # reproducible by design
             disk_seconds=self._disk_seconds,
             wal_segment_bytes=self._wal_segment_bytes,
             slice_size=self._slice_size,
@@ -145,24 +143,24 @@ class MemoryCluster:
         }
         return MemberConfig(**settings | self._overrides | joining)
 
-    # -- who is in it
+    # -- membership
 
     async def add_member(self, *, is_learner: bool = False, through: Client | None = None) -> MemoryMember:
-        """Add a member and start it; it runs when this returns, and may have nothing of the log yet.
+        """Add and start a member, without waiting for it to catch up.
 
-        Waits until the cluster is healthy enough to take one. `through` is the client to use, by default `client`.
+        Retries until the cluster is healthy enough for the change. `through` is the client to use (default: `client`).
         """
         member = self.new_member(await self.call_member_add(is_learner=is_learner, through=through))
         await member.start()
         return member
 
     async def call_member_add(self, *, is_learner: bool = False, through: Client | None = None) -> m.MemberAddResponse:
-        """Have the next member, m<number>, added to the cluster, as a client would; then `new_member` makes it."""
+        """Send a MemberAdd request for the next member. Pass the response to `new_member`."""
         request = m.MemberAddRequest(peerURLs=[str(_peer_url(self._size))], isLearner=is_learner)
         return await self._when_healthy(lambda: (through or self.client).call(request))
 
     def new_member(self, added: m.MemberAddResponse) -> MemoryMember:
-        """The member that was added, on a new machine, configured to join and not started."""
+        """Create the added member on a new machine, configured to join the cluster but not started."""
         initial = tuple(
             InitialMember(one.name or f"unnamed-{one.ID:x}", tuple(map(parse_url, one.peerURLs)))
             for one in added.members
@@ -177,12 +175,12 @@ class MemoryCluster:
         return member
 
     async def promote_member(self, member: MemoryMember, *, through: Client | None = None) -> None:
-        """Make a learner a voter, as soon as it has enough of the log."""
+        """Promote a learner to a voter once it has caught up."""
         request = m.MemberPromoteRequest(ID=member.id)
         await self._when_healthy(lambda: (through or self.client).call(request))
 
     async def remove_member(self, member: MemoryMember, *, through: Client | None = None) -> None:
-        """Remove a member for ever and wait until it has ended; it is none of `members` any more."""
+        """Remove a member from the cluster and from `members`, and wait for it to exit."""
         request = m.MemberRemoveRequest(ID=member.id)
         await self._when_healthy(lambda: (through or self.client).call(request))
         self.members = tuple(self.others(member))
@@ -190,7 +188,7 @@ class MemoryCluster:
 
     @staticmethod
     async def _when_healthy(call: Callable[[], Awaitable[T]]) -> T:
-        """Call until the cluster is healthy, and learners ready, for it; AssertionError when that takes 30 seconds."""
+        """Retry a membership change until the cluster is ready for it. Raises AssertionError after 30 seconds."""
         with trio.move_on_after(30.0):
             while True:
                 try:
@@ -201,31 +199,31 @@ class MemoryCluster:
                 await trio.sleep(_LOOK_SECONDS)
         raise AssertionError("the cluster was not healthy enough for the change within 30 s")
 
-    # -- all of them
+    # -- cluster state and faults
 
     @property
     def running(self) -> list[MemoryMember]:
-        """The members that run."""
+        """The running members."""
         return [member for member in self.members if member.is_running]
 
     def leader(self) -> MemoryMember | None:
-        """The running member that leads in the newest term, if one does."""
+        """Return the running leader with the highest term, or None."""
         leaders = [member for member in self.running if member.is_leader]
         return max(leaders, key=lambda member: member.parts.leadership.term, default=None)
 
     def others(self, member: MemoryMember) -> list[MemoryMember]:
-        """All members but this one, in their order."""
+        """Return all members except `member`."""
         return [one for one in self.members if one is not member]
 
     async def start_all(self) -> None:
-        """Start every member that does not run."""
+        """Start every member that is down."""
         async with trio.open_nursery() as nursery:
             for member in self.members:
                 if member.is_down:
                     nursery.start_soon(member.start)
 
     async def wait_leader(self, *, timeout_seconds: float = 30.0) -> MemoryMember:
-        """Wait until most voters follow one leader, and return it; AssertionError when that takes too long."""
+        """Wait until a majority of voters follow one leader, and return it. Raises AssertionError on timeout."""
 
         def followed() -> MemoryMember | None:
             leader = self.leader()
@@ -238,9 +236,9 @@ class MemoryCluster:
         return await self.wait_for(followed, "a leader that most members follow", timeout_seconds=timeout_seconds)
 
     async def wait_converged(self, *, timeout_seconds: float = 60.0) -> str:
-        """Wait until all running members have applied all that the leader has; return the digest, the same on all.
+        """Wait until all running members have applied the leader's entire log, and return their state digest.
 
-        AssertionError when it takes too long, and when members that have applied the same differ.
+        Raises AssertionError on timeout, or if the digests differ.
         """
         await self.wait_for(self._is_level, "members that have applied the same", timeout_seconds=timeout_seconds)
         digests = {member.name: member.digest() for member in self.running}
@@ -248,9 +246,9 @@ class MemoryCluster:
         return digests.popitem()[1]
 
     async def wait_for(self, look: Callable[[], T | None], what: str, *, timeout_seconds: float = 30.0) -> T:
-        """Look every 50 virtual milliseconds until what comes is true, and return it; AssertionError if nothing is."""
+        """Poll `look` every 50 ms and return its first truthy result. Raises AssertionError on timeout."""
         with trio.move_on_after(timeout_seconds):
-            while not (seen := look()):  # noqa: ASYNC110 # no event tells of all that may be looked at
+            while not (seen := look()):  # noqa: ASYNC110 # an arbitrary condition has no event to wait for
                 await trio.sleep(_LOOK_SECONDS)
             return seen
         raise AssertionError(f"waited {timeout_seconds} s for {what} in vain: {self.describe()}")
@@ -260,13 +258,13 @@ class MemoryCluster:
         return "; ".join(_describe(member) for member in self.members)
 
     def partition(self, one_side: Sequence[int], other_side: Sequence[int], *, one_way: bool = False) -> None:
-        """Let nothing through between two groups of members, by number; `one_way`: nothing from first to second."""
+        """Block traffic between two groups of member numbers; with `one_way`, only from the first to the second."""
         for here in one_side:
             for there in other_side:
                 self.network.partition(f"m{here}", f"m{there}", one_way=one_way)
 
     def isolate(self, member: MemoryMember) -> None:
-        """Cut a member off from all others; clients still reach it."""
+        """Partition a member from its peers. Clients can still reach it."""
         for other in self.others(member):
             self.network.partition(member.name, other.name)
 

@@ -1,10 +1,9 @@
-"""A disk in memory that forgets what was not synced, and fails when it is told to.
+"""An in-memory file system with crash simulation and fault injection.
 
-A file is bytes that are durable and changes that are not yet. `File.sync` makes its changes durable, and
-`sync_directory` the names in a directory; `crash` throws the rest away in one of the ways in which real disks do. The
-model is no kinder than they are: a sector of 512 bytes is written whole or not at all, sectors reach the disk in any
-order, a file's bytes and its name do so independently, and after a failed sync the pages count as clean although they
-never arrived.
+A file consists of durable bytes and unsynced changes. `File.sync` makes its changes durable, and `sync_directory` does
+the same for directory entries. `crash` discards some or all of the rest. As on real disks, only 512-byte sectors are
+atomic, sectors are persisted in any order, and a file's data and its directory entry are persisted independently. After
+a failed fsync, pages are marked clean even though they were never written.
 """
 
 from __future__ import annotations
@@ -24,11 +23,12 @@ __all__ = ["CrashMode", "MemoryFile", "MemoryFileSystem"]
 
 
 class MemoryFileSystem:
-    """A `FileSystem` in memory.
+    """An in-memory `FileSystem`.
 
-    `capacity_bytes` bounds the sizes of all files together (ENOSPC beyond). `before_operation` is called with a word
-    on each operation that changes something, before it does: the points at which a crash can come. While
-    `syncs_lie`, the disk says that it has synced a file and has not.
+    Attributes:
+        capacity_bytes: The limit on the total size of all files. Exceeding it raises ENOSPC.
+        before_operation: Called with a description before each modifying operation, that is, at each crash point.
+        syncs_lie: If True, file syncs report success without making anything durable.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class MemoryFileSystem:
         self.capacity_bytes = capacity_bytes
         self.before_operation = before_operation
         self.syncs_lie = False
-        self.boots = 0  # Handles opened before the last crash are dead.
+        self.boots = 0  # handles opened before the latest crash are invalid
         self._directories = {Path("/")}
         self._names: dict[Path, Inode] = {}
         self._durable_names: dict[Path, Inode] = {}
@@ -45,15 +45,15 @@ class MemoryFileSystem:
         self._locked: set[Path] = set()
         self._syncs_until_failure: int | None = None
 
-    # What a FileSystem does.
+    # -- the FileSystem interface
 
     def make_directory(self, path: Path, /) -> None:
-        """See `FileSystem`."""
+        """Create a directory and its parents."""
         self._operate(f"make directory {path}")
         self._directories.update([path, *path.parents])
 
     def create(self, path: Path, /) -> MemoryFile:
-        """See `FileSystem`."""
+        """Create and open a file that does not exist yet."""
         self._operate(f"create {path}")
         if path.parent not in self._directories:
             raise _error(errno.ENOENT, path)
@@ -64,29 +64,29 @@ class MemoryFileSystem:
         return MemoryFile(self, inode, path)
 
     def open(self, path: Path, /) -> MemoryFile:
-        """See `FileSystem`."""
+        """Open an existing file."""
         return MemoryFile(self, self._find(path), path)
 
     def exists(self, path: Path, /) -> bool:
-        """See `FileSystem`."""
+        """Return True if `path` is a file or a directory."""
         return path in self._names or path in self._directories
 
     def list_directory(self, path: Path, /) -> list[str]:
-        """See `FileSystem`."""
+        """Return the sorted names of the files in a directory."""
         return sorted(name.name for name in self._names if name.parent == path)
 
     def rename(self, source: Path, target: Path, /) -> None:
-        """See `FileSystem`."""
+        """Rename a file, replacing `target` if it exists."""
         self._operate(f"rename {source} to {target}")
         self._change_name(NameChange(self._find(source), source, target))
 
     def unlink(self, path: Path, /) -> None:
-        """See `FileSystem`."""
+        """Delete a file."""
         self._operate(f"unlink {path}")
         self._change_name(NameChange(self._find(path), path, None))
 
     def sync_directory(self, path: Path, /) -> None:
-        """See `FileSystem`."""
+        """Make a directory's entries durable."""
         self._operate(f"sync directory {path}")
         fails = self.next_sync_fails()
         changes = [change for change in self._name_changes if change.directory == path]
@@ -98,7 +98,7 @@ class MemoryFileSystem:
 
     @contextmanager
     def lock(self, path: Path, /) -> Iterator[None]:
-        """See `FileSystem`; another holder is another part of this process."""
+        """Hold an exclusive lock on `path`. Raises DirectoryInUse if it is already locked."""
         if path in self._locked:
             raise DirectoryInUse(path, str(os.getpid()))
         self._locked.add(path)
@@ -109,10 +109,10 @@ class MemoryFileSystem:
             if boot == self.boots:
                 self._locked.discard(path)
 
-    # What befalls it.
+    # -- fault injection
 
     def crash(self, random: Random, mode: CrashMode) -> None:
-        """Lose power: what was not synced is treated as `mode` says, and every open file is dead."""
+        """Simulate a power failure: apply `mode` to unsynced changes, and invalidate all open files."""
         self.boots += 1
         self._locked.clear()
         for change in surviving_names(self._name_changes, random, mode):
@@ -123,40 +123,37 @@ class MemoryFileSystem:
             inode.crash(random, mode)
 
     def fail_sync(self, *, after: int | None = 1) -> None:
-        """Let the sync that comes as number `after` from now fail with EIO; what it was to write never arrives.
-
-        None takes that back.
-        """
+        """Make a future sync fail with EIO and lose its data. `after=1` selects the next sync, and None disarms it."""
         self._syncs_until_failure = after
 
     def overwrite(self, path: Path, offset: int, data: bytes) -> None:
-        """Change bytes behind the file system's back, as rot, a misdirected write or an operator does."""
+        """Corrupt a file in place, simulating bit rot or a misdirected write."""
         self._find(path).overwrite(offset, data)
 
     def flip_bit(self, path: Path, offset: int, bit: int = 0) -> None:
-        """Flip one bit of a file's bytes."""
+        """Flip one bit in a file."""
         self.overwrite(path, offset, bytes([self.content(path)[offset] ^ (1 << bit)]))
 
     def truncate(self, path: Path, size: int) -> None:
-        """Cut a file short behind the file system's back."""
+        """Truncate a file, simulating external damage."""
         self._find(path).truncate(size)
 
     def content(self, path: Path) -> bytes:
-        """All bytes of a file as a reader sees them now."""
+        """Return a file's contents, including unsynced changes."""
         return bytes(self._find(path).live)
 
     def clone(self) -> MemoryFileSystem:
-        """A disk of its own with the same content, durable or not; `before_operation` is not taken along."""
+        """Return an independent copy, including unsynced changes but without `before_operation`."""
         hook, self.before_operation = self.before_operation, None
         try:
             return deepcopy(self)
         finally:
             self.before_operation = hook
 
-    # For `MemoryFile`.
+    # -- used by MemoryFile
 
     def next_sync_fails(self) -> bool:
-        """Count one sync, and say whether it is the one that fails."""
+        """Count a sync, and return True if it should fail."""
         if self._syncs_until_failure is None:
             return False
         self._syncs_until_failure -= 1
@@ -166,13 +163,13 @@ class MemoryFileSystem:
         return True
 
     def operate(self, what: str, path: Path, boot: int) -> None:
-        """Announce an operation on a file; EBADF if the file was opened before a crash."""
+        """Report a file operation to `before_operation`. Raises EBADF if the file was opened before a crash."""
         if boot != self.boots:
             raise _error(errno.EBADF, path)
         self._operate(f"{what} {path}")
 
     def reserve(self, inode: Inode, size: int, path: Path) -> None:
-        """Refuse a size that does not fit the disk."""
+        """Raise ENOSPC if growing a file to `size` would exceed the capacity."""
         used = sum(len(other.live) for other in dict.fromkeys(self._names.values()) if other is not inode)
         if self.capacity_bytes is not None and used + max(size, len(inode.live)) > self.capacity_bytes:
             raise _error(errno.ENOSPC, path)
@@ -192,7 +189,7 @@ class MemoryFileSystem:
 
 
 class MemoryFile:
-    """A `File` of a `MemoryFileSystem`."""
+    """An open file on a `MemoryFileSystem`."""
 
     def __init__(self, fs: MemoryFileSystem, inode: Inode, path: Path) -> None:
         self._fs = fs
@@ -201,43 +198,43 @@ class MemoryFile:
         self._boot = fs.boots
 
     def size(self) -> int:
-        """See `File`."""
+        """Return the file size in bytes."""
         return len(self._inode.live)
 
     def read(self, offset: int, size: int, /) -> bytes:
-        """See `File`."""
+        """Read up to `size` bytes at `offset`."""
         return bytes(self._inode.live[offset : offset + size])
 
     def write(self, offset: int, data: bytes, /) -> None:
-        """See `File`."""
+        """Write `data` at `offset`. It is not durable until `sync`."""
         self._fs.operate(f"write {len(data)} bytes at {offset} of", self._path, self._boot)
         self._fs.reserve(self._inode, offset + len(data), self._path)
         self._inode.write(offset, bytes(data))
 
     def begin_writing(self, _offset: int, _size: int, /) -> None:
-        """See `File`: here only a sync writes, and a crash may keep what was not synced as it is."""
+        """Do nothing: crash modes already simulate early writeback."""
 
     def written_size(self) -> int:
-        """See `File`: nobody knows here what was reserved alone."""
+        """Return the file size, because preallocated space is not tracked separately."""
         return self.size()
 
     def preallocate(self, size: int, /) -> None:
-        """See `File`."""
+        """Extend the file with zeros to at least `size` bytes."""
         self._fs.operate("preallocate", self._path, self._boot)
         self._fs.reserve(self._inode, size, self._path)
         self._inode.write(max(size, len(self._inode.live)), b"")
 
     def sync(self) -> None:
-        """See `File`."""
+        """Make the file's changes durable, unless a fault is injected."""
         self._fs.operate("sync", self._path, self._boot)
         if self._fs.next_sync_fails():
-            self._inode.changes.clear()  # They stay readable, count as written, and are not.
+            self._inode.changes.clear()  # the changes stay readable but never become durable
             raise _error(errno.EIO, self._path)
         if not self._fs.syncs_lie:
             self._inode.sync()
 
     def close(self) -> None:
-        """See `File`."""
+        """Do nothing: the file holds no resources."""
 
 
 def _error(number: int, path: Path) -> OSError:

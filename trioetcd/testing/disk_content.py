@@ -21,29 +21,29 @@ class CrashMode(Enum):
 
 
 class Change(NamedTuple):
-    """Bytes written at an offset; the file is at least as long as their end, also if there are none."""
+    """A write at an offset. It extends the file to `end` even if `data` is empty."""
 
     offset: int
     data: bytes
 
     @property
     def end(self) -> int:
-        """The offset behind the last byte written."""
+        """The offset after the last byte written."""
         return self.offset + len(self.data)
 
     def apply(self, content: bytearray) -> None:
-        """Make the change; a file that is too short is filled up with zeros."""
+        """Apply the write, padding the file with zeros if needed."""
         content.extend(bytes(max(self.end - len(content), 0)))
         content[self.offset : self.end] = self.data
 
     def part(self, start: int, end: int) -> Change:
-        """The part of the change within [start, end)."""
+        """Return the part of the write within [start, end)."""
         start, end = max(start, self.offset), min(end, self.end)
         return Change(start, self.data[start - self.offset : end - self.offset])
 
 
 class Inode:
-    """A file without its name. live = durable with all changes, but for those that a failed sync lost."""
+    """A file's data. `live` is `durable` plus all later writes, including any that a failed sync lost."""
 
     def __init__(self) -> None:
         self.durable = bytearray()
@@ -51,7 +51,7 @@ class Inode:
         self.changes: list[Change] = []
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write what is seen at once and durable after a sync."""
+        """Write data that is visible immediately and durable after the next sync."""
         change = Change(offset, data)
         change.apply(self.live)
         self.changes.append(change)
@@ -63,12 +63,12 @@ class Inode:
         self.changes.clear()
 
     def overwrite(self, offset: int, data: bytes) -> None:
-        """Change bytes, durable or not."""
+        """Overwrite both the live and the durable data."""
         for content in (self.live, self.durable):
             content[offset : offset + len(data)] = data
 
     def truncate(self, size: int) -> None:
-        """Cut the content short, durable or not."""
+        """Truncate both the live and the durable data."""
         for content in (self.live, self.durable):
             del content[size:]
 
@@ -101,7 +101,7 @@ class Inode:
         return kept
 
     def _sectors(self, random: Random) -> list[Change]:
-        """Let each sector arrive as it was after some change to it, or as it was before all of them."""
+        """Keep a random prefix of the writes to each sector, independently of other sectors."""
         touched: dict[int, list[Change]] = {}
         kept = [change for change in self.changes if not change.data and random.getrandbits(1)]
         for change in self.changes:
@@ -114,7 +114,7 @@ class Inode:
 
 
 class NameChange(NamedTuple):
-    """A name given (`new`), taken (`old`), or changed; all within one directory."""
+    """A file creation (`new`), deletion (`old`) or rename (both) within one directory."""
 
     inode: Inode
     old: Path | None
@@ -122,12 +122,12 @@ class NameChange(NamedTuple):
 
     @property
     def directory(self) -> Path | None:
-        """The directory that must be synced for it."""
+        """The directory that must be synced to make this change durable."""
         path = self.new or self.old
         return None if path is None else path.parent
 
     def apply(self, names: dict[Path, Inode]) -> None:
-        """Make the change; a rename replaces what had the name."""
+        """Apply the change. A rename replaces an existing target."""
         if self.old is not None and names.get(self.old) is self.inode:
             del names[self.old]
         if self.new is not None:
@@ -135,7 +135,7 @@ class NameChange(NamedTuple):
 
 
 def surviving_names(changes: list[NameChange], random: Random, mode: CrashMode) -> list[NameChange]:
-    """The changes of names that a crash leaves, in order."""
+    """Return the directory changes that survive a crash, in order."""
     match mode:
         case CrashMode.DROP:
             return []

@@ -1,4 +1,4 @@
-"""Runs that can be repeated: a clock that jumps, and a scheduler that draws from a seed."""
+"""Reproducible runs on virtual time with a seeded scheduler."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from trio._core import _run
 T = TypeVar("T")
 
 _SCHEDULER: Final = vars(_run)
-"""Trio's scheduler draws from a Random that has no public name; Hypothesis is given the same two variables."""
+"""Trio has no public API for seeding its scheduler. Its Hypothesis integration uses the same two variables."""
 
 
 def simulate(function: Callable[..., Awaitable[T]], *args: object, seed: int = 0) -> T:
-    """Run an async function to its end on a clock that jumps, with Trio's scheduler seeded; return its result.
+    """Run an async function on virtual time with a seeded Trio scheduler, and return its result.
 
-    The same function with the same seed does the same, step by step, if all its randomness comes from seeds.
+    Runs with the same seed are identical, provided that the function's own randomness is also seeded.
     """
     with _seeded_scheduler(seed):
         return trio.run(function, *args, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -1,8 +1,7 @@
-"""The guarantees of a watch, as checks of one watcher's events against the true history.
+"""Checks a watcher's events against the true history, modeled on etcd's robustness tests.
 
-Made for any tier of test: responses as they came from a stream in memory, or over the network from real processes. Nine
-checks after those of etcd's robustness tests; each is a function of a `WatchRecord` and the history, and yields what is
-wrong in words. `check_watch` runs all of them.
+The checks work for both simulated clusters and real processes. Each takes a `WatchRecord` and the history, and yields a
+description of every violation. `check_watch` runs them all.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from trioetcd.client import FROM_KEY
 
 @dataclass(kw_only=True)
 class WatchRecord:
-    """One watcher: what it asked, and every response after the one that said it was created, fragments joined."""
+    """A watcher's request and every response after `created`, with fragments reassembled."""
 
     request: m.WatchCreateRequest
     created_revision: int
@@ -26,15 +25,15 @@ class WatchRecord:
 
     @property
     def first_revision(self) -> int:
-        """The first revision whose changes the watcher is to hear of."""
+        """The first revision that the watcher should receive."""
         return self.request.start_revision or self.created_revision + 1
 
     def events(self) -> list[m.Event]:
-        """All events in the order in which they came."""
+        """Return all events in the order received."""
         return [event for response in self.responses for event in response.events]
 
     def wants(self, event: m.Event) -> bool:
-        """True if range and filters let the event pass."""
+        """Return True if the event matches the watcher's range and filters."""
         key, start, end = _kv(event).key, self.request.key or b"\0", self.request.range_end
         in_range = key == start if not end else start <= key and (end == FROM_KEY or key < end)
         unwanted = m.FilterType.NODELETE if event.type == m.EventType.DELETE else m.FilterType.NOPUT
@@ -42,7 +41,7 @@ class WatchRecord:
 
 
 History = Sequence[m.Event]
-"""Every change that was committed, in order, with `prev_kv` wherever the key had a value before the revision."""
+"""All committed events in order, with `prev_kv` set if the key existed before."""
 
 Check = Callable[[WatchRecord, History], Iterator[str]]
 
@@ -57,21 +56,21 @@ def _rev(event: m.Event) -> int:
 
 
 def check_filter(record: WatchRecord, _: History) -> Iterator[str]:
-    """Every event is one that the watcher asked for."""
+    """Check that every event matches the request."""
     for event in record.events():
         if not record.wants(event):
             yield f"an event that was not asked for: {event}"
 
 
 def check_ordered(record: WatchRecord, _: History) -> Iterator[str]:
-    """Revisions never go back."""
+    """Check that revisions never decrease."""
     for before, after in pairwise(record.events()):
         if _rev(after) < _rev(before):
             yield f"revision {_rev(after)} came after {_rev(before)}"
 
 
 def check_unique(record: WatchRecord, _: History) -> Iterator[str]:
-    """No change is told twice."""
+    """Check that no event is delivered twice."""
     seen: set[tuple[int, bytes, int]] = set()
     for event in record.events():
         identity = (_rev(event), _kv(event).key, event.type)
@@ -81,14 +80,14 @@ def check_unique(record: WatchRecord, _: History) -> Iterator[str]:
 
 
 def check_atomic(record: WatchRecord, _: History) -> Iterator[str]:
-    """The changes of one revision come in one response."""
+    """Check that no revision is split across responses."""
     for before, after in pairwise(response for response in record.responses if response.events):
         if _rev(before.events[-1]) == _rev(after.events[0]):
             yield f"revision {_rev(after.events[0])} was split over two responses"
 
 
 def check_bookmarkable(record: WatchRecord, _: History) -> Iterator[str]:
-    """Progress never goes back, is never behind what was told, and nothing comes later that it covers."""
+    """Check that a progress notification covers all earlier responses and no later events."""
     progress = told = 0
     for response in record.responses:
         if response.events:
@@ -105,7 +104,7 @@ def check_bookmarkable(record: WatchRecord, _: History) -> Iterator[str]:
 
 
 def check_resumable(record: WatchRecord, history: History) -> Iterator[str]:
-    """The first event is the first that is wanted at or after the start."""
+    """Check that the watch begins with the first matching event at or after its start revision."""
     events = record.events()
     wanted = next((event for event in history if _rev(event) >= record.first_revision and record.wants(event)), None)
     if events and (wanted is None or _rev(events[0]) != _rev(wanted)):
@@ -113,7 +112,7 @@ def check_resumable(record: WatchRecord, history: History) -> Iterator[str]:
 
 
 def check_reliable(record: WatchRecord, history: History) -> Iterator[str]:
-    """Between the start and the last event (or progress) nothing that is wanted is missing, and nothing is made up."""
+    """Check that the events equal the matching history, up to the last event or progress notification."""
     reached = max((_reached(response) for response in record.responses), default=0)
     wanted = [event for event in history if record.first_revision <= _rev(event) <= reached and record.wants(event)]
     told = [(event.type, event.kv) for event in record.events()]
@@ -128,7 +127,7 @@ def _reached(response: m.WatchResponse) -> int:
 
 
 def check_is_create(record: WatchRecord, _: History) -> Iterator[str]:
-    """Creations are told as such: version 1 and a create revision equal to the mod revision go together."""
+    """Check that a put has version 1 exactly when its create and mod revisions are equal."""
     for event in record.events():
         kv = _kv(event)
         if event.type == m.EventType.PUT and (kv.version == 1) != (kv.create_revision == kv.mod_revision):
@@ -136,7 +135,7 @@ def check_is_create(record: WatchRecord, _: History) -> Iterator[str]:
 
 
 def check_prev_kv(record: WatchRecord, history: History) -> Iterator[str]:
-    """`prev_kv` is there if it was asked for, and right; it may be missing only where it is compacted."""
+    """Check that any `prev_kv` was requested and is correct. It may be absent because of compaction."""
     truth = {(_rev(event), _kv(event).key, event.type): event.prev_kv for event in history}
     for event in record.events():
         expected = truth.get((_rev(event), _kv(event).key, event.type))
@@ -158,5 +157,5 @@ CHECKS: Final[tuple[Check, ...]] = (
 
 
 def check_watch(record: WatchRecord, history: History) -> list[str]:
-    """Everything that is wrong with what the watcher was told; an empty list if nothing is."""
+    """Run all checks and return the violations."""
     return [f"{check.__name__}: {wrong}" for check in CHECKS for wrong in check(record, history)]

@@ -1,4 +1,4 @@
-"""Records the events of watchers and the true history, from members of a cluster in memory."""
+"""Records watch events and the true history from the members of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _LOOK_SECONDS: Final = 0.01
 
 
 class WatchRecorder:
-    """One watcher of a member's own watch service, recorded. Ends with its nursery."""
+    """Records the responses of one watcher, attached directly to a member's watch service."""
 
     def __init__(self, member: MemoryMember, request: m.WatchCreateRequest) -> None:
         self._opened: AbstractAsyncContextManager[WatchSession] = member.services.watch.open(ANYONE)
@@ -26,7 +26,7 @@ class WatchRecorder:
         self.record = WatchRecord(request=request, created_revision=0)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Record until cancelled; `started()` when the watcher is created."""
+        """Record until cancelled. Calls `started` once the watcher is created."""
         async with self._opened as session:
             session.handle(m.WatchRequest(create_request=self._request))
             created = await session.receive()
@@ -37,31 +37,31 @@ class WatchRecorder:
                 self.record.responses.append(message.delivery.response(message.header))
 
     def has_reached(self, revision: int) -> bool:
-        """True if the watcher was told of this revision."""
+        """Return True if the watcher has received an event at or after `revision`."""
         events = self.record.events()
         return bool(events) and revision_of(events[-1]) >= revision
 
 
 def revision_of(event: m.Event) -> int:
-    """The revision of the change."""
+    """Return the revision at which an event occurred."""
     assert event.kv is not None
     return event.kv.mod_revision
 
 
 async def true_history(member: MemoryMember) -> list[m.Event]:
-    """All changes that a member's store holds, in order."""
+    """Return all events in a member's store, in order."""
     async with trio.open_nursery() as nursery:
         watcher = WatchRecorder(
             member, m.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=1, prev_kv=True)
         )
         await nursery.start(watcher.run)
         with trio.fail_after(_HISTORY_SECONDS):
-            while not watcher.has_reached(member.parts.machine.store.revision):  # noqa: ASYNC110 # the clock jumps
+            while not watcher.has_reached(member.parts.machine.store.revision):  # noqa: ASYNC110 # virtual time
                 await trio.sleep(_LOOK_SECONDS)
         nursery.cancel_scope.cancel()
     return watcher.record.events()
 
 
 async def what_was_told_wrong(watcher: WatchRecorder, member: MemoryMember) -> list[str]:
-    """Every difference between what a watcher was told and what `member` says happened; an empty list if none."""
+    """Check a watcher's record against the member's history, and return the violations."""
     return check_watch(watcher.record, await true_history(member))
