@@ -1,4 +1,4 @@
-"""The parts of a member between its log and its front ends, put together. What runs them is `nursery_server`."""
+"""Constructs and connects a member's components. `nursery_server` runs them."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from trioetcd.node.upkeep.leaderless import LeaderlessStreams
 from trioetcd.raft import Config, RawNode
 from trioetcd.storage.growth import PUT_OVERHEAD_BYTES
 
-# etcd's settings of the core (server/etcdserver/raft.go).
+# These match etcd's Raft settings (server/etcdserver/raft.go).
 _MESSAGE_BYTES_MAX: Final = 1 << 20
 _INFLIGHT_MESSAGES_MAX: Final = 512
 
@@ -55,7 +55,7 @@ _INFLIGHT_BYTES_MAX: Final = 64 << 20
 
 
 class Parts:
-    """The parts of one member, not yet running. Construct it inside the Trio loop, whose clock the parts use."""
+    """A member's components. Must be constructed inside `trio.run`, because they use Trio's clock."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Parts:
         self.engine_lock = trio.Lock()
         self.snapshotter = self._make_snapshotter(durations)
         self.quota = self._make_quota()
-        self._make_changes_of_members()
+        self._make_reconfiguration()
         self.defragmenter = self._make_defragmenter(durations)
         self.applier = self._make_applier()
         self._make_auth()
@@ -135,7 +135,7 @@ class Parts:
         self.gone_leader = self._make_gone_leader()
 
     def _make_core(self) -> RawNode:
-        """The consensus core, at the position that the state machine has."""
+        """Create the Raft core, starting from the state machine's applied index."""
         return RawNode(
             Config(
                 id=self._recovered.member_id,
@@ -174,7 +174,7 @@ class Parts:
         return Proposals(
             next_id=self._ids.next,
             work=self._work,
-            clock=trio.lowlevel.current_clock().current_time,  # read for every request, in a third of the time
+            clock=trio.lowlevel.current_clock().current_time,  # faster than `trio.current_time`
             timeout_seconds=self._config.request_timeout_seconds,
             request_bytes_max=self._config.max_request_bytes,
             slow_seconds=self._config.slow_request_seconds or math.inf,
@@ -212,7 +212,7 @@ class Parts:
             log=self._environment.log,
         )
 
-    def _make_changes_of_members(self) -> None:
+    def _make_reconfiguration(self) -> None:
         self.reconfiguration = Reconfiguration(
             machine=self.machine,
             next_id=self._ids.next,

@@ -19,11 +19,10 @@ from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.status import Activity, PeerCounters
 
 DIAL_SECONDS: Final = 2.0
-"""The time for a connection: etcd's with its default election timeout, 1 s and one election."""
+"""Connect timeout. Matches etcd's default of 1 second plus one election timeout."""
 
 IO_SECONDS: Final = 5.0
-"""The time after which a peer that sends nothing, or takes nothing, is given up (etcd's ConnReadTimeout,
-ConnWriteTimeout)."""
+"""Read and write timeout (etcd's ConnReadTimeout and ConnWriteTimeout)."""
 
 _REUSE_SECONDS: Final = 10.0
 """How long an idle connection may be reused. The peer closes it after 30 seconds."""
@@ -33,7 +32,7 @@ _REASON_CHARACTERS_MAX: Final = 200
 
 
 class Link:
-    """One peer, as its tasks see it. A peer's several URLs are tried in turn."""
+    """Connection state for one peer. If the peer has several URLs, they are tried in turn."""
 
     def __init__(
         self,
@@ -56,47 +55,47 @@ class Link:
         self.counters = PeerCounters(peer_id)
         self.activity = Activity(peer_id=peer_id, counters=self.counters, log=log)
         self.version: str | None = None
-        self.newest_request = 0  # that it knows; 0 before it was heard of
+        self.newest_request = 0  # highest request type the peer supports; 0 until first contact
         self.rtt_seconds: float | None = None
         self.clock_difference_seconds: float | None = None
-        self._opened = trio.Event()  # by the peer: its next stream to this member
+        self._opened = trio.Event()  # set when the peer next opens a stream to this member
         self._dialer = dialer
         self._idle: tuple[GuardedStream, ClientConnection] | None = None
         self._is_closed = False
         self._known_urls = tuple(urls)
-        self._refusing: set[str] = set()  # of its URLs, those where nobody listened when last they were tried
-        self._urls = self._known_urls  # in the order of trying: what last worked is first
+        self._refusing: set[str] = set()  # URLs that refused the last connection attempt
+        self._urls = self._known_urls  # in dialing order, with the last working URL first
 
     def note_opened(self) -> None:
-        """The peer has opened a stream: it may have missed something, and can be dialled."""
+        """Record that the peer opened a stream, which triggers an immediate redial and heartbeat."""
         self._opened.set()
         self._opened = trio.Event()
         self.handler.report_reachable()
 
     async def wait_redial(self, seconds: float) -> None:
-        """Wait so long before the next attempt, or until the peer shows that it is back."""
+        """Wait `seconds` before redialing, or until the peer opens a stream."""
         with trio.move_on_after(seconds):
             await self._opened.wait()
 
     def update_urls(self, urls: Sequence[str]) -> None:
-        """Reach the peer at these URLs from the next connection on."""
+        """Use these URLs for future connections."""
         if tuple(urls) != self._known_urls:
             self._known_urls = self._urls = tuple(urls)
 
     @property
     def headers(self) -> list[tuple[bytes, bytes]]:
-        """The fields of every request to this peer."""
+        """The headers sent with every request to this peer."""
         return write_headers(self.local, to=self.peer_id)
 
     async def connect(
         self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
     ) -> tuple[GuardedStream, str]:
-        """A stream to the peer, and the name of its host; raises `PeerFailure`, and then the next URL is next.
+        """Connect to the peer and return the stream and its Host header.
 
-        The failure is `PeerGone` when nobody listened at any of the URLs when last they were tried.
+        On failure, rotate to the next URL and raise `PeerFailure`, or `PeerGone` if every URL refused its last attempt.
         """
         if not self._urls:
-            raise PeerFailure("it has no peer URLs")
+            raise PeerFailure("the member has no peer URLs")
         url = self._urls[0]
         if not is_peer_url(url):  # a member update may contain any URL
             self._put_last(url)
@@ -107,7 +106,7 @@ class Link:
         except trio.TooSlowError:
             self._put_last(url)
             self._refusing.discard(url)
-            raise PeerFailure(f"{url} did not answer within {DIAL_SECONDS:g} s") from None
+            raise PeerFailure(f"{url} did not respond within {DIAL_SECONDS:g} s") from None
         except (OSError, trio.BrokenResourceError) as error:
             self._put_last(url)
             self._refusing.discard(url)
@@ -119,7 +118,7 @@ class Link:
         return GuardedStream(stream, receive_seconds=receive_seconds, send_seconds=send_seconds), host_header(url)
 
     def _put_last(self, url: str) -> None:
-        # Only if it is still first: several tasks may have failed at it together.
+        # Another task that failed on the same URL may already have rotated it.
         if self._urls and self._urls[0] == url:
             self._urls = (*self._urls[1:], url)
 
@@ -127,7 +126,7 @@ class Link:
     async def connection(
         self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
     ) -> AsyncIterator[ClientConnection]:
-        """An HTTP connection to the peer; what the network does to it within the block becomes `PeerFailure`."""
+        """Open an HTTP connection to the peer. Network errors within the block are raised as `PeerFailure`."""
         stream, host = await self.connect(receive_seconds=receive_seconds, send_seconds=send_seconds)
         try:
             yield ClientConnection(stream, host=host)
@@ -170,24 +169,24 @@ class Link:
             await trio.aclose_forcefully(kept[0])
 
     async def post(self, target: str, body: bytes) -> None:
-        """POST a body on a connection of its own; raises `PeerFailure`, `PeerRefused` for any status but 204."""
+        """POST on a new connection. Raise `PeerFailure` on network errors and `PeerRefused` for any status but 204."""
         fields = [*self.headers, (b"Content-Type", b"application/msgpack"), (b"Connection", b"close")]
         async with self.connection() as connection:
             response = await connection.request("POST", target, fields, body, response_bytes_max=_RESPONSE_BYTES_MAX)
         self.check(response)
 
     def check(self, response: Response) -> None:
-        """Raise `PeerRefused` unless a request was taken (204); note if the peer says that this member was removed."""
+        """Raise `PeerRefused` unless the status is 204."""
         if response.status != 204:
             text = response.body.decode("utf-8", "replace").strip()[:_REASON_CHARACTERS_MAX]
             raise self.refused(PeerRefused(response.status, text))
 
     def refused(self, refusal: PeerRefused) -> PeerRefused:
-        """Act on a refusal: being removed concerns the whole member. Returns it, to be raised."""
+        """Notify the handler if `refusal` means that this member was removed. Return `refusal` for raising."""
         if refusal.says_removed:
             if (held_back := self.throttle.admit(("removed", self.peer_id))) is not None:
                 self.log.error(
-                    "a peer says that this member was removed from the cluster",
+                    "a peer reports that this member was removed from the cluster",
                     reason=refusal.reason,
                     held_back=held_back,
                 )
@@ -195,13 +194,13 @@ class Link:
         return refusal
 
     def note_version(self, headers: Headers) -> None:
-        """Learn the peer's version from the fields of a request or a response."""
+        """Record the peer's version from request or response headers."""
         if (version := headers.get(b"x-server-version")) is not None:
             self.version = version.decode("latin-1")[:32]
             self.newest_request = read_newest_request(headers)
 
     def lost(self, count: int) -> None:
-        """Messages that were queued are lost: count them, and let the core know."""
+        """Count `count` lost messages and report the peer as unreachable."""
         self.counters.sent_failures += 1
         self.counters.dropped_messages += count
         self.handler.report_unreachable(self.peer_id)

@@ -1,21 +1,19 @@
-"""The peer listener: HTTP/1.1 for other members alone.
+"""The HTTP/1.1 server for peer traffic.
 
-| path                         | method | what                                                             |
-|------------------------------|--------|------------------------------------------------------------------|
-| /raft                        | POST   | messages of the pipeline: one frame; 204                         |
-| /raft/stream/{append,message}/ID | GET | a WebSocket on which member ID, which asks, is sent to          |
-| /raft/snapshot               | POST   | a whole state (see `snapshot`); 204 once it is kept              |
-| /raft/probing                | GET    | `{"OK":true,"Now":"..."}`                                        |
-| /version                     | GET    | versions of the server and of the cluster                        |
-| /members                     | GET    | the members, as an array (see `members`)                         |
-| /members/promote/ID          | POST   | a learner becomes a voter, asked of the leader (see `promotion`) |
-| /members/hashkv              | GET    | hash of the store at the revision in the JSON body               |
-| /members/overview            | GET    | how this member is, for the others' status pages                 |
-| /downgrade/enabled           | GET    | `true` or `false`                                                |
-| /leases{,/internal,/batch}   | POST   | the time of leases, asked of the leader (see `leases`)           |
+    POST /raft                              one frame of pipeline messages; returns 204
+    GET  /raft/stream/{append,message}/ID   a WebSocket that carries messages to the requesting member
+    POST /raft/snapshot                     a full snapshot (see `snapshot`); returns 204 once it is stored
+    GET  /raft/probing                      `{"OK":true,"Now":"..."}`
+    GET  /version                           server and cluster versions
+    GET  /members                           the member list (see `members`)
+    POST /members/promote/ID                promote a learner; leader only (see `promotion`)
+    GET  /members/hashkv                    the store's hash at the revision in the JSON body
+    GET  /members/overview                  this member's status, for other members' dashboards
+    GET  /downgrade/enabled                 `true` or `false`
+    POST /leases{,/internal,/batch}         keep-alives and TTL queries; leader only (see `leases`)
 
-Everything on it trusts the network that it listens on. What comes under /raft has to pass the rules of `checks`;
-a refusal is answered with its reason and logged at a bounded rate.
+These routes trust anyone who can connect. Raft traffic must pass the rules in `checks`. Rejections include a reason and
+are logged with rate limiting.
 """
 
 from __future__ import annotations
@@ -67,10 +65,10 @@ from trioetcd.sockets import accept
 from trioetcd.tls.listener import TlsListener, open_accepted
 
 IDLE_SECONDS: Final = 30.0
-"""The time after which a connection is closed on which nothing comes; probes come every 4 s."""
+"""Idle connection timeout. Probes arrive every 4 seconds."""
 
 CONNECTIONS_MAX: Final = 1024
-"""Limit for connections, far above what the members of a cluster have; more are closed at once."""
+"""Connection limit, far above a cluster's needs. Excess connections are closed immediately."""
 
 _JSON_BODY_BYTES_MAX: Final = 64 * 1024
 _TEXT: Final = (b"Content-Type", b"text/plain; charset=utf-8")
@@ -79,16 +77,16 @@ _PLAIN: Final = (b"Content-Type", b"text/plain")
 
 
 class Exchange(NamedTuple):
-    """A request and the connection on which it came."""
+    """A request and the connection it arrived on."""
 
     request: Request
     connection: ServerConnection
-    guard: GuardedStream  # the stream below the connection
-    rest: str  # what follows the route's path, without its slash
+    guard: GuardedStream  # the connection's underlying stream
+    rest: str  # the path segment after the route's prefix
 
 
 class Answer(NamedTuple):
-    """The answer to a request; None in its place means that the connection was handed over, as to a stream."""
+    """An HTTP response. A handler returns None instead if it took over the connection."""
 
     status: int
     body: bytes = b""
@@ -99,7 +97,7 @@ Serve = Callable[[Exchange], Awaitable[Answer | None]]
 
 
 class Route(NamedTuple):
-    """One row of the table above; `has_rest` routes take one more path segment."""
+    """A path and its handler. With `has_rest`, the path is followed by one variable segment."""
 
     path: str
     method: str
@@ -108,7 +106,7 @@ class Route(NamedTuple):
 
 
 class PeerListener:
-    """Serves the other members of the cluster, on given listeners."""
+    """Serves requests from the other members of the cluster."""
 
     def __init__(
         self,
@@ -121,7 +119,7 @@ class PeerListener:
         overview: Callable[[], Mapping[str, object]] = dict,
         contains_defects: bool = False,
     ) -> None:
-        """With `contains_defects` an unexpected exception in serving a connection is logged, and ends that alone."""
+        """With `contains_defects`, an unexpected exception is logged and closes only the affected connection."""
         self._overview = overview
         self._listeners = listeners
         self._transport = transport
@@ -161,7 +159,7 @@ class PeerListener:
         }
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Accept connections until cancelled; then all of them are closed at once."""
+        """Accept connections until cancelled, then close them all immediately."""
         async with trio.open_nursery() as nursery:
             for listener in self._listeners:
                 nursery.start_soon(self._accept, listener, nursery)
@@ -178,12 +176,10 @@ class PeerListener:
 
     def _note_not_accepted(self, error: OSError) -> None:
         if (held_back := self._transport.throttle.admit(("not accepted", error.errno))) is not None:
-            self._log.warning(
-                "a peer's connection was not accepted; trying again", error=str(error), held_back=held_back
-            )
+            self._log.warning("failed to accept a peer connection; retrying", error=str(error), held_back=held_back)
 
     async def _serve_connection(self, raw: trio.abc.Stream, tls: TlsListener | None) -> None:
-        """Serve one connection to its end; whatever the other side does ends this connection, and no more."""
+        """Serve one connection. A misbehaving peer affects only this connection."""
         if self._connections >= CONNECTIONS_MAX:
             self._log_refusal("connection", Refusal(503, "too many connections", f"{CONNECTIONS_MAX} are open"), 0)
             await trio.aclose_forcefully(raw)
@@ -197,7 +193,7 @@ class PeerListener:
         except Exception as error:
             if not self._contains_defects or is_fatal(error):
                 raise
-            self._log.error("a defect ended the connection of a peer", exc_info=error)
+            self._log.error("closed a peer connection after an unexpected error", exc_info=error)
             await trio.aclose_forcefully(raw)
         finally:
             self._connections -= 1
@@ -221,7 +217,7 @@ class PeerListener:
                 await connection.respond(answer.status, (*answer.headers, *self._own_headers), answer.body)
         except BadRequest as error:
             await connection.refuse(error)
-        await connection.aclose()  # lets a sender whose body was not wanted read the answer
+        await connection.aclose()  # a graceful close lets a peer that is still sending read the response
 
     async def _serve(self, request: Request, connection: ServerConnection, guard: GuardedStream) -> Answer | None:
         route, rest = self._find(request.path)
@@ -245,7 +241,7 @@ class PeerListener:
     # -- checks
 
     def _checked(self, request: Request, rules: tuple[Rule, ...], *, is_noted: bool = True) -> PeerHeaders | Answer:
-        """The sender of a request that passes the rules, or the refusal. With `is_noted` it is remembered."""
+        """Return the validated peer headers or an error response. With `is_noted`, also record the sender."""
         try:
             headers = read_headers(request.headers)
         except BadHeader as error:
@@ -265,7 +261,7 @@ class PeerListener:
         key = ("refused", sender, refusal.status, refusal.reason)
         if (held_back := self._transport.throttle.admit(key)) is not None:
             self._log.warning(
-                "refused a request of a peer",
+                "rejected a peer request",
                 peer_id=f"{sender:x}",
                 path=path,
                 status=refusal.status,
@@ -302,7 +298,9 @@ class PeerListener:
         if isinstance(headers, Answer):
             return headers
         if not exchange.request.upgrade:
-            return _text(426, "this path is a WebSocket")._replace(headers=(_TEXT, (b"Upgrade", b"websocket")))
+            return _text(426, "this path requires a WebSocket upgrade")._replace(
+                headers=(_TEXT, (b"Upgrade", b"websocket"))
+            )
         peer = self._transport.peer(headers.from_)
         if _id_or_none(exchange.rest) != headers.from_ or peer is None:
             refusal = Refusal(404, "invalid from", f"the path is for {exchange.rest[:20]}")
@@ -390,7 +388,7 @@ class PeerListener:
 
 
 def _detached(exchange: Exchange) -> GuardedStream:
-    """The connection's stream with the request still unread. Its reader has nothing to say: silence is no failure."""
+    """Detach the stream with the request unread. There is no read timeout, because the peer only receives."""
     guard = exchange.guard
     guard.receive_seconds = math.inf
     detached = exchange.connection.detach()
@@ -409,7 +407,7 @@ def _id_or_none(text: str) -> int | None:
 
 
 def _revision_of(body: bytes) -> int | None:
-    """The revision that a /members/hashkv request asks for; None when the body is not such a request."""
+    """Return the revision in a /members/hashkv request body, or None if the body is invalid."""
     try:
         fields = json.loads(body)
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""The peers' counters, as metrics read them."""
+"""Converts per-peer counters into metrics and v2 statistics."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.peer.transport import Transport
 
 
 def peer_metrics(transport: Transport) -> tuple[PeerMetrics, ...]:
-    """The traffic with each peer since the start."""
+    """Return each peer's traffic totals since startup."""
     active = {peer.id for peer in transport.status().peers if peer.active}
     return tuple(
         PeerMetrics(
@@ -33,7 +33,7 @@ def peer_metrics(transport: Transport) -> tuple[PeerMetrics, ...]:
 
 
 def follower_stats(transport: Transport) -> dict[int, FollowerStats]:
-    """The statistics of the v2 API for each peer."""
+    """Return each peer's statistics for the v2 API."""
     return {
         one.id: FollowerStats(
             round_trips=sum(one.round_trips.counts),

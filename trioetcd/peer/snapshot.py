@@ -1,13 +1,13 @@
-"""The whole state, from one member to another that is too far behind for the log.
+"""Snapshot transfer to a member that is too far behind to catch up from the log.
 
-The body of `POST /raft/snapshot`, sent in chunks:
+The chunked body of `POST /raft/snapshot` contains:
 
     length   8 bytes, big-endian
-    frame    `length` bytes: one frame (see `framing`) with one message, of type SNAP
-    state    the rest, in the state's own form, which has checksums and an end of its own
+    frame    `length` bytes: one frame (see `framing`) with a single SNAP message
+    state    the engine's transfer format, which has its own checksums and end marker
 
-The sender makes a slice, sends it, and lets others run. The receiver writes aside; only when all came and was
-verified is the message stepped and the sender told so (204). In every other case nothing is kept.
+The sender yields to the event loop after each chunk. The receiver stages the data, and steps the message and responds
+with 204 only after verifying all of it. On any failure, the staged data is discarded.
 """
 
 from __future__ import annotations
@@ -33,42 +33,40 @@ ANSWER_SECONDS: Final = 60.0
 """How long the receiver may stop reading, or take to respond. In both cases it may be waiting for several fsyncs."""
 
 REFUSAL_SECONDS: Final = 1.0
-"""The time for an answer that was given before all was sent: it is on its way already."""
+"""How long to wait for an early rejection after sending fails."""
 
 SNAPSHOTS_MAX: Final = 16
-"""Limit for snapshots on their way at once, over all peers, and for those received at once (etcd's
-maxInFlightMsgSnap)."""
+"""Maximum concurrent snapshot transfers in each direction, across all peers (etcd's maxInFlightMsgSnap)."""
 
 SNAPSHOT_QUEUE_CAPACITY: Final = 1
-"""Snapshots that may wait for one peer, which gets one at a time: a new leader term asks anew."""
+"""Maximum snapshots queued per peer. A new term can request a snapshot while another is being sent."""
 
 SNAPSHOT_ERRORS: Final = (TransferDamage, EngineClosed, EngineDamage, OSError)
-"""Errors of reading or receiving a state: it is damaged, the disk fails, or another state took its place."""
+"""Errors raised when snapshot data is corrupt, the disk fails or the engine is replaced during a transfer."""
 
 _LENGTH_BYTES: Final = 8
-_WRONG_MEMBER: Final = "a snapshot for another member, or from none"
+_WRONG_MEMBER: Final = "snapshot has the wrong recipient or an unknown sender"
 
 
 class SnapshotSlots:
-    """Limits the snapshots under way. Taking a slot never waits: a sender that gets none reports failure."""
+    """A non-blocking limit on concurrent snapshot transfers."""
 
     def __init__(self, *, slots: int = SNAPSHOTS_MAX) -> None:
         self._free = slots
 
     def take(self) -> bool:
-        """Take a slot, if there is one; the caller must give it back."""
+        """Try to acquire a slot. On success, the caller must release it with `give_back`."""
         if self._free == 0:
             return False
         self._free -= 1
         return True
 
     def give_back(self) -> None:
-        """Free a slot."""
         self._free += 1
 
 
 class SnapshotSender:
-    """Sends the snapshots of one peer, one after the other."""
+    """Sends snapshots to one peer, one at a time."""
 
     def __init__(self, *, link: Link, slots: SnapshotSlots) -> None:
         self.mailbox = Mailbox(capacity=SNAPSHOT_QUEUE_CAPACITY)
@@ -76,7 +74,7 @@ class SnapshotSender:
         self._slots = slots
 
     async def run(self) -> None:
-        """Send what the core asks for, and report each outcome; until cancelled."""
+        """Send queued snapshots and report each outcome to the core, until cancelled."""
         while True:
             for message in await self.mailbox.take(bytes_target=0):
                 self._report(await self._send_in_slot(message))
@@ -88,12 +86,12 @@ class SnapshotSender:
         else:
             counters.snapshots_failed += 1
             counters.sent_failures += 1
-            self._link.log.warning("a snapshot did not reach its peer", reason=failure)
+            self._link.log.warning("failed to send a snapshot", reason=failure)
         self._link.handler.report_snapshot(self._link.peer_id, ok=failure is None)
 
     async def _send_in_slot(self, message: Message) -> str | None:
         if not self._slots.take():
-            return f"{SNAPSHOTS_MAX} snapshots are under way already; it is sent when the core asks again"
+            return f"{SNAPSHOTS_MAX} snapshots are already in progress; will retry"
         try:
             await self._send(message)
         except PeerFailure as failure:
@@ -124,13 +122,13 @@ class SnapshotSender:
             try:
                 await self._send_body(exchange, frame, source)
             except trio.BrokenResourceError as error:
-                # A receiver that does not want it all has answered and closed: that is heard. A network that takes
-                # nothing brings no answer either, and the core waits for the report before it tries again.
-                self._link.log.debug("a snapshot was not read to its end", reason=describe(error))
+                # The receiver may have rejected the snapshot early and closed the connection. Wait only briefly for its
+                # response: a stalled network delivers none, and the core cannot retry until we report.
+                self._link.log.debug("the peer stopped reading a snapshot", reason=describe(error))
                 with trio.move_on_after(REFUSAL_SECONDS):
-                    return await _answer(exchange)
+                    return await _read_response(exchange)
                 raise
-            return await _answer(exchange)
+            return await _read_response(exchange)
 
     async def _send_body(self, exchange: ClientExchange, frame: bytes, source: SnapshotSource) -> None:
         counters = self._link.counters
@@ -138,17 +136,17 @@ class SnapshotSender:
         for chunk in source.chunks():
             await exchange.send(chunk)
             counters.sent_bytes += len(chunk)
-            await trio.lowlevel.checkpoint()  # also when the network takes all at once
+            await trio.lowlevel.checkpoint()  # yield even if the send did not block
         await exchange.end()
 
 
-async def _answer(exchange: ClientExchange) -> Response:
+async def _read_response(exchange: ClientExchange) -> Response:
     status, headers = await exchange.receive_head()
     return Response(status, headers, await exchange.receive_body())
 
 
 class SnapshotReceiver:
-    """Takes the states that leaders send."""
+    """Receives snapshots from the leader."""
 
     def __init__(self, *, handler: RaftHandler, inbox: Inbox, log: Logger) -> None:
         self._handler = handler
@@ -157,12 +155,12 @@ class SnapshotReceiver:
         self._slots = SnapshotSlots()
 
     async def receive(self, connection: ServerConnection, *, sender: int) -> Refusal | None:
-        """Read the body of the present request; None once the state is kept and its message stepped.
+        """Store the snapshot in the request body and step its message. Return None on success.
 
-        Whatever goes wrong, a cancellation included, the receiver is aborted. Raises what the network does.
+        Any failure or cancellation discards the partial snapshot. Network errors propagate.
         """
         if not self._slots.take():
-            return Refusal(503, "too many snapshots at once", f"{SNAPSHOTS_MAX} are being received")
+            return Refusal(503, "too many concurrent snapshots", f"{SNAPSHOTS_MAX} are being received")
         try:
             return await self._receive(_Body(connection), sender)
         except DamagedFrame as damage:
@@ -188,36 +186,36 @@ class SnapshotReceiver:
         return None
 
     async def _fill(self, receiver: SnapshotSink, body: _Body) -> int:
-        whole = False
+        is_complete = False
         size = 0
         try:
             while data := await body.chunk():
                 await receiver.feed(data)
                 size += len(data)
             await receiver.finish()
-            whole = True
+            is_complete = True
         finally:
-            if not whole:
-                await receiver.abort()  # it shields itself
+            if not is_complete:
+                await receiver.abort()  # shielded from cancellation internally
         return size
 
 
 class _Body:
-    """A request's body: its frame, then the rest as it comes."""
+    """Splits a request body into the leading frame and the remaining chunks."""
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
         self._buffer = b""
 
     async def frame(self) -> bytes:
-        """The frame that the body begins with; raises `DamagedFrame` when there is none."""
+        """Read the leading frame, or raise `DamagedFrame`."""
         length = int.from_bytes(await self._exactly(_LENGTH_BYTES), "big")
         if length > FRAME_BYTES_MAX:
             raise DamagedFrame(f"a frame of {length} bytes is announced, at most {FRAME_BYTES_MAX} are allowed")
         return await self._exactly(length)
 
     async def chunk(self) -> bytes:
-        """The next piece; empty at the end."""
+        """Return the next chunk, or empty bytes at the end of the body."""
         if not self._buffer:
             return await self._connection.read_chunk()
         data, self._buffer = self._buffer, b""
@@ -233,9 +231,9 @@ class _Body:
                 raise DamagedFrame(f"the body ended after {have} of {size} bytes")
             parts.append(data)
             have += len(data)
-        whole = b"".join(parts)
-        self._buffer = whole[size:]
-        return whole[:size]
+        joined = b"".join(parts)
+        self._buffer = joined[size:]
+        return joined[:size]
 
 
 def _index_of(message: Message) -> int:

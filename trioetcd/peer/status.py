@@ -1,6 +1,6 @@
-"""The state of the connection with one peer, and counters of its traffic, updated where they change.
+"""Per-peer connection state and traffic counters.
 
-Metrics and tests read `PeerCounters`; the node reads `PeerStatus` (`node.protocols`).
+Metrics and tests read `PeerCounters`. The node reads `node.protocols.PeerStatus`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from trioetcd.metrics.durations import Histogram
 
 
 class RoundTrips(NamedTuple):
-    """A histogram of round trips: one count a bucket, the last one for all above the bounds."""
+    """A histogram of round-trip times. The last bucket counts values above the highest bound."""
 
     counts: tuple[int, ...] = (0,) * (len(ROUND_TRIP_BOUNDS_SECONDS) + 1)
     sum_seconds: float = 0.0
@@ -28,7 +28,7 @@ class RoundTrips(NamedTuple):
     most_seconds: float = 0.0
 
     def with_one(self, seconds: float) -> RoundTrips:
-        """This histogram with one more round trip."""
+        """Return a copy with one more observation."""
         bucket = bisect_left(ROUND_TRIP_BOUNDS_SECONDS, seconds)
         counts = (*self.counts[:bucket], self.counts[bucket] + 1, *self.counts[bucket + 1 :])
         return RoundTrips(
@@ -43,7 +43,7 @@ class RoundTrips(NamedTuple):
 
 @dataclass(slots=True)
 class PeerCounters:
-    """The traffic with one peer since the member started; read by `etcd_network_*`."""
+    """Traffic totals for one peer since startup, exported as `etcd_network_*` metrics."""
 
     id: int
     sent_bytes: int = 0
@@ -68,9 +68,9 @@ class PeerCounters:
 
 
 class Activity:
-    """The reachability of a peer: at least one stream from it is up. Each change is logged once, with its reason.
+    """Tracks whether at least one inbound stream from a peer is open, and logs each change.
 
-    The streams from a peer are read with a deadline, so they are what tells a silent peer from an idle one.
+    Inbound streams have heartbeats and a read timeout, so they distinguish an unresponsive peer from an idle one.
     """
 
     def __init__(self, *, peer_id: int, counters: PeerCounters, log: Logger) -> None:
@@ -83,11 +83,10 @@ class Activity:
 
     @property
     def is_active(self) -> bool:
-        """True if the peer is reached now."""
         return self.active_since is not None
 
     def up(self, channel: str) -> None:
-        """A stream was opened."""
+        """Record that a stream was opened."""
         self._live.add(channel)
         if self.active_since is None:
             self.active_since = trio.current_time()
@@ -95,7 +94,7 @@ class Activity:
             self._log.info(f"the connection with peer {self._peer_id:x} became active", peer_id=f"{self._peer_id:x}")
 
     def down(self, channel: str, reason: str) -> None:
-        """A stream was lost, or could not be opened; the first reason after a change is the one that is logged."""
+        """Record that a stream was lost or failed to open. Only the first reason for an outage is logged."""
         self._live.discard(channel)
         if self._live or self._reason is not None:
             return
@@ -105,5 +104,5 @@ class Activity:
             self._counters.disconnections += 1
             message = f"the connection with peer {self._peer_id:x} became inactive"
         else:
-            message = f"the connection with peer {self._peer_id:x} could not be set up yet, it is tried again"
+            message = f"the connection with peer {self._peer_id:x} could not be established; retrying"
         self._log.warning(message, peer_id=f"{self._peer_id:x}", reason=reason)

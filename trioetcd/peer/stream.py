@@ -1,11 +1,11 @@
-"""The two long-lived streams from and to a peer.
+"""The two long-lived streams that carry messages in each direction between peers.
 
-    append   the messages that replicate the log (APP): large and urgent
-    message  all others: heartbeats, votes, answers, reads, which must not queue behind megabytes of entries
+    append   log replication (APP) messages, which can be large
+    message  heartbeats, votes, responses and reads, which must not queue behind large appends
 
-The receiver dials: to be sent to by B, member A asks B for `GET /raft/stream/append/<id of A>`, and B writes. So each
-side finds out by itself, and at once, when it no longer hears, and redials without being asked. While nothing is
-sent the writer sends an empty frame each 5/3 s; a reader that hears nothing for 5 s gives the stream up.
+The receiver dials: member A requests `GET /raft/stream/append/<ID of A>` from B, and B writes to that connection. The
+side that detects a dead stream is therefore the side that reconnects. The writer sends an empty frame every 5/3
+seconds, and the reader times out after 5 seconds without data.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ if TYPE_CHECKING:
 
 REDIAL_SECONDS: Final = 0.1
 HANDSHAKE_FAILED_SECONDS: Final = 1.0
-"""The wait after a TLS handshake that failed. A certificate is not mended soon, and ten handshakes a second with each
-of two peers take 30 % of a core."""
+"""Redial delay after a TLS failure. Certificate problems tend to persist, and handshakes are CPU-intensive."""
 HEARTBEAT_SECONDS: Final = IO_SECONDS / 3
 STREAM_QUEUE_CAPACITY: Final = 4096
 
@@ -46,11 +45,11 @@ class StreamKind(Enum):
     APPEND = "append"
     MESSAGE = "message"
 
-    __hash__ = object.__hash__  # that of `Enum` is Python code, and runs twice a message
+    __hash__ = object.__hash__  # `Enum.__hash__` is slow Python code and would run twice per message
 
 
 class StreamReader:
-    """Keeps one stream from the peer open, and delivers what comes on it."""
+    """Keeps one inbound stream open and delivers its messages."""
 
     def __init__(self, *, link: Link, kind: StreamKind) -> None:
         self._link = link
@@ -58,7 +57,7 @@ class StreamReader:
         self._is_append = kind is StreamKind.APPEND
 
     async def run(self) -> None:
-        """Dial, read, and dial again; until cancelled."""
+        """Read from the stream, reconnecting after failures, until cancelled."""
         while True:
             wait_seconds = REDIAL_SECONDS
             try:
@@ -110,7 +109,7 @@ class StreamReader:
                 messages += decode_frame(frame)
         except DamagedFrame as damage:
             counters.received_failures += 1
-            raise PeerFailure(f"a damaged frame came on the {self._kind.value} stream: {damage}") from damage
+            raise PeerFailure(f"received a damaged frame on the {self._kind.value} stream: {damage}") from damage
         finally:
             if self._is_append:
                 counters.received_appends += len(messages)
@@ -119,23 +118,22 @@ class StreamReader:
 
 
 class StreamWriter:
-    """One stream to the peer, which it dialled: its queue, and the task that empties it.
+    """Writes queued messages to a stream that the peer opened.
 
-    While the socket takes all, `send_now` empties the queue itself, in the turn in which it was filled. What is left
-    of a frame is the task's, and so is all that follows until it is gone. Of a stream that ends, all that was not
-    handed to the socket is reported as lost, once, by `run`.
+    `send_now` writes synchronously while the socket accepts complete frames. After a partial write, a background task
+    finishes the frame and drains the queue. When the stream closes, `run` reports all unsent messages as lost.
     """
 
     def __init__(self, *, link: Link) -> None:
         self.mailbox = Mailbox(capacity=STREAM_QUEUE_CAPACITY)
-        self.is_due = False  # an urgent message waits; whoever sets it calls `send_now` in the same turn
-        self.waits_since = math.inf  # since when a delayed message waits
+        self.is_due = False  # an urgent message is queued; the setter must call `send_now` before yielding
+        self.waits_since = math.inf  # when the oldest delayed message was queued
         self._link = link
-        self._woken = Signal()  # to write a rest, or a sign of life
+        self._woken = Signal()  # set to finish a partial write or send a heartbeat
         self._scope = trio.CancelScope()
         self._frames: FrameStream | None = None  # once the upgrade is accepted
-        self._in_flight = 0  # messages in the frame that is being sent: what comes meanwhile waits
-        self._rest: bytes | memoryview = b""  # of a frame that the socket did not take whole
+        self._in_flight = 0  # number of messages in the partially written frame
+        self._rest: bytes | memoryview = b""  # the unsent remainder of that frame
 
     async def run(self, stream: GuardedStream) -> None:
         """Accept the upgrade and write until the stream is lost, `stop` is called, or the task is cancelled."""
@@ -156,7 +154,7 @@ class StreamWriter:
             self._link.lost(lost)
 
     def send_now(self) -> None:
-        """Send what waits; what the socket does not take now is sent by the task."""
+        """Send queued messages without blocking, leaving any remainder to the background task."""
         frames = self._frames
         self.is_due, self.waits_since = False, math.inf
         if frames is None:
@@ -167,13 +165,13 @@ class StreamWriter:
             self._send(frames, batch)
 
     def _send(self, frames: FrameStream, batch: Sequence[Message]) -> None:
-        """Send a frame with these messages; afterwards they are in flight if it is not sent."""
+        """Send `batch` as one frame, tracking it as in flight if the write is incomplete."""
         frame = encode_frame(batch)
         try:
             rest = frames.send_nowait(frame)
         except PeerFailure as failure:
             self._link.log.debug("a frame could not be sent to a peer", reason=str(failure))
-            self._in_flight = len(batch)  # which `run` reports, with all that waits: this may be within a round
+            self._in_flight = len(batch)  # `run` reports the loss later, because this may be inside a Raft round
             self.stop()
             return
         self._link.counters.sent_bytes += len(frame)
@@ -182,19 +180,19 @@ class StreamWriter:
             self._woken.set()
 
     def stop(self) -> None:
-        """End the stream: it broke, the peer dialled another one, or the peer is no member any more."""
+        """Close the stream because it failed, was replaced, or its peer was removed."""
         self._scope.cancel()
 
     async def _serve(self, frames: FrameStream) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write, frames)
             nursery.start_soon(self._beat)
-            await frames.receive()  # which ends by raising, once the other side is gone
+            await frames.receive()  # raises when the peer disconnects
             raise PeerFailure("the reader of a stream sent a frame")
 
     async def _write(self, frames: FrameStream) -> None:
         self._frames = frames
-        self.send_now()  # what was queued before
+        self.send_now()  # flush messages queued during the handshake
         self._link.note_opened()
         while True:
             await self._woken.wait()
@@ -206,7 +204,7 @@ class StreamWriter:
                 self._send(frames, ())  # the link heartbeat
 
     async def _beat(self) -> None:
-        # A task of its own costs nothing while messages flow; a deadline a frame would.
+        # A separate task is cheaper than resetting a deadline for every frame.
         while True:
             await trio.sleep(HEARTBEAT_SECONDS)
             self._woken.set()

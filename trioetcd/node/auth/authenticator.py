@@ -1,4 +1,4 @@
-"""Finds the user of a call by its token, and checks permissions, both against this member's present state."""
+"""Identifies callers and checks their permissions against this member's applied state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WaitApplied = Callable[[int], Awaitable[None]]
 
 
 class Authenticator:
-    """Identifies callers by token and asks the auth store for permission. While auth is off, tokens are ignored."""
+    """Resolves tokens to users and checks permissions in the auth store. Tokens are ignored while auth is disabled."""
 
     def __init__(
         self,
@@ -33,23 +33,22 @@ class Authenticator:
         self._tokens: Final = tokens
         self._wait_applied = wait_applied
         self._timeout_seconds = timeout_seconds
-        auth = machine.auth  # its successors take over what stands here
+        auth = machine.auth  # these callbacks carry over when a snapshot replaces the store
         auth.on_token_granted = tokens.keep
         auth.on_user_changed = tokens.drop_user
         auth.on_disabled = tokens.drop_all
 
     def is_on(self) -> bool:
-        """True if auth is on."""
         return self.machine.auth.enabled
 
     def request(self, op: object, context: CallContext) -> RaftRequest:
-        """A request for the log, with its user: permission is checked at apply. Raises INVALID_AUTH_TOKEN."""
+        """Wrap `op` with the caller's identity for the permission check at apply. May raise INVALID_AUTH_TOKEN."""
         if not self.machine.auth.enabled:
             return make(RaftRequest, (op, "", 0))
         return RaftRequest(op, *self.identify(context))
 
     def identify(self, context: CallContext) -> AuthInfo:
-        """The user of a call; `NOBODY` without a token, and while auth is off. Raises INVALID_AUTH_TOKEN."""
+        """Return the caller, or `NOBODY` if anonymous or auth is disabled. May raise INVALID_AUTH_TOKEN."""
         auth = self.machine.auth
         if not auth.enabled:
             return NOBODY
@@ -63,24 +62,25 @@ class Authenticator:
         return info
 
     def settle(self, context: CallContext) -> CallContext:
-        """The context of a call that goes on when its token has expired: what its user may do is asked as ever.
+        """Pin the caller's user name in the context, so that a long call can outlive its token.
 
-        A token of another revision stays what it is, and is refused for that. Raises INVALID_AUTH_TOKEN.
+        Permissions are still checked on each use. A token from another auth revision is not pinned, so it is still
+        rejected later. May raise INVALID_AUTH_TOKEN.
         """
         info = self.identify(context)
         is_current = info.revision == self.machine.auth.revision
         return context._replace(user=info.username) if is_current else context
 
     def check(self, context: CallContext, op: object) -> None:
-        """Raise `ApiError` unless the caller has permission: `op` is a request, or the message of a read."""
+        """Raise `ApiError` unless the caller has permission to perform `op`."""
         if self.machine.auth.enabled:
             self.machine.auth.check_op(self.identify(context), op)
 
     def check_read(self, context: CallContext, op: object) -> None:
-        """As `check`, for a read of keys. To be asked with no wait between it and the reading.
+        """Authorize a key read. There must be no checkpoint between this call and the read.
 
-        A signed token of another revision than this member's is refused, also of a later one: what it may read here is
-        not known yet. The rule is etcd's.
+        As in etcd, a JWT from any other auth revision is rejected. This includes newer revisions, whose permissions
+        this member does not know yet.
         """
         auth = self.machine.auth
         if auth.enabled:
@@ -90,23 +90,23 @@ class Authenticator:
                 raise ApiError.of(ErrorKind.AUTH_OLD_REVISION)
 
     def check_user(self, context: CallContext) -> None:
-        """Raise `ApiError` unless the call comes from a user, any user."""
+        """Raise `ApiError` unless the caller is authenticated."""
         if self.machine.auth.enabled:
             self.machine.auth.check_user(self.identify(context))
 
     def check_root(self, context: CallContext) -> None:
-        """Raise `ApiError` unless a user with the root role asks."""
+        """Raise `ApiError` unless the caller has the root role."""
         if self.machine.auth.enabled:
             self.machine.auth.check_root(self.identify(context))
 
     def is_known(self, context: CallContext) -> bool:
-        """True if `wait_known` has nothing to wait for."""
+        """Return whether this member has applied the entry that granted the caller's token."""
         return context.token is None or self._tokens.awaited_index(context.token) <= self.machine.applied.index
 
     async def wait_known(self, context: CallContext) -> None:
-        """Wait until this member has applied the entry that granted the token: so a new token works on all members.
+        """Wait until the entry that granted the token is applied, so that a new token works on every member.
 
-        Waits no longer than the request timeout. The token itself is checked later, not here.
+        The wait is bounded by the request timeout. This does not validate the token.
         """
         if context.token is not None and self.is_on() and not self.is_known(context):
             with trio.move_on_after(self._timeout_seconds):

@@ -1,9 +1,8 @@
-"""Signed tokens (RFC 7519): the claims are `username`, `revision` of the auth store and `exp`, as etcd has them.
+"""JSON Web Tokens (RFC 7519) with etcd's claims: `username`, the auth `revision`, and `exp`.
 
-What is checked: the signature, with the one algorithm that is configured, whatever the token's header asks for; the
-times; that the claims are what they should be. Nothing is kept, so a token lives as long as it says, but a request that
-is about keys is refused once users or roles have changed since (its revision is old). A token that was checked once is
-remembered until it expires: checking a signature costs as much as answering the request.
+Validation checks the signature, the validity period and the claim types. Only the configured algorithm is accepted,
+regardless of the token's header. Tokens are stateless and cannot be revoked, but key requests are rejected once users
+or roles have changed since the token's revision. Results are cached because verification costs as much as a request.
 """
 
 from __future__ import annotations
@@ -27,10 +26,10 @@ from trioetcd.config.auth import JwtTokens
 from trioetcd.storage.auth.access import AuthInfo
 
 VERIFY_ONLY: Final = (Code.UNKNOWN, "auth: token signing attempted with verify-only key")
-"""The refusal to sign with a public key. etcd has no code for it; its text is sent as it stands here."""
+"""etcd's error for an attempt to issue a token when only a public key is configured."""
 
 _REMEMBERED_MAX: Final = 1024
-_TOKEN_LETTERS_MAX: Final = 8192
+_TOKEN_LENGTH_MAX: Final = 8192
 _KEY_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
@@ -46,7 +45,7 @@ class _Checked(NamedTuple):
 
 
 class SignedTokens:
-    """Signs tokens, and checks signatures."""
+    """A `TokenProvider` that issues and verifies JWTs."""
 
     def __init__(
         self, config: JwtTokens, *, wall_seconds: Callable[[], float], read_file: Callable[[Path], bytes]
@@ -57,34 +56,33 @@ class SignedTokens:
         self._jws = jwt.PyJWS(algorithms=[self._name])
         self._algorithm = self._jws.get_algorithm_by_name(self._name)
         self._private_key, self._public_key = _load_keys(config, self._algorithm, read_file)
-        # Also of tokens that are refused: a busy client's thousand calls with an expired one took 0.7 s.
+        # Invalid and expired tokens are cached too, because a busy client may send the same one many times.
         self._check_once = lru_cache(_REMEMBERED_MAX)(self._check)
 
-    def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # the token says at which it was made
-        """Return the user of a token, and the auth revision that it was made at."""
-        checked = self._check_once(token) if len(token) <= _TOKEN_LETTERS_MAX else None
+    def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # a JWT has its own revision
+        """Return the token's user and the auth revision at which it was issued, or None if it is invalid."""
+        checked = self._check_once(token) if len(token) <= _TOKEN_LENGTH_MAX else None
         if checked is None or not checked.begins_at <= self._wall_seconds() < checked.expires_at:
             return None
         return checked.info
 
     def _check(self, token: str) -> _Checked | None:
-        """The claims of a token that this key has signed."""
+        """Verify a token's signature and return its claims, or None if it is invalid."""
         try:
-            parts = self._jws.decode_complete(token, options={"verify_signature": False})  # which is done below
+            parts = self._jws.decode_complete(token, options={"verify_signature": False})  # verified below
             header = parts["header"]
             if header.get("alg") != self._name or "crit" in header or "b64" in header:
                 return None
             is_signed = self._algorithm.verify(token.rpartition(".")[0].encode(), self._public_key, parts["signature"])
-        except Exception:  # noqa: BLE001 # the caller is refused; raised within a round, it would end the member
+        except Exception:  # noqa: BLE001 # this can run inside a Raft round, where an exception would stop the member
             return None
         return _read_claims(parts["payload"]) if is_signed else None
 
     def choose(self) -> str:
-        """Nothing is kept."""
         return ""
 
-    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # the protocol's
-        """Sign a token; with a public key alone that is refused."""
+    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # required by TokenProvider
+        """Sign a token, or raise `ApiError` if there is no private key."""
         if self._private_key is None:
             raise ApiError(*VERIFY_ONLY)
         expires_at = int(self._wall_seconds() + self._ttl_seconds)
@@ -94,22 +92,21 @@ class SignedTokens:
         signature = self._algorithm.sign(signed, self._private_key)
         return b".".join((signed, _base64(signature))).decode()
 
-    def awaited_index(self, token: str) -> int:  # noqa: ARG002 # the protocol's
-        """No entry tells of it."""
+    def awaited_index(self, token: str) -> int:  # noqa: ARG002 # required by TokenProvider
         return 0
 
     def keep(self, username: str, token: str) -> None:
-        """Nothing is kept."""
+        """Do nothing: JWTs are stateless."""
 
     def drop_user(self, username: str) -> None:
-        """Signed tokens live as long as they say; the user's permissions do not."""
+        """Do nothing: JWTs cannot be revoked, but permission changes still take effect."""
 
     def drop_all(self) -> None:
-        """Signed tokens live as long as they say, as in etcd."""
+        """Do nothing: JWTs cannot be revoked."""
 
 
 def _read_claims(payload: bytes) -> _Checked | None:
-    """The claims that count. etcd releases have panicked on some that were missing (its issue 15676)."""
+    """Parse the claims, or return None if any is missing or mistyped (see etcd issue 15676)."""
     try:
         claims = orjson.loads(payload)
     except orjson.JSONDecodeError:
@@ -136,9 +133,9 @@ def _base64(data: bytes) -> bytes:
 def _load_keys(
     config: JwtTokens, algorithm: jwt.algorithms.Algorithm, read_file: Callable[[Path], bytes]
 ) -> tuple[Any, Any]:
-    """The key to sign with, None if there is none, and the one to check with. A private key is the public one too."""
+    """Return the signing key (or None) and the verification key, which is derived from the private key if given."""
     path = config.private_key or config.public_key
-    assert path is not None, "a configuration without keys is refused before"
+    assert path is not None, "config validation requires a key"
     try:
         data = read_file(path)
         if config.sign_method.startswith("HS"):
@@ -148,23 +145,23 @@ def _load_keys(
         key = _of_method(config, algorithm, load_pem_private_key(data, password=None))
         return key, key.public_key()
     except OSError as error:
-        raise StartRefused(f"--auth-token: {path} cannot be read: {error.strerror}; give it a key file") from error
+        raise StartRefused(f"--auth-token: {path} cannot be read: {error.strerror}; expected a key file") from error
     except (ValueError, TypeError, jwt.PyJWTError) as error:
         what = "public" if config.private_key is None else "private"
         raise StartRefused(
-            f"--auth-token: {path} is no {what} key for {config.sign_method} in PEM without a passphrase: {error}"
+            f"--auth-token: {path} is not an unencrypted PEM {what} key for {config.sign_method}: {error}"
         ) from error
 
 
 def _load_public_key(data: bytes) -> Any:
-    """A public key, or that of a certificate: Go's library, and so etcd, takes both."""
+    """Load a PEM public key or certificate. etcd accepts both."""
     if b"-----BEGIN CERTIFICATE-----" in data:
         return x509.load_pem_x509_certificate(data).public_key()
     return load_pem_public_key(data)
 
 
 def _of_method(config: JwtTokens, algorithm: jwt.algorithms.Algorithm, key: Any) -> Any:
-    """The key, if it is of the kind (and the curve) of the method."""
+    """Prepare `key`, checking that its type and curve match the signing method."""
     if not isinstance(key, _KEY_TYPES[config.sign_method[:2]]):
         raise TypeError(f"it holds a {type(key).__name__}")
     return algorithm.prepare_key(key)

@@ -1,4 +1,4 @@
-"""Passwords and bcrypt, which is slow on purpose: it runs in a thread, and only so many at a time."""
+"""Password hashing with bcrypt. It is deliberately slow, so it runs in a limited number of threads."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from trioetcd.api.errors import ApiError, Code
 T = TypeVar("T")
 
 AT_ONCE_MAX: Final = 2
-"""Passwords that are hashed at a time. More would take the threads that sync the log; further logins wait."""
+"""Maximum concurrent hashes, so that logins cannot exhaust the threads needed for disk I/O."""
 
 _USED_BYTES: Final = 72
-"""The longest password: bcrypt looks at no more. A longer one that an older version has taken still logs in."""
+"""bcrypt's password length limit. Longer passwords set by older releases still work, because login truncates them."""
 
 TOO_LONG: Final = (Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
-"""etcd's answer since 3.5.10, which has no code for it."""
+"""The error that etcd has returned since 3.5.10."""
 
 _SALT_BYTES: Final = 16
 _TO_BCRYPT: Final = bytes.maketrans(
@@ -42,14 +42,14 @@ class Passwords:
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def hash(self, password: str) -> bytes:
-        """The hash of a password, with a salt of its own. Raises `ApiError` for one above 72 bytes."""
+        """Hash a password with a new salt. Raises `ApiError` if it exceeds 72 bytes."""
         if len(_encoded(password)) > _USED_BYTES:
             raise ApiError(*TOO_LONG)
         used, salt = _used(password), self._salt()
         return await self._in_thread(lambda: bcrypt.hashpw(used, salt))
 
     async def matches(self, password: str, hashed: bytes) -> bool:
-        """True if a password matches a hash. An invalid hash matches none, and takes as long to check."""
+        """Return whether the password matches. An invalid hash never matches, but takes equally long to check."""
         used, salt = _used(password), self._salt()
         return await self._in_thread(lambda: _matches(used, hashed, salt))
 
@@ -60,7 +60,7 @@ class Passwords:
         return results[0]
 
     def _salt(self) -> bytes:
-        """As `bcrypt.gensalt`, from the given source of randomness."""
+        """Like `bcrypt.gensalt`, but use the injected source of randomness."""
         encoded = b64encode(self._secrets.randbytes(_SALT_BYTES)).rstrip(b"=").translate(_TO_BCRYPT)
         return b"$2b$%02d$%s" % (self._cost, encoded)
 

@@ -1,6 +1,6 @@
-"""Simple tokens: sixteen random letters, a dot, and the index of the log entry that grants the token on all members.
+"""Simple tokens: 16 random letters, a dot, and the index of the log entry that granted the token.
 
-They are kept in memory only, and are lost when the member stops. Each member expires them by their use there.
+Tokens are held only in memory and are lost on restart. Each member expires them based on their local use.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ class _Kept:
     __slots__ = ("expires_at", "info")
 
     def __init__(self, username: str, expires_at: float) -> None:
-        self.info = AuthInfo(username, 0)  # as it was last asked for
+        self.info = AuthInfo(username, 0)  # cached with the revision of the last lookup
         self.expires_at = expires_at
 
 
 class KeptTokens:
-    """Keeps the tokens that the log has granted, each until it has not been used for the time to live."""
+    """A `TokenProvider` that stores simple tokens until they have been idle for the TTL."""
 
     def __init__(
         self, *, secrets: Random, clock: Callable[[], float], ttl_seconds: float, replayed_index: int = 0
@@ -40,7 +40,7 @@ class KeptTokens:
         self._kept: OrderedDict[str, _Kept] = OrderedDict()  # least recently used first
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
-        """The user of a token; its time to live is renewed."""
+        """Return the token's user and renew its TTL, or return None if it is unknown or expired."""
         kept = self._kept.get(token)
         if kept is None:
             return None
@@ -55,24 +55,23 @@ class KeptTokens:
         return kept.info
 
     def choose(self) -> str:
-        """Sixteen letters: 91 bits."""
+        """Return 16 random letters (91 bits of entropy)."""
         return "".join(self._secrets.choices(ascii_letters, k=LETTERS))
 
-    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # the protocol's
-        """The token that was granted."""
+    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # required by TokenProvider
         return kept
 
     def awaited_index(self, token: str) -> int:
-        """The number behind the dot; 0 in what is no token."""
+        """Return the index after the dot, or 0 if the token is malformed."""
         letters, _, index = token.partition(".")
         if not letters or not index.isascii() or not index.isdigit() or len(index) > _INDEX_DIGITS_MAX:
             return 0
         return int(index)
 
     def keep(self, username: str, token: str) -> None:
-        """Take a token that was granted, and drop those that have expired.
+        """Store a newly granted token and drop expired tokens.
 
-        Tokens replayed from the log at a start are dropped: they were granted before it, at an unknown time.
+        Tokens replayed from the WAL at startup are ignored because their age is unknown.
         """
         if self.awaited_index(token) <= self._replayed_index:
             return
@@ -81,12 +80,10 @@ class KeptTokens:
         self._kept[token] = _Kept(username, now + self._ttl_seconds)
 
     def drop_user(self, username: str) -> None:
-        """Drop the tokens of a user."""
         for token in [token for token, kept in self._kept.items() if kept.info.username == username]:
             del self._kept[token]
 
     def drop_all(self) -> None:
-        """Drop all tokens."""
         self._kept.clear()
 
     def _drop_expired(self, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Tokens: a client gets one for its password and sends it with every call. There are three kinds (`--auth-token`)."""
+"""The token provider interface, and selection of a provider by `--auth-token`."""
 
 from __future__ import annotations
 
@@ -15,67 +15,63 @@ from trioetcd.storage.auth.access import AuthInfo
 
 
 class TokenProvider(Protocol):
-    """Makes tokens, and knows whose they are."""
+    """Issues authentication tokens and resolves them to users."""
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
-        """The user of a token; None if it is unknown or has expired. `revision` is the auth store's present one."""
+        """Return the token's user, or None if it is unknown or expired. `revision` is the current auth revision."""
         ...
 
     def choose(self) -> str:
-        """The random part of a new token, which all members keep; empty for kinds that keep nothing."""
+        """Return the random part of a new token for replication, or an empty string for stateless tokens."""
         ...
 
     def issue(self, kept: str, username: str, revision: int) -> str:
-        """The token to answer with: `kept` is what the members keep, `revision` the one the password was checked at.
+        """Return the token to send to the client, or raise `ApiError`.
 
-        Raises `ApiError` where none can be made.
+        `kept` is the replicated token, and `revision` is the auth revision at which the password was checked.
         """
         ...
 
     def awaited_index(self, token: str) -> int:
-        """The index of the entry that tells members of a token; 0 if none does. A member may not be so far yet."""
+        """Return the log index that must be applied before the token is recognized, or 0 if there is none."""
         ...
 
     def keep(self, username: str, token: str) -> None:
-        """A token was granted."""
+        """Store a token whose grant has been applied."""
         ...
 
     def drop_user(self, username: str) -> None:
-        """The tokens of a user count no more."""
+        """Invalidate a user's tokens."""
         ...
 
     def drop_all(self) -> None:
-        """No token counts any more."""
+        """Invalidate all tokens."""
         ...
 
 
 class NoTokens:
-    """With `--auth-token=` nobody gets a token."""
+    """The provider for an empty `--auth-token`. As in etcd, authentication always fails."""
 
-    def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # the protocol's
-        """There are no tokens."""
+    def find(self, token: str, revision: int) -> AuthInfo | None:  # noqa: ARG002 # required by TokenProvider
         return None
 
     def choose(self) -> str:
-        """Nothing."""
         return ""
 
-    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # the protocol's
-        """Refuse as etcd does."""
+    def issue(self, kept: str, username: str, revision: int) -> str:  # noqa: ARG002 # required by TokenProvider
         raise ApiError.of(ErrorKind.AUTH_FAILED)
 
-    def awaited_index(self, token: str) -> int:  # noqa: ARG002 # the protocol's
-        """None."""
+    def awaited_index(self, token: str) -> int:  # noqa: ARG002 # required by TokenProvider
         return 0
 
     def keep(self, username: str, token: str) -> None:
-        """Nothing is kept."""
+        pass
 
     def drop_user(self, username: str) -> None:
-        """Nothing is kept."""
+        pass
 
     def drop_all(self) -> None:
-        """Nothing is kept."""
+        pass
 
 
 def make_tokens(
@@ -87,9 +83,9 @@ def make_tokens(
     wall_seconds: Callable[[], float],
     read_file: Callable[[Path], bytes],
 ) -> TokenProvider:
-    """The provider that `--auth-token` asks for. Raises `StartRefused` for keys that cannot be read or used.
+    """Create the provider that `--auth-token` selects. Raises `StartRefused` if a key is unreadable or invalid.
 
-    `replayed_index` is how far the log goes that the start has found.
+    `replayed_index` is the last log index recovered at startup.
     """
     kind = config.auth_token
     if isinstance(kind, SimpleTokens):
@@ -100,7 +96,7 @@ def make_tokens(
             replayed_index=replayed_index,
         )
     if isinstance(kind, JwtTokens):
-        from trioetcd.node.auth.jwt import SignedTokens  # noqa: PLC0415 # its libraries load for 0.1 s, and few use them
+        from trioetcd.node.auth.jwt import SignedTokens  # noqa: PLC0415 # slow to import and rarely used
 
         return SignedTokens(kind, wall_seconds=wall_seconds, read_file=read_file)
     return NoTokens()

@@ -35,7 +35,7 @@ from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.snapshots import SnapshotFiles
 
-_FEED_BYTES: Final = 1 << 20  # per hand-over to a thread
+_FEED_BYTES: Final = 1 << 20  # bytes to buffer before each write in a thread
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ this many times the log's usual limit. Without them a follower under load would 
 
 
 class OutgoingSnapshot:
-    """A view of the engine on its way to another member."""
+    """A consistent view of the engine that is being sent to another member."""
 
     def __init__(self, *, message: Message, view: View, index: int) -> None:
         self.index = index
@@ -61,11 +61,10 @@ class OutgoingSnapshot:
         self._view = view
 
     def chunks(self) -> Iterator[bytes]:
-        """The engine in framed, checksummed slices."""
+        """Yield the engine's contents in framed, checksummed chunks."""
         return write_engine(self._view)
 
     def close(self) -> None:
-        """Close the view."""
         self._view.close()
         self.is_closed = True
 
@@ -140,7 +139,7 @@ class Snapshotter:
         # etcd counts only entries, but here one entry may hold a thousand requests, so bytes trigger snapshots too.
         self._catchup_bytes = log_bytes_max // 3  # kept after a snapshot for slow followers
         self._snapshot_bytes = log_bytes_max - self._catchup_bytes  # log growth that triggers the next snapshot
-        self._log_bytes = 0  # left in memory behind that snapshot
+        self._log_bytes = 0  # size of the in-memory log after the last snapshot
         self._engine_lock = engine_lock
         self._run_blocking = run_blocking
         self._clock = durations.clock
@@ -157,10 +156,10 @@ class Snapshotter:
             self._wanted.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Make each snapshot that is due durable, in a thread, until cancelled: its syncs would block the loop.
+        """Take snapshots when they are due, until cancelled.
 
-        The engine's own log is not synced write by write. So before the entries that could redo its tail are given up,
-        a barrier makes all of it durable, up to the snapshot's index.
+        The engine does not fsync each write. A barrier therefore makes it durable up to the snapshot index before the
+        entries needed to replay those writes are released.
         """
         task_status.started()
         while True:
@@ -172,7 +171,7 @@ class Snapshotter:
                 await self._run_blocking(partial(self._engine_folder.discard_passed, self._machine.applied.index))
 
     async def _save(self) -> SnapshotMetadata:
-        """Make the engine durable as it is now, and the file that says so."""
+        """Make the engine's current state durable, then write the snapshot file."""
         started = self._clock()
         applied = self._machine.applied
         metadata = SnapshotMetadata(applied.conf_state, applied.index, applied.term)
@@ -191,7 +190,7 @@ class Snapshotter:
 
     @property
     def is_due(self) -> bool:
-        """True if enough was applied since the last snapshot."""
+        """Whether enough entries or bytes have been applied since the last snapshot."""
         count = self._machine.applied.index - self._last_index
         return count > self._snapshot_count or (
             count > 0 and self._raft_log.payload_bytes > self._log_bytes + self._snapshot_bytes
@@ -212,7 +211,7 @@ class Snapshotter:
         self._release_log(index)
 
     def _release_log(self, index: int) -> None:
-        """Release old entries, but keep the last ones, so that a follower slightly behind needs no whole snapshot."""
+        """Compact the log, keeping recent entries so that a slightly lagging follower does not need a snapshot."""
         raft_log = self._raft_log
         compact_index = max(index - self._catchup_entries, raft_log.first_within(self._catchup_bytes, index) - 1)
         if needed := [one.index for one in self._transfers.values()]:
@@ -224,7 +223,7 @@ class Snapshotter:
         self._log_bytes = raft_log.payload_bytes
 
     def open_outgoing(self, message: Message) -> OutgoingSnapshot:
-        """A view of the state as it is now, and the message that names its position (newer than what was asked)."""
+        """Open a view of the current state, which may be newer than the snapshot that `message` requested."""
         position, view = self._machine.view()
         metadata = SnapshotMetadata(position.conf_state, position.index, position.term)
         outgoing = OutgoingSnapshot(

@@ -1,10 +1,9 @@
-"""Corruption checks: whether the members have the same keys (etcd: server/etcdserver/corrupt.go).
+"""Detects data inconsistency by comparing key hashes across members (etcd's server/etcdserver/corrupt.go).
 
-At a start, before anything is served, this member compares its keys with what the others had at the same revision.
-Later the leader does so from time to time, and raises the alarm CORRUPT, with the ID of the member that differs: from
-then on nothing changes the keys until an operator has looked into it.
+The startup check compares this member with its peers before it serves anything. The periodic check runs on the leader
+and raises a CORRUPT alarm for the member that differs, which blocks writes until an operator disarms it.
 
-Members that have compacted up to different revisions cannot be compared; nor can one that is away, or behind.
+Members that are down, lagging or compacted to a different revision cannot be compared.
 """
 
 from __future__ import annotations
@@ -33,33 +32,33 @@ _CORRUPT: Final = int(m.AlarmType.CORRUPT)
 async def fetch_peer_hashes(
     machine: StateMachine, member_id: int, source: HashSource, revision: int
 ) -> dict[int, PeerHash]:
-    """The hashes of the other members, by their IDs; those that do not answer are left out."""
+    """Return peer hashes keyed by member ID, omitting peers that do not respond."""
     found = {}
     for member in machine.members.members():
-        if member.id != member_id and (answer := await source.fetch(member.peer_urls, revision)) is not None:
-            found[member.id] = answer
+        if member.id != member_id and (peer := await source.fetch(member.peer_urls, revision)) is not None:
+            found[member.id] = peer
     return found
 
 
 async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source: HashSource, log: Logger) -> None:
-    """Compare this member's keys with the others'; `StartRefused` when one has other keys at the same revision."""
+    """Raise `StartRefused` if any peer has a different hash at this member's revision."""
     own = await hash_keys(machine, 0)
     peers = await fetch_peer_hashes(machine, member_id, source, own.revision)
-    different = [f"{one:x}" for one, answer in peers.items() if _contradicts(own, answer)]
+    different = [f"{one:x}" for one, peer in peers.items() if _contradicts(own, peer)]
     log.info("compared keys with the other members", revision=own.revision, members=len(peers), different=different)
     if different:
         raise StartRefused(
-            f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} are others "
-            f"than those of {', '.join(different)}; find out which member is wrong; then, {how_to_replace('MEMBER')}"
+            f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
+            f"from those of {', '.join(different)}; find out which member is wrong; then, {how_to_replace('MEMBER')}"
         )
 
 
-def _contradicts(own: HashKv, answer: PeerHash) -> bool:
-    return answer.compact_revision == own.compact_revision and answer.hash != own.hash
+def _contradicts(own: HashKv, peer: PeerHash) -> bool:
+    return peer.compact_revision == own.compact_revision and peer.hash != own.hash
 
 
 class CorruptionCheck:
-    """The leader's comparison of all members; with `after_compactions` only when there was one since the last."""
+    """The leader's periodic hash comparison. With `after_compactions`, it runs only after a new compaction."""
 
     def __init__(
         self,
@@ -74,7 +73,7 @@ class CorruptionCheck:
         after_compactions: bool = False,
     ) -> None:
         self._after_compactions = after_compactions
-        self._compacted = machine.store.compact_revision  # when the members were compared last
+        self._compacted = machine.store.compact_revision  # as of the last check
         self._machine = machine
         self._leadership = leadership
         self._reads = reads
@@ -84,7 +83,7 @@ class CorruptionCheck:
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Compare at every interval while this member leads, until cancelled."""
+        """Check periodically while this member is the leader, until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(self._interval_seconds)
@@ -93,23 +92,25 @@ class CorruptionCheck:
                 try:
                     await self.check()
                 except ApiError as error:
-                    self._log.warning("the members' keys were not compared", error=error.message)
+                    self._log.warning("corruption check could not be completed", error=error.message)
 
     @property
     def _is_due(self) -> bool:
         return not self._after_compactions or self._machine.store.compact_revision != self._compacted
 
     async def check(self) -> None:
-        """Compare once, and raise the alarm for the first member that differs. Raises `ApiError`."""
+        """Compare hashes and activate the alarm for the first member that differs. May raise `ApiError`."""
         own_id = self._leadership.member_id
         own = await hash_keys(self._machine, 0)
         peers = await fetch_peer_hashes(self._machine, own_id, self._source, own.revision)
         await self._reads.wait_linearizable()
-        # What the others have applied by now, this one has too.
+        # After the linearizable read, no healthy peer can have reported a higher revision.
         revision, compacted = self._machine.store.revision, self._machine.store.compact_revision
-        for member_id, answer in peers.items():
-            if answer.revision > revision or answer.compact_revision > compacted or _contradicts(own, answer):
-                self._log.error("the keys of a member differ", member_id=f"{member_id:x}", revision=own.revision)
+        for member_id, peer in peers.items():
+            if peer.revision > revision or peer.compact_revision > compacted or _contradicts(own, peer):
+                self._log.error(
+                    "detected inconsistent keys on a member", member_id=f"{member_id:x}", revision=own.revision
+                )
                 await self._raise_alarm(member_id)
                 return
 

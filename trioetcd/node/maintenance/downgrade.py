@@ -1,7 +1,7 @@
-"""Downgrade: the cluster says that it goes back to the version before, or that it does not (etcd 3.5's semantics).
+"""The Downgrade RPC, with etcd 3.5 semantics.
 
-What follows of it is that the cluster says so, on every member and after every start. A cluster's version itself only
-rises (see `node/upkeep/versions.py`): no member of a lower one joins a cluster of these.
+Enabling a downgrade only records a replicated, persistent target version. The cluster version itself never decreases
+(see `node/upkeep/versions.py`), so members with a lower version still cannot join.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from trioetcd.storage.internal_ops import DowngradeSet
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
-# A version as go-semver reads it: what follows a plus or a minus may be missing, and is passed over.
+# The go-semver syntax. Pre-release and build suffixes are optional and ignored.
 _VERSION: Final = re.compile(r"([0-9]+)\.([0-9]+)\.([0-9]+)(?:-[0-9A-Za-z.-]*)?(?:\+[0-9A-Za-z.-]*)?", re.ASCII)
 _NUMBER_MAX: Final = 2**63 - 1
 
@@ -24,7 +24,7 @@ Minor = tuple[int, int]
 
 
 class Downgrades:
-    """Validates, begins and ends downgrades. What is decided on is read linearizably."""
+    """Validates, enables and cancels downgrades, using linearizable reads."""
 
     def __init__(self, *, machine: StateMachine, reads: LinearizableReads, proposals: Proposals) -> None:
         self._machine = machine
@@ -32,10 +32,10 @@ class Downgrades:
         self._proposals = proposals
 
     async def validate(self, version: str) -> str:
-        """Check that the cluster could go back to that version now; return the version of the cluster.
+        """Check that the cluster can be downgraded to `version`, and return the cluster version.
 
-        Raises WRONG_DOWNGRADE_VERSION_FORMAT, CLUSTER_VERSION_UNAVAILABLE, INVALID_DOWNGRADE_TARGET_VERSION,
-        DOWNGRADE_IN_PROCESS, in this order.
+        Possible errors, in order of precedence, are WRONG_DOWNGRADE_VERSION_FORMAT, CLUSTER_VERSION_UNAVAILABLE,
+        INVALID_DOWNGRADE_TARGET_VERSION and DOWNGRADE_IN_PROCESS.
         """
         target = parse_minor(version)
         await self._reads.wait_linearizable()
@@ -47,14 +47,14 @@ class Downgrades:
         return f"{major}.{minor}"
 
     async def enable(self, version: str) -> str:
-        """Begin to go back to a version; the version of the cluster. Raises as `validate` does."""
+        """Validate and start a downgrade, and return the cluster version."""
         cluster_version = await self.validate(version)
         major, minor = parse_minor(version)
         await self._proposals.submit(RaftRequest(DowngradeSet(target=f"{major}.{minor}.0")))
         return cluster_version
 
     async def cancel(self) -> str:
-        """Stay at the present version, which is returned; without a downgrade under way too, as etcd from 3.6 on."""
+        """Cancel any downgrade and return the cluster version. As in etcd 3.6, this succeeds if none is active."""
         await self._reads.wait_linearizable()
         if self._machine.downgrade.target is not None:
             await self._proposals.submit(RaftRequest(DowngradeSet()))
@@ -62,7 +62,7 @@ class Downgrades:
         return f"{major}.{minor}"
 
     async def is_enabled(self) -> bool:
-        """True if the cluster is going back to an earlier version."""
+        """Return whether a downgrade is in progress."""
         await self._reads.wait_linearizable()
         return self._machine.downgrade.target is not None
 
@@ -74,7 +74,7 @@ class Downgrades:
 
 
 def parse_minor(version: str) -> Minor:
-    """Major and minor of a version, of which the patch level may be missing."""
+    """Parse the major and minor numbers of a version. The patch number is optional."""
     for text in (version, f"{version}.0"):
         found = _VERSION.fullmatch(text)
         if found is not None and all(int(number) <= _NUMBER_MAX for number in found.groups()):

@@ -1,4 +1,4 @@
-"""Hashes of the state, made in slices while requests go on."""
+"""Computes state hashes in slices, without blocking other requests."""
 
 from __future__ import annotations
 
@@ -17,12 +17,11 @@ from trioetcd.storage.mvcc.hash import HashKv, hash_in_slices
 
 
 async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool = False) -> HashKv:
-    """Hash the keys as of a revision, 0 being now; begin anew when a snapshot replaced the state meanwhile.
+    """Hash the keys at `revision` (0 for the latest), restarting if a snapshot replaces the store.
 
-    Clients are told what etcd tells them, also of the last compacted revisions; members compare the state alone.
-
-    Raises COMPACTED and FUTURE_REV. `EngineDamage` if a file of the engine is missing or too short, before a read of it
-    ends the process.
+    With `for_clients`, recently compacted revisions return their cached hashes, as in etcd. May raise COMPACTED or
+    FUTURE_REV. Raises `EngineDamage` if an engine file is missing or truncated, because reading it would crash the
+    process.
     """
     while True:
         if not 0 < revision <= machine.store.written_revision:
@@ -37,10 +36,9 @@ async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool =
 
 
 async def hash_state(machine: StateMachine) -> int:
-    """Hash everything replicated, as it is at one moment: the same on all members that have applied the same.
+    """Hash a consistent view of all replicated state.
 
-    etcd hashes the pages of its database, which differ from member to member in what is not replicated. Here it is the
-    keys, and what the machine packs of all the rest.
+    Members at the same applied index get the same result. etcd's hash, in contrast, also covers member-local data.
     """
     while True:
         rest, revision = machine.pack_without_keys(), machine.store.revision
@@ -48,5 +46,5 @@ async def hash_state(machine: StateMachine) -> int:
             keys = await hash_keys(machine, revision)
         except ApiError:
             await trio.lowlevel.checkpoint()
-            continue  # history up to that revision was given up meanwhile: the state has moved on
+            continue  # the revision was compacted during hashing, so retry with the newer state
         return int(google_crc32c.extend(google_crc32c.value(rest), msgpack.packb(keys)))

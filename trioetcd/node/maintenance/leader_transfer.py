@@ -1,4 +1,4 @@
-"""MoveLeader: leadership goes to the member that an operator names."""
+"""The MoveLeader operation: transfers leadership to a chosen member."""
 
 from __future__ import annotations
 
@@ -12,12 +12,10 @@ from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.storage.machine import StateMachine
 
 _TOO_SLOW: Final = (Code.UNKNOWN, "etcdserver: request timed out, leader transfer took too long")
-"""The refusal when the transfer takes too long; etcd has no code for it."""
+"""etcd's error for a transfer that times out."""
 
 
 class LeaderTransfer:
-    """Hands leadership over on request."""
-
     def __init__(
         self, *, machine: StateMachine, driver: RaftDriver, leadership: Leadership, timeout_seconds: float
     ) -> None:
@@ -27,10 +25,10 @@ class LeaderTransfer:
         self._timeout_seconds = timeout_seconds
 
     async def transfer(self, member_id: int) -> None:
-        """Return once that member leads; at once if it does.
+        """Transfer leadership to `member_id` and wait until it is the leader.
 
-        Raises NOT_LEADER, BAD_LEADER_TRANSFEREE for who cannot lead, and a timeout when it does not come to lead. After
-        that, and after a cancellation, it still may.
+        Raises NOT_LEADER, BAD_LEADER_TRANSFEREE for a learner or unknown member, or a timeout error. The transfer may
+        still complete after a timeout or cancellation.
         """
         leadership = self._leadership
         if not leadership.is_leader:

@@ -31,7 +31,7 @@ from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.schema import META_QUOTA_CREDIT
 
 QUOTA_BYTES_SUGGESTED_MAX: Final = 8 << 30
-"""The quota above which a member warns (etcd's)."""
+"""A larger quota triggers a warning, as in etcd."""
 
 RETRY_SECONDS: Final = 1.0
 
@@ -57,7 +57,7 @@ class Quota:
     ) -> None:
         self.limit_bytes = self._configured_bytes = limit_bytes
         self.is_tight = False
-        self.has_raised = True  # one that stands at the start
+        self.has_raised = True  # assume that an alarm active at startup came from the quota
         self._machine = machine
         self._member_id = member_id
         self._proposals = proposals
@@ -67,7 +67,7 @@ class Quota:
         self.load()
         if limit_bytes is not None and limit_bytes > QUOTA_BYTES_SUGGESTED_MAX:
             log.warning(
-                "the quota of the database is above the suggested maximum",
+                "the database quota is above the suggested maximum",
                 quota_size_bytes=limit_bytes,
                 suggested_size_bytes_max=QUOTA_BYTES_SUGGESTED_MAX,
             )
@@ -102,7 +102,7 @@ class Quota:
         return self._exceeds(growth) and not self._machine.store.compaction.is_recovering
 
     async def admit(self, op: object) -> None:
-        """Raise the alarm, and then NO_SPACE, if a request does not fit."""
+        """If the request would exceed the quota, activate the alarm and raise NO_SPACE."""
         growth = growth_bytes(op)
         if not growth or not self._is_full(growth):
             return
@@ -110,7 +110,7 @@ class Quota:
         raise ApiError.of(ErrorKind.NO_SPACE)
 
     def check_alarm(self, op: object) -> None:
-        """Refuse requests that grow the database while the alarm NOSPACE is raised. Apply refuses most of them too."""
+        """Reject requests that grow the database while NOSPACE is active. Apply also rejects most of them."""
         if self._machine.alarms.no_space and growth_bytes(op):
             raise ApiError.of(ErrorKind.NO_SPACE)
 
@@ -125,28 +125,28 @@ class Quota:
         return self._machine.alarms.is_raised(self._member_id, m.AlarmType.NOSPACE)
 
     async def _raise_alarm(self) -> bool:
-        """Raise the alarm through the log unless it is raised already; return whether it is raised now."""
+        """Propose the alarm unless it is already active, and return whether it is now active."""
         if self._is_raised:
             self.has_raised = True
             return True
         self._log.warning(
-            "the database exceeds its quota: raising the alarm NOSPACE", quota_size_bytes=self.limit_bytes
+            "the database exceeds its quota: raising the NOSPACE alarm", quota_size_bytes=self.limit_bytes
         )
         alarm = AlarmRaised(member_id=self._member_id, alarm=int(m.AlarmType.NOSPACE))
         try:
             await self._proposals.submit(RaftRequest(alarm), bounded=False)
         except ApiError as error:
-            self._log.warning("the alarm was not raised", error=error.message)
+            self._log.warning("failed to raise the NOSPACE alarm", error=error.message)
             return False
         self.has_raised = True
         return True
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Raise the alarm when what was applied does not fit, until cancelled."""
+        """Activate the alarm whenever applied entries exceed the quota, until cancelled."""
         task_status.started()
         while True:
             await self._exceeded.wait()
-            while self._is_full() and not await self._raise_alarm():  # noqa: ASYNC110 # it tries again, it waits for nothing
+            while self._is_full() and not await self._raise_alarm():  # noqa: ASYNC110 # a retry loop
                 await trio.sleep(RETRY_SECONDS)
 
 

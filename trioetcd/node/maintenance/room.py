@@ -24,7 +24,7 @@ from trioetcd.storage.requests import RaftRequest
 INTERVAL_SECONDS: Final = 5.0
 WARNING_PERCENTS: Final = (70, 85, 95)
 ROOM_PERCENT: Final = 90
-"""The usage below which the alarm ends: with only a little room it would soon be raised again."""
+"""The alarm is disarmed below this percentage of the quota. The margin prevents flapping."""
 _LARGEST: Final = 3
 
 
@@ -52,7 +52,7 @@ class RoomWatch:
         self._warned_percent = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look until cancelled."""
+        """Check usage periodically until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(INTERVAL_SECONDS)
@@ -63,7 +63,7 @@ class RoomWatch:
             if not self._is_raised:
                 self._quota.has_raised = False
             elif percent < ROOM_PERCENT and self._ends_alarm and self._quota.has_raised:
-                await self._end_alarm(percent)
+                await self._disarm(percent)
 
     @property
     def _is_raised(self) -> bool:
@@ -74,19 +74,19 @@ class RoomWatch:
         if reached > self._warned_percent:
             largest = await run_slices(estimate_usage(self._machine.store, _LARGEST))
             self._log.warning(
-                f"the database has reached {reached} % of its quota",
+                f"the database has reached {reached}% of its quota",
                 size_bytes=self._machine.used_bytes,
                 quota_size_bytes=self._quota.limit_bytes,
                 largest=[f"{one.prefix.decode(errors='backslashreplace')}* {one.size_bytes}" for one in largest],
             )
         self._warned_percent = reached
 
-    async def _end_alarm(self, percent: int) -> None:
+    async def _disarm(self, percent: int) -> None:
         request = AlarmEnded(member_id=self._member_id, alarm=int(m.AlarmType.NOSPACE))
         try:
             await self._check_known(AlarmEnded)
             await self._proposals.submit(RaftRequest(request), bounded=False)
         except ApiError as error:
-            self._log.warning("the alarm NOSPACE stands, though there is room again", error=error.message)
+            self._log.warning("failed to disarm the NOSPACE alarm", error=error.message)
             return
-        self._log.warning("there is room again: ended the alarm NOSPACE", percent_of_quota=percent)
+        self._log.warning("usage is below the quota again: disarmed the NOSPACE alarm", percent_of_quota=percent)

@@ -1,11 +1,11 @@
-"""The state as a stream for operators, as `etcdctl snapshot save` writes it to a file.
+"""The backup stream that `etcdctl snapshot save` writes to a file.
 
-    blobs of 32 KiB    a database of etcd (`storage.etcd_files`), as of the moment of the call
-    a last blob        SHA-256 of it all, 32 bytes
+    32 KiB blobs    an etcd database (`storage.etcd_files`) with the state at the time of the call
+    final blob      the 32-byte SHA-256 digest of the database
 
-Each comes with how much of the database is still to come, and its first page says where its last one is. So the pages
-are made twice: once to measure them, once to send them. That needs no room on the disk, which may be full when somebody
-saves a snapshot, and no more memory than some pages.
+Each response reports the remaining bytes, and the first page refers to the last. The pages are therefore generated
+twice, first to measure them and then to send them. This needs little memory and no disk space, so it works even when
+the disk is full.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.mvcc.slices import Steps
 
 BLOB_BYTES: Final = 32 << 10
-"""The size of a piece (etcd's)."""
+"""The blob size that etcd uses."""
 _MEASURED_BYTES: Final = 64 << 10
-"""Of pages, a step: about 1 ms."""
+"""Bytes of pages to measure per slice, which takes about 1 ms."""
 
 
 async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotResponse, None]:
-    """Iterate over the stream of a view, which is left open. Raises what the engine raises."""
+    """Yield the snapshot stream for `view`. The caller must close the view. Engine errors propagate."""
     measured = await run_slices(_measure(view))
     remaining = measured.size_bytes
     digest = sha256()
@@ -43,7 +43,7 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
 
 
 def _measure(view: View) -> Steps[BoltWriter]:
-    """The writer of all pages, which knows their size and the first two of them."""
+    """Generate and discard all pages. Return the writer, which then has the total size and the meta pages."""
     writer = BoltWriter()
     made = 0
     for page in database_pages(view.range(b"", None), writer):

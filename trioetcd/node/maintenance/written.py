@@ -1,4 +1,4 @@
-"""The wait of those who read the engine itself, which lags while a large deletion is written behind."""
+"""Lets direct readers of the engine wait for a large deletion to be written."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import trio
 
 from trioetcd.storage.machine import StateMachine
 
-_LOOK_SECONDS: Final = 0.02
+_POLL_SECONDS: Final = 0.02
 
 
 async def wait_written(machine: StateMachine) -> None:
-    """Return once the engine has what is applied now, and a revision that is not compacted; mostly it has."""
+    """Wait until the engine has all currently applied entries and has reached the compaction revision."""
     index = machine.applied.index
-    while machine.written.index < index or machine.store.written_revision < machine.store.compact_revision:  # noqa: ASYNC110 # rare, and long
-        await trio.sleep(_LOOK_SECONDS)
+    while machine.written.index < index or machine.store.written_revision < machine.store.compact_revision:  # noqa: ASYNC110 # rare, so polling is adequate
+        await trio.sleep(_POLL_SECONDS)

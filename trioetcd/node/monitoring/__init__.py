@@ -1,4 +1,4 @@
-"""Metrics, overviews, profiles and the tree of tasks; observers of single calls and of slow work.
+"""Observability: metrics, status overviews, profiling, audit logs, traces and slow request logs.
 
-Observers that are switched off cost a call nothing.
+Disabled observers add no per-call overhead.
 """

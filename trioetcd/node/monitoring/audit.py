@@ -35,7 +35,7 @@ _OUTCOME_UNKNOWN: Final = frozenset({Code.CANCELED, Code.DEADLINE_EXCEEDED, Code
 
 
 class AuditLog:
-    """`write` takes one line; `wall_seconds` is the time of day."""
+    """Writes one JSON line per audited call using `write`. `wall_seconds` returns Unix time."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class AuditLog:
 
     @staticmethod
     def wants(rpc: Rpc) -> bool:
-        """True if an RPC may change something."""
+        """Return whether calls of this RPC may need to be audited."""
         return rpc.name not in _READS
 
     def tell(self, call: EndedCall) -> None:
@@ -91,7 +91,7 @@ class AuditLog:
             self._write(_encode(line))
         except OSError as error:
             if (held_back := self._throttle.admit("lost")) is not None:
-                self._log.error("a line of the audit log is lost", error=str(error), held_back=held_back)
+                self._log.error("failed to write an audit log record", error=str(error), held_back=held_back)
 
 
 def _only_reads(request: m.TxnRequest) -> bool:

@@ -1,7 +1,8 @@
-"""Looks at calls: tells of slow ones, and hands all of them to observers where there are any.
+"""Logs slow calls and reports completed calls to observers.
 
-Most calls never come here. One that waited inline for too long is told of by the code that made it wait. One that has a
-task is timed. Where there are observers (`--metrics=extensive`, `--audit-log`, traces), all calls come here.
+Inline calls normally bypass the monitor, and the component they waited on reports them if they were slow. Calls that
+run in a task are always timed. Enabling an observer (`--metrics=extensive`, `--audit-log` or tracing) routes all the
+calls that it observes through the monitor.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from trioetcd.node.monitoring.slow_work import LOG_INTERVAL_SECONDS, SlowWork
 from trioetcd.node.monitoring.subjects import subject_of
 
 _WAITING: Final = frozenset({"Lock", "Campaign"})
-"""RPCs that wait for their turn, for as long as others take theirs."""
+"""RPCs that block by design and are never logged as slow."""
 
 
 class EndedCall(NamedTuple):
-    """A call and its outcome. `response` is None for one that failed; of a stream there is no `message` either."""
+    """A completed call. `response` is None if it failed. For a stream, both `message` and `response` are None."""
 
     rpc: Rpc
     message: object
@@ -38,14 +39,14 @@ def _every(_: Rpc) -> bool:
 
 
 class Observer(NamedTuple):
-    """Is told of calls: of the RPCs that it wants, and maybe of others."""
+    """A callback for completed calls. `tell` receives every RPC selected by `wants`, and possibly others."""
 
     tell: Callable[[EndedCall], None]
     wants: Callable[[Rpc], bool] = _every
 
 
 def log_calls(log: Logger) -> Observer:
-    """An observer that logs every call, for `--log-level=debug`."""
+    """Return an observer that logs every call, for `--log-level=debug`."""
 
     def log_call(call: EndedCall) -> None:
         log.debug(
@@ -62,7 +63,7 @@ def log_calls(log: Logger) -> Observer:
 
 
 class CallMonitor:
-    """Implements `trioetcd.metrics.CallMonitor`. `slow_seconds` 0 tells of none."""
+    """Implements `trioetcd.metrics.CallMonitor`. A `slow_seconds` of 0 disables slow request logging."""
 
     def __init__(
         self,
@@ -83,7 +84,7 @@ class CallMonitor:
         self._throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=clock)
 
     def observes(self, rpc: Rpc) -> bool:
-        """True if every call of this RPC has to come here."""
+        """Return whether every call of this RPC must be reported to the monitor."""
         return any(observer.wants(rpc) for observer in self._observers)
 
     def start(self, context: CallContext) -> CallStart:
@@ -102,21 +103,23 @@ class CallMonitor:
         if seconds > self._slow_seconds and rpc.name not in _WAITING:
             self.note_slow(rpc, message, context, seconds)
         if self._observers:
-            self._tell(EndedCall(rpc, message, context, user or self.find_user(context), seconds, Code(code), response))
+            self._notify(
+                EndedCall(rpc, message, context, user or self.find_user(context), seconds, Code(code), response)
+            )
 
     def stream_ended(self, rpc: Rpc, context: CallContext, *, started: CallStart, code: int) -> None:
         """Report a finished stream. Streams are never logged as slow."""
         start_time, user = started
-        self._tell(
+        self._notify(
             EndedCall(rpc, None, context, user or self.find_user(context), self.clock() - start_time, Code(code), None)
         )
 
-    def _tell(self, call: EndedCall) -> None:
+    def _notify(self, call: EndedCall) -> None:
         for observer in self._observers:
             observer.tell(call)
 
     def note_slow(self, rpc: Rpc, message: object, context: CallContext, seconds: float) -> None:
-        """Tell of a call that takes, or took, so long: one a second for each RPC, with the number of the others."""
+        """Log a slow call, at most once per second per RPC."""
         if (held_back := self._throttle.admit(rpc.grpc_path)) is None:
             return
         self._log.warning(
@@ -131,7 +134,7 @@ class CallMonitor:
         )
 
     def find_user(self, context: CallContext) -> str:
-        """The name of the caller; empty while auth is off, and for a token that is not valid."""
+        """Return the caller's name, or an empty string if auth is disabled or the token is invalid."""
         try:
             return self._user_of(context)
         except ApiError:

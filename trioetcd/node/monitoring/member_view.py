@@ -1,4 +1,4 @@
-"""The member as its front ends and its metrics see it: present values, read from the parts on each call."""
+"""The live view of a member that the front ends use."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from trioetcd.raft import StateType
 
 
 class MemberView:
-    """A `FrontendMember`: everything that is answered without a service of the API.
+    """A `FrontendMember` that serves the non-RPC endpoints, such as health, version and metrics.
 
-    `parts` is the running member itself, for tests and tools that look into it.
+    `parts` exposes the member's components to tests and tools.
     """
 
     def __init__(self, *, parts: Parts, services: Services, metrics: Metrics, measures: MemberMeasures) -> None:
@@ -30,43 +30,40 @@ class MemberView:
         self.services = services
 
     def version(self) -> VersionInfo:
-        """Versions of this program and of the cluster."""
+        """Return the server and cluster versions."""
         agreed = self.parts.machine.members.cluster_version
         return VersionInfo(etcdserver=SERVER_VERSION, etcdcluster=agreed or "not_decided")
 
     def active_alarms(self) -> Sequence[str]:
-        """The names of the alarms that stand anywhere in the cluster."""
+        """Return the names of all active alarms in the cluster."""
         return sorted({m.AlarmType(one.alarm).name for one in self.parts.machine.alarms.get()})
 
     def has_leader(self) -> bool:
-        """True if this member knows a leader."""
         return self.parts.leadership.has_leader
 
     def is_learner(self) -> bool:
-        """True if this member does not vote."""
         return self.parts.membership.is_learner
 
     async def probe_read(self, *, serializable: bool) -> None:
-        """Read one key as a client would, permissions apart; raises `ApiError` when that fails."""
+        """Read one key without checking permissions. Raises `ApiError` on failure."""
         await self.services.kv.probe(serializable=serializable)
 
     def count_check(self, page: str, name: str, *, ok: bool) -> None:
         self._measures.count_check(page, name, ok=ok)
 
     def count_health(self, *, ok: bool) -> None:
-        """Count one answer of `/health`."""
         self._measures.count_health(ok=ok)
 
     def metrics_text(self) -> bytes:
-        """All metrics in Prometheus' text format."""
+        """Return all metrics in the Prometheus text format."""
         return self._metrics.text()
 
     def rpc_calls(self, rpc: Rpc, client_version: str = UNKNOWN_VERSION) -> RpcCalls:
-        """The counters of an RPC's calls, by clients that say they have this version."""
+        """Return the call counters for an RPC and a client-reported API version."""
         return self._metrics.rpcs.of(rpc, client_version)
 
     def debug_vars(self) -> Mapping[str, object]:
-        """The values of `/debug/vars`, under etcd's names; without Go's memory statistics (`memstats`)."""
+        """Return etcd's `/debug/vars` values, except for the Go-specific `memstats`."""
         status = self.parts.raw_node.status()
         return {
             "cmdline": sys.orig_argv,
@@ -92,7 +89,7 @@ class MemberView:
         }
 
     def debug_tasks(self, *, as_json: bool) -> bytes:
-        """The live tree of tasks."""
+        """Render the current task tree."""
         return task_tree.render(as_json=as_json, times=self.parts.task_times)
 
 

@@ -1,4 +1,4 @@
-"""The observers of single calls that the configuration asks for, and the monitor that tells them."""
+"""Sets up the call observers that the configuration enables."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.node.parts import Parts
 
 
 class Observers:
-    """Audit log and tracer of a member, where there are such, told of calls from now on."""
+    """Creates and registers the call observers. `audit` and `tracer` are None when disabled."""
 
     def __init__(self, *, config: MemberConfig, environment: Environment, parts: Parts, metrics: Metrics) -> None:
         log, clock = environment.log, environment.stopwatch

@@ -1,4 +1,4 @@
-"""The contents of a member's profile, and the request for one."""
+"""Types for CPU profiling."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 
 PERIOD_SECONDS: Final = 0.01
-"""The processor time for which one sample stands."""
+"""The CPU time that one sample represents."""
 
 
 class CodeLocation(NamedTuple):
-    """A line of a function."""
+    """A source line within a function."""
 
     function: str
     file: str
@@ -19,8 +19,8 @@ class CodeLocation(NamedTuple):
 
 
 class ProfilerBusy(Exception):
-    """Another profile is being made."""
+    """Another profile is already being recorded."""
 
 
 SampleStacks = Callable[[float], Awaitable[Mapping[tuple[CodeLocation, ...], int]]]
-"""Samples for so many seconds: how often each stack was seen, innermost place first. Raises `ProfilerBusy`."""
+"""Profiles for the given seconds and returns a count per stack (innermost frame first). May raise `ProfilerBusy`."""

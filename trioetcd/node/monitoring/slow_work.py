@@ -1,6 +1,6 @@
-"""Syncs of the log and applies that took long: logged, and remembered for a while.
+"""Logs slow WAL fsyncs and applies, and keeps a short history of them.
 
-A request that took long is told where its time went by what was slow meanwhile. So requests need no clock of their own.
+The history provides the latency breakdown of a slow request, so requests need no per-stage timers.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trioetcd.storage.machine import Committed
 
 _NOTED_SYNC_SECONDS: Final = 0.02
 SLOW_SYNC_SECONDS: Final = 1.0
-"""The time from which a sync is logged (etcd's). Shorter ones are only remembered, to explain slow requests."""
+"""The threshold for logging a slow fsync, as in etcd. Shorter delays are recorded only to explain slow requests."""
 
 LOG_INTERVAL_SECONDS: Final = 1.0
 _REMEMBERED: Final = 256
@@ -28,7 +28,7 @@ class _Work(NamedTuple):
 
 
 class SlowWork:
-    """Remembers work that took long lately. `clock` is the stopwatch, which threads may use."""
+    """Records recent slow operations. `clock` must be thread-safe."""
 
     def __init__(self, *, clock: Callable[[], float], log: Logger, apply_seconds: float) -> None:
         self._clock = clock
@@ -38,7 +38,7 @@ class SlowWork:
         self._recent: deque[_Work] = deque(maxlen=_REMEMBERED)
 
     def note_sync(self, seconds: float) -> None:
-        """A sync of the log took so long."""
+        """Record the duration of a WAL fsync."""
         if seconds > _NOTED_SYNC_SECONDS:
             self._remember("log_sync", seconds)
         if seconds > SLOW_SYNC_SECONDS and (held_back := self._throttle.admit("sync")) is not None:
@@ -50,7 +50,7 @@ class SlowWork:
             )
 
     def note_apply(self, seconds: float, run: Sequence[Committed]) -> None:
-        """These entries took so long to apply."""
+        """Record and log a slow apply."""
         self._remember("apply", seconds)
         if (held_back := self._throttle.admit("apply")) is not None:
             requests = [request for one in run if one.proposal is not None for request in one.proposal.requests]
@@ -68,7 +68,7 @@ class SlowWork:
         self._recent.append(_Work(kind, now - seconds, now))
 
     def within(self, seconds: float) -> dict[str, str]:
-        """Sum up the last so many seconds by kind of work; `elsewhere` is other members, the client, or a queue."""
+        """Break down the last `seconds` by kind of work. `elsewhere` covers peers, the client and queueing."""
         now = self._clock()
         found: dict[str, float] = {}
         for work in tuple(self._recent):

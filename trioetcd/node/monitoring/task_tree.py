@@ -1,7 +1,7 @@
-"""The live tree of tasks: what runs in this process, under what, and what each task waits for, since when.
+"""Renders the live Trio task tree, showing where each task is blocked and for how long.
 
-Trio does not keep when a task began to wait, and noting it at every step would cost each request. So `TaskTimes` looks
-at all tasks every few seconds, and remembers which have not run since its last look.
+Trio does not record when a task blocks, and instrumenting every step would slow down requests. `TaskTimes` instead
+scans all tasks periodically and records which have not run since the previous scan.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ import trio
 
 LOOK_SECONDS: Final = 5.0
 LOOK_TASKS: Final = 500
-"""Tasks looked at in one turn, or let go."""
-_LOOKS_A_SECOND: Final = 1000
-"""With more tasks than are looked at so in `LOOK_SECONDS`, looks are rarer: they would take a part of the processor."""
+"""Number of tasks to scan or release per event loop iteration."""
+_TASKS_PER_SECOND: Final = 1000
+"""Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
 
 
 _BASIC: Final = ("trioetcd.node.parking", "trioetcd.sockets.")
-"""Modules in which everybody waits: their callers tell more."""
+"""Low-level wait modules. Their callers are shown instead, which is more informative."""
 
 
 class TaskLine(NamedTuple):
-    """One task: its depth in the tree, its name, where in our code it waits, for what, and for how long at least."""
+    """One task in the tree. `waits_seconds` is a lower bound."""
 
     depth: int
     name: str
@@ -34,13 +34,13 @@ class TaskLine(NamedTuple):
 
 
 class TaskTimes:
-    """Since when tasks wait, within the time between two looks. A task that ran since the last look waits since now."""
+    """Estimates how long each task has been blocked, to within one scan interval."""
 
     def __init__(self) -> None:
         self._seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look at all tasks every few seconds, until cancelled."""
+        """Scan all tasks periodically until cancelled."""
         task_status.started()
         while True:
             seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
@@ -55,14 +55,14 @@ class TaskTimes:
                     await trio.lowlevel.checkpoint()
                     now = trio.current_time()
             before, self._seen = self._seen, seen
-            while before:  # it keeps tasks that have ended, and thousands at once take long to free
+            while before:  # release finished tasks gradually, because freeing thousands blocks the event loop
                 before.popitem()
                 if len(before) % LOOK_TASKS == 0:
                     await trio.lowlevel.checkpoint()
-            await trio.sleep(max(LOOK_SECONDS, len(seen) / _LOOKS_A_SECOND))
+            await trio.sleep(max(LOOK_SECONDS, len(seen) / _TASKS_PER_SECOND))
 
     def waits_seconds(self, task: trio.lowlevel.Task) -> float:
-        """Time that a task has waited, at least."""
+        """Return a lower bound on how long `task` has been blocked."""
         steps, since = self._seen.get(task, (-1, 0.0))
         return trio.current_time() - since if steps == _steps(task) else 0.0
 
@@ -71,13 +71,13 @@ NO_TIMES: Final = TaskTimes()
 
 
 def task_lines(times: TaskTimes = NO_TIMES) -> Iterator[TaskLine]:
-    """Every task, each below the one whose nursery it is in. To be called in the loop."""
+    """Yield all tasks in depth-first order. Must be called from the Trio thread."""
     for depth, task in _tasks():
-        yield TaskLine(depth, task.name, *_place(task), round(times.waits_seconds(task), 1))
+        yield TaskLine(depth, task.name, *_wait_location(task), round(times.waits_seconds(task), 1))
 
 
 def render(*, as_json: bool, times: TaskTimes = NO_TIMES) -> bytes:
-    """The tree, to be read by a person or by a program."""
+    """Render the task tree as JSON or indented text."""
     if as_json:
         return orjson.dumps([line._asdict() for line in task_lines(times)])
     return "".join(f"{_text(line)}\n" for line in task_lines(times)).encode()
@@ -90,7 +90,7 @@ def _text(line: TaskLine) -> str:
 
 
 def _tasks() -> Iterator[tuple[int, trio.lowlevel.Task]]:
-    """Every task with its depth, in the order of the tree."""
+    """Yield (depth, task) pairs in depth-first order."""
     found = [(0, _root())]
     while found:
         depth, task = found.pop()
@@ -107,12 +107,12 @@ def _root() -> trio.lowlevel.Task:
 
 
 def _steps(task: trio.lowlevel.Task) -> int:
-    """Return how often a task was scheduled. Trio counts it for its `assert_checkpoints`, without a public name."""
+    """Return how often a task has been scheduled, using the private counter behind Trio's `assert_checkpoints`."""
     return task._schedule_points  # noqa: SLF001 # see above
 
 
-def _place(task: trio.lowlevel.Task) -> tuple[str, str]:
-    """Return the line of our own code that the task is in, and the function that it awaits there."""
+def _wait_location(task: trio.lowlevel.Task) -> tuple[str, str]:
+    """Return the source location where the task is blocked and the function that it is awaiting."""
     place = ""
     for frame, line in task.iter_await_frames():
         module = frame.f_globals.get("__name__", "?")

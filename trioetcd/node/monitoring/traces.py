@@ -35,7 +35,7 @@ _FIXED64: Final = Struct("<Q").pack
 _FAULTS: Final = frozenset(
     {Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS}
 )
-"""Codes that are a server's fault, by OpenTelemetry's rules for gRPC."""
+"""Status codes that OpenTelemetry's gRPC conventions classify as server errors."""
 
 
 class _Parent(NamedTuple):
@@ -115,7 +115,7 @@ class Tracer:
         return self._request(taken), len(taken)
 
     def _request(self, spans: Iterable[bytes]) -> bytes:
-        """An ExportTraceServiceRequest."""
+        """Encode an ExportTraceServiceRequest."""
         config = self._config
         resource = _attribute(1, "service.name", config.service_name)
         if config.instance_id:

@@ -1,1 +1,1 @@
-"""Changes of the members: which may be proposed, and their way into the log."""
+"""Validation and proposal of membership changes."""

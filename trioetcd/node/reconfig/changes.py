@@ -1,11 +1,11 @@
-"""Changes of the membership on their way through the log: one at a time, proposed until there is an outcome.
+"""Proposes membership changes one at a time, retrying each until it has an outcome.
 
-The core lets one unapplied change into the log. A leader that has one turns the next into an empty entry, and what a
-follower passes on may be lost: in neither case is the proposer told, and etcd's members then wait until their client
-gives up. Here a change without an outcome is proposed again. That is safe because apply makes one copy of a change at
-the most, and none once the members have changed otherwise (`storage.members`); then it is proposed on the new ground.
+A change can be lost silently: a leader with a pending change replaces the next with an empty entry, and a forwarded
+proposal can be dropped. etcd then waits until the client gives up, whereas this module proposes the change again.
+Retrying is safe because apply accepts a change only against the membership version it was based on (`storage.members`).
+If the membership has changed, the change is validated again before the retry.
 
-There is no deadline: a change may wait for a quorum for ever, and its caller decides how long it wants to wait.
+There is no timeout. The caller decides how long to wait for a quorum.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from trioetcd.storage.machine import Outcome, StateMachine
 from trioetcd.storage.members import SUPERSEDED, Member, encode_member_context
 
 Admit = Callable[[], None]
-"""Checks a change against the members of now; raises `ApiError` if it must not be proposed."""
+"""Validates a change against the current membership, raising `ApiError` if it must not be proposed."""
 
 
 class _Waiting:
-    """A change that a task waits for. `ground` is the membership for which it was admitted, and on which it builds."""
+    """A pending change. `based_on` is the membership version against which it was validated."""
 
-    __slots__ = ("admit", "ground", "id", "is_promote", "is_proposed", "kind", "member", "parked", "ticks_left")
+    __slots__ = ("admit", "based_on", "id", "is_promote", "is_proposed", "kind", "member", "parked", "ticks_left")
 
     def __init__(self, number: int, kind: ConfChangeType, member: Member, admit: Admit, *, is_promote: bool) -> None:
         self.id = number
@@ -39,15 +39,15 @@ class _Waiting:
         self.admit = admit
         self.is_promote = is_promote
         self.parked = Parked()
-        self.ground = 0
+        self.based_on = 0
         self.is_proposed = False
         self.ticks_left = 0
 
 
 class Reconfiguration:
-    """The changes that wait to be made. `is_due` says that `take` may have one to propose; the driver looks at it.
+    """The queue of pending membership changes.
 
-    `repeat_ticks` is how long a copy may take until the next is proposed.
+    The driver calls `take` when `is_due` is set. `repeat_ticks` is the retry interval.
     """
 
     def __init__(self, *, machine: StateMachine, next_id: Callable[[], int], work: Signal, repeat_ticks: int) -> None:
@@ -56,36 +56,35 @@ class Reconfiguration:
         self._next_id = next_id
         self._work = work
         self._repeat_ticks = repeat_ticks
-        # The first is in the log, or on its way there. A task waits for each, so there are no more than connections.
+        # Only the first change is ever proposed. The queue is bounded by the number of waiting callers.
         self._waiting: deque[_Waiting] = deque()
 
     async def change(
         self, kind: ConfChangeType, member: Member, *, admit: Admit = lambda: None, is_promote: bool = False
     ) -> tuple[Member, ...]:
-        """Make a change; return the members as they are right after it.
+        """Apply a membership change and return the resulting member list.
 
-        Raises `ApiError`: what `admit` raises now, or when the members have changed before this change was made; the
-        refusal that apply decided on; a timeout when a received snapshot hides the outcome. Waits for a quorum for
-        ever; after cancellation the change may still be made.
+        Raises `ApiError` if `admit` or apply rejects the change, or a timeout error if a received snapshot makes the
+        outcome unknown. Waits indefinitely for a quorum. The change may still be applied after cancellation.
         """
         admit()
         waiting = _Waiting(self._next_id(), kind, member, admit, is_promote=is_promote)
-        waiting.ground = self._machine.members.changed_at
+        waiting.based_on = self._machine.members.changed_at
         self._waiting.append(waiting)
-        self._look()
+        self._wake_driver()
         try:
             return cast("tuple[Member, ...]", await waiting.parked.wait())
         except trio.Cancelled:
-            with suppress(ValueError):  # `take` was here before
+            with suppress(ValueError):  # `take` may have removed it already
                 self._waiting.remove(waiting)
             raise
 
     # -- for the driver
 
     def take(self) -> ConfChange | None:
-        """The change to propose now, if there is one."""
+        """Return the change to propose now, if any."""
         self.is_due = False
-        while self._waiting and not self._stands(self._waiting[0]):
+        while self._waiting and not self._is_still_valid(self._waiting[0]):
             self._waiting.popleft()
         if not self._waiting:
             return None
@@ -94,15 +93,15 @@ class Reconfiguration:
             return None
         first.is_proposed, first.ticks_left = True, self._repeat_ticks
         context = encode_member_context(
-            first.member, is_promote=first.is_promote, proposal_id=first.id, based_on=first.ground
+            first.member, is_promote=first.is_promote, proposal_id=first.id, based_on=first.based_on
         )
         return ConfChange(first.kind, first.member.id, context)
 
-    def _stands(self, first: _Waiting) -> bool:
-        """True if a change is still asked for, and still admitted where the members have changed under it."""
-        ground = self._machine.members.changed_at
-        if first.ground != ground and first.parked.is_waiting:
-            first.ground, first.is_proposed = ground, False
+    def _is_still_valid(self, first: _Waiting) -> bool:
+        """Return whether a change is still wanted, validating it again if the membership has changed."""
+        based_on = self._machine.members.changed_at
+        if first.based_on != based_on and first.parked.is_waiting:
+            first.based_on, first.is_proposed = based_on, False
             try:
                 first.admit()
             except ApiError as refusal:
@@ -110,7 +109,7 @@ class Reconfiguration:
         return first.parked.is_waiting
 
     def tick(self) -> None:
-        """Let time pass for the copy that is on its way."""
+        """Advance the retry timer of the in-flight change."""
         if self._waiting:
             self._waiting[0].ticks_left -= 1
             self.is_due = True
@@ -118,7 +117,7 @@ class Reconfiguration:
     # -- for the applier
 
     def applied(self, outcome: Outcome) -> None:
-        """A change, of any member, was applied or refused: wake the task that waits for it, and propose the next."""
+        """Deliver the outcome of a change to its local waiter, if any, and schedule the next change."""
         (result,) = outcome.results
         if self._waiting and self._waiting[0].id == outcome.proposal_id and result != SUPERSEDED:
             first = self._waiting.popleft()
@@ -126,15 +125,15 @@ class Reconfiguration:
                 first.parked.fail(result)
             else:
                 first.parked.wake(result)
-        self._look()
+        self._wake_driver()
 
     def installed(self) -> None:
-        """A snapshot was installed: it does not tell whether the change that was on its way is part of it."""
+        """Fail the in-flight change after a snapshot is installed, because the snapshot may or may not include it."""
         if self._waiting and self._waiting[0].is_proposed:
             self._waiting.popleft().parked.fail(ApiError.of(ErrorKind.TIMEOUT))
-        self._look()
+        self._wake_driver()
 
-    def _look(self) -> None:
+    def _wake_driver(self) -> None:
         if self._waiting:
             self.is_due = True
             self._work.set()

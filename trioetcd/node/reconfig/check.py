@@ -1,9 +1,8 @@
-"""Refuses changes of the members that endanger the quorum: `--strict-reconfig-check`, etcd's rules.
+"""Rejects membership changes that could cause a loss of quorum (`--strict-reconfig-check`).
 
-A change must not cost the cluster its quorum. Two things count: which members have started (published a name), which
-all members know alike, and which have been connected with this member for some seconds, which it alone knows. The
-rules are those of etcd 3.5's server.go; for adding a member that of 3.5's last releases, which ask for a quorum of the
-cluster as it will be, not for all members (etcd issue 16798).
+The checks count the members that have started (published a name) and the members that have had a stable connection to
+this member. They follow etcd 3.5's server.go. As in its later releases, adding a member requires a connected quorum of
+the enlarged cluster, not every member (etcd issue 16798).
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ HEALTH_SECONDS: Final = 5.0
 
 
 class ReconfigCheck:
-    """Raises `ApiError` for a change that the rules refuse. `clock` is that of the transport's times."""
+    """Raises `ApiError` for unsafe membership changes. `clock` must match the transport's clock."""
 
     def __init__(
         self,
@@ -39,18 +38,18 @@ class ReconfigCheck:
         self._clock = clock
 
     def may_add(self, *, is_learner: bool) -> None:
-        """A voter needs a quorum of started members; anyone needs the cluster to be healthy."""
+        """Require a connected quorum of the enlarged cluster and, when adding a voter, a started quorum."""
         if not self._enabled:
             return
         voters = self._voters()
-        # A single voter may always add another: so a cluster grows, or is rebuilt from its last member.
+        # A sole voter may always add another. Otherwise a single-member cluster could never grow.
         if not is_learner and not (_started(voters) == 1 == len(voters)):
             _require(_started(voters), _quorum(len(voters) + 1))
         if len(voters) > 1 and len(self._connected(voters)) < _quorum(len(voters) + 1):
             raise ApiError.of(ErrorKind.UNHEALTHY)
 
     def may_remove(self, member_id: int) -> None:
-        """Check that those who stay are a quorum. Learners, and members that are not connected, may always go."""
+        """Require the remaining voters to form a quorum. Removing a disconnected member skips the health check."""
         if not self._enabled:
             return
         voters = self._voters()
@@ -69,7 +68,7 @@ class ReconfigCheck:
         return self._machine.auth.enabled
 
     def may_promote(self) -> None:
-        """The learner counts as started: it was asked before this whether it has the log."""
+        """Require a started quorum after promotion. The learner counts as started because it has caught up."""
         if self._enabled:
             voters = self._voters()
             _require(_started(voters) + 1, _quorum(len(voters) + 1))
@@ -78,12 +77,12 @@ class ReconfigCheck:
         return [one for one in self._machine.members.members() if not one.is_learner]
 
     def _active(self) -> dict[int, float]:
-        """Since when the peers that are connected are."""
+        """Return the time at which each active peer connected, keyed by member ID."""
         peers = self._transport.status().peers
         return {peer.id: peer.active_since for peer in peers if peer.active_since is not None}
 
     def _connected(self, members: Sequence[Member]) -> list[Member]:
-        """Return the members that have been connected for long enough; this member always is."""
+        """Return the members that have been connected for `HEALTH_SECONDS`, counting this member as connected."""
         since, active = self._clock() - HEALTH_SECONDS, self._active()
         return [one for one in members if one.id == self._member_id or active.get(one.id, since) < since]
 

@@ -74,11 +74,11 @@ class Promotion:
         return members
 
     def _require_ready(self, member_id: int) -> None:
-        """Check that a member may be promoted. That it exists, and is a learner, is decided at apply."""
+        """Check that the learner has caught up. Apply verifies that it exists and is a learner."""
         status = self._raw_node.status()
         own = status.progress.get(status.id)
-        if own is None:  # a follower knows of nobody's progress; a leader without its own was removed
-            raise NotPrimary("this member does not lead")
+        if own is None:  # this member is a follower, or a leader that has been removed
+            raise NotPrimary("this member is not the leader")
         learner = status.progress.get(member_id)
         if learner is not None and learner.match < READY_SHARE * own.match:
             self.failures[ErrorKind.LEARNER_NOT_READY.message] += 1

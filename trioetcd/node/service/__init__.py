@@ -1,1 +1,1 @@
-"""The services of the API: one method an RPC, whatever front end it came by."""
+"""The v3 API services, with one method per RPC, shared by all front ends."""

@@ -1,7 +1,7 @@
-"""The Auth service: users, roles, permissions, and tokens for passwords.
+"""The Auth service: users, roles, permissions and authentication.
 
-Changes go through the log and are decided when they are applied. Passwords do not: what is in the log is their hash.
-Reads are linearizable, as in etcd, where they go through the log too.
+Changes are replicated through Raft and validated at apply. Passwords are hashed first and never enter the log. Reads
+are linearizable, as in etcd.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class AuthService:
-    """Every RPC of Auth. The permissions that callers need are in `auth.rules` and `storage.auth.access`."""
+    """Implements the Auth RPCs. Required permissions are defined in `auth.rules` and `storage.auth.access`."""
 
     def __init__(
         self,
@@ -57,10 +57,10 @@ class AuthService:
     # -- tokens
 
     async def authenticate(self, request: m.AuthenticateRequest, _: CallContext) -> m.AuthenticateResponse:
-        """Give a token for a password.
+        """Verify a password and issue a token.
 
-        The token is granted through the log, so that all members know it. When users or roles changed while the
-        password was checked, which takes long, it is checked again.
+        The grant is replicated so that every member accepts the token. If users or roles change during the slow
+        password check, the check is repeated.
         """
         await self._reads.wait_linearizable()
         while True:
@@ -75,7 +75,7 @@ class AuthService:
         return response
 
     async def _check_password(self, request: m.AuthenticateRequest) -> None:
-        """Raise `ApiError` unless it is the user's; a user that is not there takes as long to refuse."""
+        """Raise `ApiError` unless the password is correct. Rejecting an unknown user takes equally long."""
         refusal = ApiError.of(ErrorKind.AUTH_FAILED)
         try:
             hashed = self._machine.auth.password_hash(request.name)
@@ -87,24 +87,22 @@ class AuthService:
             self._log.warning("invalid authentication was requested", user=truncate(request.name))
             raise refusal
 
-    # -- auth itself
+    # -- enabling and disabling
 
     async def auth_enable(self, request: m.AuthEnableRequest, context: CallContext) -> m.AuthEnableResponse:
-        """Turn auth on."""
         return await self._change(request, context, m.AuthEnableResponse)
 
     async def auth_disable(self, request: m.AuthDisableRequest, context: CallContext) -> m.AuthDisableResponse:
-        """Turn auth off; all tokens end."""
+        """Disable authentication and invalidate all simple tokens."""
         return await self._change(request, context, m.AuthDisableResponse)
 
     async def auth_status(self, request: m.AuthStatusRequest, context: CallContext) -> m.AuthStatusResponse:
-        """Tell if auth is on, and the revision of the auth store."""
         return await self._read(request, context, AuthStore.status)
 
     # -- users
 
     async def user_add(self, request: m.AuthUserAddRequest, context: CallContext) -> m.AuthUserAddResponse:
-        """Add a user, with a password (which may be empty) or without one: such a user gets no token."""
+        """Add a user. The password may be empty. A user created with `no_password` cannot obtain a token."""
         hashed = ""
         if request.options is None or not request.options.no_password:
             hashed = await self._hash(request.password, context)
@@ -112,21 +110,19 @@ class AuthService:
         return await self._change(added, context, m.AuthUserAddResponse)
 
     async def user_get(self, request: m.AuthUserGetRequest, context: CallContext) -> m.AuthUserGetResponse:
-        """The roles of a user."""
         return await self._read(request, context, lambda auth: auth.user_get(request.name))
 
     async def user_list(self, request: m.AuthUserListRequest, context: CallContext) -> m.AuthUserListResponse:
-        """All users."""
         return await self._read(request, context, AuthStore.user_list)
 
     async def user_delete(self, request: m.AuthUserDeleteRequest, context: CallContext) -> m.AuthUserDeleteResponse:
-        """Delete a user; its tokens end."""
+        """Delete a user and invalidate the user's simple tokens."""
         return await self._change(request, context, m.AuthUserDeleteResponse)
 
     async def user_change_password(
         self, request: m.AuthUserChangePasswordRequest, context: CallContext
     ) -> m.AuthUserChangePasswordResponse:
-        """Change a user's password; its tokens end. Without one, the hash that is given is taken, as by etcd."""
+        """Change a password and invalidate the user's simple tokens. If it is empty, use `hashedPassword`."""
         hashed = await self._hash(request.password, context) if request.password else request.hashedPassword
         changed = m.AuthUserChangePasswordRequest(name=request.name, hashedPassword=hashed)
         return await self._change(changed, context, m.AuthUserChangePasswordResponse)
@@ -134,39 +130,34 @@ class AuthService:
     async def user_grant_role(
         self, request: m.AuthUserGrantRoleRequest, context: CallContext
     ) -> m.AuthUserGrantRoleResponse:
-        """Give a user a role."""
         return await self._change(request, context, m.AuthUserGrantRoleResponse)
 
     async def user_revoke_role(
         self, request: m.AuthUserRevokeRoleRequest, context: CallContext
     ) -> m.AuthUserRevokeRoleResponse:
-        """Take a role from a user."""
         return await self._change(request, context, m.AuthUserRevokeRoleResponse)
 
     # -- roles
 
     async def role_add(self, request: m.AuthRoleAddRequest, context: CallContext) -> m.AuthRoleAddResponse:
-        """Add a role."""
         return await self._change(request, context, m.AuthRoleAddResponse)
 
     async def role_get(self, request: m.AuthRoleGetRequest, context: CallContext) -> m.AuthRoleGetResponse:
-        """The permissions of a role."""
         return await self._read(request, context, lambda auth: auth.role_get(request.role))
 
     async def role_list(self, request: m.AuthRoleListRequest, context: CallContext) -> m.AuthRoleListResponse:
-        """All roles."""
         return await self._read(request, context, AuthStore.role_list)
 
     async def role_delete(self, request: m.AuthRoleDeleteRequest, context: CallContext) -> m.AuthRoleDeleteResponse:
-        """Delete a role, and take it from those who have it."""
+        """Delete a role and revoke it from all users."""
         return await self._change(request, context, m.AuthRoleDeleteResponse)
 
     async def role_grant_permission(
         self, request: m.AuthRoleGrantPermissionRequest, context: CallContext
     ) -> m.AuthRoleGrantPermissionResponse:
-        """Let a role read or write a range of keys; one that holds none is refused, as since etcd 3.5.8.
+        """Grant a role access to a key range. Empty ranges are rejected, as in etcd 3.5.8 and later.
 
-        Not when it is applied: members of older versions apply it too.
+        The range is validated before proposing, because apply must behave the same as on older members.
         """
         self._authenticator.check(context, request)
         if request.perm is not None and not holds_keys(request.perm.key, request.perm.range_end):
@@ -176,20 +167,19 @@ class AuthService:
     async def role_revoke_permission(
         self, request: m.AuthRoleRevokePermissionRequest, context: CallContext
     ) -> m.AuthRoleRevokePermissionResponse:
-        """Take back what a role was granted on a range of keys."""
         return await self._change(request, context, m.AuthRoleRevokePermissionResponse)
 
-    # -- what they are made of
+    # -- helpers
 
     async def _change(self, request: object, context: CallContext, response_type: type[T]) -> T:
-        """Put a change through the log."""
+        """Replicate and apply an auth change."""
         response: Any = await self._proposals.submit(self._authenticator.request(request, context))
-        assert isinstance(response, response_type), f"{type(request).__name__} is answered with {type(response)}"
-        self._headers.complete(response.header)  # type: ignore[attr-defined] # every response of Auth has one
+        assert isinstance(response, response_type), f"{type(request).__name__} returned {type(response)}"
+        self._headers.complete(response.header)  # type: ignore[attr-defined] # all Auth responses have a header
         return response
 
     async def _read(self, request: object, context: CallContext, read: Callable[[AuthStore], T]) -> T:
-        """Answer from this member's state once that is linearizable, if the caller has permission."""
+        """Perform an authorized, linearizable read of the auth store."""
         await self._reads.wait_linearizable()
         self._authenticator.check(context, request)
         response: Any = read(self._machine.auth)
@@ -197,6 +187,6 @@ class AuthService:
         return cast("T", response)
 
     async def _hash(self, password: str, context: CallContext) -> str:
-        """The hash of a password, as the log has it. Requires a valid token first, since hashing is expensive."""
+        """Return the base64-encoded password hash. Authenticate the caller first, because hashing is expensive."""
         self._authenticator.check_user(context)
         return b64encode(await self._passwords.hash(password)).decode()

@@ -1,4 +1,4 @@
-"""The Cluster service: lists the members and changes them."""
+"""The Cluster service: lists, adds, updates, promotes and removes members."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from trioetcd.storage.requests import RaftRequest
 
 
 class ClusterService:
-    """Reads the membership that the log has built, and changes it through the log.
+    """Implements the Cluster RPCs.
 
-    Every change answers with the members as they are right after it. Changes have no deadline of their own, as in etcd:
-    without a quorum they wait until their caller gives up, and may be made even then.
+    Each change returns the resulting member list. As in etcd, changes have no server-side timeout: without a quorum
+    they wait until the caller gives up, and may still be applied afterward.
     """
 
     def __init__(
@@ -59,14 +59,14 @@ class ClusterService:
         self._max_learners = max_learners
 
     async def member_list(self, request: m.MemberListRequest, _: CallContext) -> m.MemberListResponse:
-        """List the members by ID; `linearizable` asks the leader first. The header has no revision."""
+        """List the members in ID order. The response header has no revision."""
         if request.linearizable:
             await self._reads.wait_linearizable()
         members = self._machine.members.members()
         return m.MemberListResponse(header=self._headers.at(0), members=_messages(members))
 
     async def member_add(self, request: m.MemberAddRequest, _: CallContext) -> m.MemberAddResponse:
-        """Add a member, which is started afterwards with the URLs given here. Its ID is made of them and the time."""
+        """Register a member that has yet to start. Its ID is derived from its peer URLs and the current time."""
         urls = peer_urls_of(request)
         if request.isLearner and self._machine.members.learner_limit != self._max_learners:
             await self._known_requests.check(LearnerLimitSet)
@@ -81,20 +81,20 @@ class ClusterService:
         return m.MemberAddResponse(header=self._headers.at(0), member=_message(added), members=_messages(members))
 
     async def member_remove(self, request: m.MemberRemoveRequest, _: CallContext) -> m.MemberRemoveResponse:
-        """Remove a member for ever; it stops by itself, and its data is of no use any more."""
+        """Permanently remove a member. It shuts down, and its data directory cannot be reused."""
         members = await self._reconfiguration.change(
             ConfChangeType.REMOVE_NODE, Member(request.ID), admit=lambda: self._check.may_remove(request.ID)
         )
         return m.MemberRemoveResponse(header=self._headers.at(0), members=_messages(members))
 
     async def member_update(self, request: m.MemberUpdateRequest, _: CallContext) -> m.MemberUpdateResponse:
-        """Give a member other peer URLs, which are taken as they are; the others connect to it there from then on."""
+        """Replace a member's peer URLs. The URLs are not validated or normalized."""
         moved = Member(request.ID, peer_urls=tuple(request.peerURLs))
         members = await self._reconfiguration.change(ConfChangeType.UPDATE_NODE, moved)
         return m.MemberUpdateResponse(header=self._headers.at(0), members=_messages(members))
 
     async def member_promote(self, request: m.MemberPromoteRequest, _: CallContext) -> m.MemberPromoteResponse:
-        """Make a learner a voter once it has 90 % of the leader's log; the leader is asked, since it alone knows."""
+        """Promote a learner to voter, provided that it has at least 90% of the leader's log."""
         members = await self._leader_calls.ask(
             lambda: self._promotion.promote_as_leader(request.ID),
             lambda leader: self._promotion.promote_as_follower(request.ID, self._forwarder.promote(leader, request.ID)),

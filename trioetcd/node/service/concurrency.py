@@ -1,13 +1,11 @@
-"""The common part of locks and elections: a queue of keys under a prefix, whose first key has the turn.
+"""The key queue that underlies locks and elections, compatible with etcd's `concurrency` package.
 
-The recipe is that of etcd's `concurrency` package, which its clients follow as well. Each caller creates the key
-`<name>/<lease in hexadecimal>`, attached to its lease; the key that was created first has the turn. The others each
-watch the key created just before their own, so that a deletion wakes one caller and not all. A caller that leaves, or
-loses its lease, is out of the queue because its key is gone.
+Each caller creates the key `<name>/<lease ID in hex>`, attached to its lease. The oldest key is the owner. Every other
+caller watches its immediate predecessor, so a deletion wakes only one caller. Deleting the key or losing the lease
+removes a caller from the queue.
 
-A later key never comes before an earlier one. So whether another key is ahead can be read on this member, even if it is
-behind: at worst the caller waits longer, and the watch goes on through changes of the leader. After that, a
-linearizable read checks that the caller's own key still exists: at that revision it was first, and had the lease.
+Keys never overtake each other, so a serializable read is enough to find the predecessor: a stale result only prolongs
+the wait. Once no predecessor remains, a linearizable read confirms that the caller's own key still exists.
 """
 
 from __future__ import annotations
@@ -30,10 +28,10 @@ from trioetcd.storage.leases import NO_LEASE
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 
 SESSION_TTL_SECONDS: Final = 60
-"""The TTL of a lease that is granted for a call without one (etcd's). Nobody keeps it alive."""
+"""TTL of the lease granted to a call that supplies none, as in etcd. This lease is not kept alive."""
 
 LEAVE_SECONDS: Final = 3.0
-"""The time that an ended call has to delete its key. A key that is left then is deleted with its lease."""
+"""Timeout for deleting an abandoned call's key. If it passes, the key remains until its lease expires."""
 
 _AHEAD: Final[dict[str, Any]] = {
     "sort_order": int(m.SortOrder.DESCEND),
@@ -48,11 +46,11 @@ _FIRST: Final[dict[str, Any]] = {
 
 
 class HistoryGoneError(Exception):
-    """The events that a watch needs are compacted: read the present state again."""
+    """The events to watch have been compacted. The caller must read the current state again."""
 
 
 class QueueEntry(NamedTuple):
-    """A place in a queue: the caller's key, created at `revision`."""
+    """A caller's key in a queue, created at `revision`."""
 
     prefix: bytes
     key: bytes
@@ -61,7 +59,7 @@ class QueueEntry(NamedTuple):
 
 
 class Entered(NamedTuple):
-    """The result of entering a queue, with its header; `kv` is the caller's key if it existed before."""
+    """The result of joining a queue. `kv` is set if the caller's key already existed."""
 
     place: QueueEntry
     header: m.ResponseHeader
@@ -70,14 +68,14 @@ class Entered(NamedTuple):
 
 
 class Changes:
-    """The events of one watcher, one by one."""
+    """Returns a watcher's events one at a time."""
 
     def __init__(self, session: WatchSession) -> None:
         self._session = session
         self._events: deque[SharedEvent] = deque()
 
     async def next(self) -> SharedEvent:
-        """Wait for the next event; raises HistoryGoneError, and ApiError when the watch is refused."""
+        """Wait for the next event. Raises `HistoryGoneError` on compaction and `ApiError` if the watch is cancelled."""
         while not self._events:
             delivery = (await self._session.receive()).delivery
             if delivery.compact_revision:
@@ -89,7 +87,7 @@ class Changes:
 
 
 class KeyQueues:
-    """Queues of keys, over the member's own services: enter, wait for the turn, leave."""
+    """Key queue operations, built on the member's KV, Watch and Lease services."""
 
     def __init__(
         self, *, kv: KvService, watch: WatchService, lease: LeaseService, authenticator: Authenticator
@@ -100,23 +98,23 @@ class KeyQueues:
         self._lease = lease
 
     def context_to_wait(self, context: CallContext) -> CallContext:
-        """The context for a call that waits: it outlives changes of the leader, and its token.
+        """Return a context that stays valid across leader loss and token expiry.
 
-        Otherwise its key would stay in the queue, and nobody could delete it. Raises INVALID_AUTH_TOKEN.
+        Without it, a failed waiter could not delete its key from the queue. May raise INVALID_AUTH_TOKEN.
         """
         return self._authenticator.settle(context)._replace(require_leader=False)
 
     async def session(self, lease_id: int, context: CallContext) -> int:
-        """The lease of a call: the one it names, or a new one."""
+        """Return `lease_id`, or grant a new lease if the caller supplied none."""
         if lease_id != NO_LEASE:
             return lease_id
         granted = await self._lease.lease_grant(m.LeaseGrantRequest(TTL=SESSION_TTL_SECONDS), context)
         return granted.ID
 
     async def enter(self, name: bytes, lease: int, value: bytes, context: CallContext) -> Entered:
-        """Create the key of a lease in the queue of a name. An existing key keeps its place and its value.
+        """Add the lease's key to the named queue. An existing key keeps its position and value.
 
-        Cancelled while it waits for the log, it may or may not have entered (as with etcd).
+        As in etcd, the key may still be created if this call is cancelled.
         """
         prefix = name + b"/"
         key = prefix + b"%s" % f"{lease:x}".encode()
@@ -136,7 +134,7 @@ class KeyQueues:
         return Entered(place, header, is_first, kv)
 
     async def wait_turn(self, place: QueueEntry, context: CallContext) -> m.ResponseHeader | None:
-        """Wait until no key is ahead; return the header of the read that found the caller's key, None if it is gone."""
+        """Wait until the key is first. Return the header of the confirming read, or None if the key was deleted."""
         while (ahead := await self._ahead_of(place, context)) is not None:
             await self._wait_deleted(*ahead, context)
         own = await self._kv.range(m.RangeRequest(key=place.key), context)
@@ -144,25 +142,25 @@ class KeyQueues:
         return header_of(own) if is_there else None
 
     async def leave(self, place: QueueEntry, context: CallContext) -> None:
-        """Delete the key of a call that has ended without its turn, also when it was cancelled."""
+        """Try to delete an abandoned call's key, shielded from cancellation."""
         with trio.move_on_after(LEAVE_SECONDS, shield=True), suppress(ApiError):
             await self.delete(place.key, place.revision, context)
 
     async def delete(self, key: bytes, revision: int, context: CallContext) -> m.ResponseHeader:
-        """Delete a key if it is still the one that was created at `revision`."""
+        """Delete `key` if its create revision is still `revision`."""
         deletion = m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=key))
         request = m.TxnRequest(compare=[created_at(key, revision)], success=[deletion])
         return header_of(await self._kv.txn(request, context))
 
     @asynccontextmanager
     async def changes(self, request: m.WatchCreateRequest, context: CallContext) -> AsyncIterator[Changes]:
-        """Watch for the length of the block."""
+        """Open a watch for the duration of the block."""
         async with self._watch.open(context) as session:
             session.handle(m.WatchRequest(create_request=request))
             yield Changes(session)
 
     async def _ahead_of(self, place: QueueEntry, context: CallContext) -> tuple[bytes, int] | None:
-        """The key that was created last before one's own, and the revision of that answer."""
+        """Return the preceding key in the queue and the revision of the read, or None if there is none."""
         request = m.RangeRequest(
             key=place.prefix,
             range_end=end_of_queue(place.prefix),
@@ -183,7 +181,7 @@ class KeyQueues:
 
 @contextmanager
 def errors_as_unknown() -> Iterator[None]:
-    """Drop the code of refusals by other services, of which these are clients; as etcd does."""
+    """Re-raise errors from the underlying services with code UNKNOWN, as etcd does."""
     try:
         yield
     except ApiError as error:
@@ -191,29 +189,28 @@ def errors_as_unknown() -> Iterator[None]:
 
 
 def first_in(prefix: bytes, *, revision: int = 0, serializable: bool = False) -> m.RangeRequest:
-    """The range request that finds the first key of a queue."""
+    """Build the range request for the first key in a queue."""
     end = end_of_queue(prefix)
     return m.RangeRequest(key=prefix, range_end=end, revision=revision, serializable=serializable, **_FIRST)
 
 
 def end_of_queue(prefix: bytes) -> bytes:
-    """The end of the range of a queue's keys. Its prefix ends with a slash."""
+    """Return the range end for a queue prefix, which must end with a slash."""
     return prefix[:-1] + b"0"
 
 
 def created_at(key: bytes, revision: int) -> m.Compare:
-    """The guard that a key was created at a revision; 0: that it is not there."""
+    """Build a comparison on a key's create revision. Revision 0 means that the key does not exist."""
     target, equal = int(m.CompareTarget.CREATE), int(m.CompareResult.EQUAL)
     return m.Compare(key=key, target=target, result=equal, create_revision=revision)
 
 
 def header_of(response: m.TxnResponse | m.RangeResponse) -> m.ResponseHeader:
-    """The header of an answer of the KV service."""
-    assert response.header is not None, "every answer of the KV service has a header"
+    assert response.header is not None, "every KV response has a header"
     return response.header
 
 
 def _range_of(response: m.TxnResponse, place: int) -> m.RangeResponse:
-    answer = response.responses[place].response_range
-    assert answer is not None, "the transaction has a range there in both branches"
-    return answer
+    result = response.responses[place].response_range
+    assert result is not None, "the transaction has a range there in both branches"
+    return result

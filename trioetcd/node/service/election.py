@@ -22,7 +22,7 @@ MISSING_LEADER_KEY: Final = (Code.UNKNOWN, '"leader" field must be provided')
 
 
 class ElectionService:
-    """Candidates are keys in a queue (`concurrency`); the owner of the first one leads, and its value is proclaimed."""
+    """Queues candidates as keys (see `concurrency`). The first key identifies the leader and holds its value."""
 
     def __init__(self, *, queues: KeyQueues, kv: KvService, headers: Headers) -> None:
         self._queues = queues
@@ -30,10 +30,10 @@ class ElectionService:
         self._headers = headers
 
     async def campaign(self, request: m.CampaignRequest, context: CallContext) -> m.CampaignResponse:
-        """Wait to be elected; the header is that of the candidacy, as etcd's.
+        """Wait to be elected. As in etcd, the response header is from the moment the candidate joined.
 
-        A second campaign with the same lease keeps its place and proclaims the new value. A call that is cancelled or
-        fails while it waits withdraws its candidacy.
+        Campaigning again with the same lease keeps the queue position and updates the value. A call that fails or is
+        cancelled while waiting withdraws its candidacy.
         """
         with errors_as_unknown():
             context = self._queues.context_to_wait(context)
@@ -51,7 +51,7 @@ class ElectionService:
         return m.CampaignResponse(header=header, leader=_leader_key(request.name, place))
 
     async def proclaim(self, request: m.ProclaimRequest, context: CallContext) -> m.ProclaimResponse:
-        """Change the value of a leader (or of a candidate: the key decides, not the place in the queue)."""
+        """Update the leader's value. This also works for a waiting candidate, because only the key is checked."""
         leader = _given(request.leader)
         with errors_as_unknown():
             lease = await self._queues.session(leader.lease, context)
@@ -59,7 +59,7 @@ class ElectionService:
         return m.ProclaimResponse(header=header)
 
     async def leader(self, request: m.LeaderRequest, context: CallContext) -> m.LeaderResponse:
-        """The current leader, and the value that it has proclaimed."""
+        """Return the current leader's key and value."""
         with errors_as_unknown():
             found = await self._kv.range(first_in(request.name + b"/"), context)
         if not found.kvs:
@@ -67,26 +67,26 @@ class ElectionService:
         return m.LeaderResponse(header=found.header, kv=found.kvs[0])
 
     async def resign(self, request: m.ResignRequest, context: CallContext) -> m.ResignResponse:
-        """Give up a leadership or candidacy; no error if it has ended already."""
+        """Give up leadership or candidacy. Resigning twice is not an error."""
         leader = _given(request.leader)
         with errors_as_unknown():
-            # The lease is not used, but one that is granted here is visible to clients, as with etcd.
+            # The lease is unused, but etcd grants one here and clients can observe it.
             await self._queues.session(leader.lease, context)
             header = await self._queues.delete(leader.key, leader.rev, context)
         return m.ResignResponse(header=header)
 
     async def observe(self, request: m.LeaderRequest, context: CallContext) -> AsyncGenerator[m.LeaderResponse, None]:
-        """Every leader and everything it proclaims, in order, beginning with the present one; never ends by itself.
+        """Yield the current leader's value, then every later leader and value, in order.
 
-        Leaders are left out only where history is compacted before it could be told. It ends where it cannot go on.
+        Updates are skipped only if they are compacted before delivery. The stream runs until an error occurs.
         """
         try:
             async with aclosing(observe_queue(self._queues, self._kv, request.name + b"/", context)) as leaders:
                 async for revision, kv in leaders:
                     yield m.LeaderResponse(header=self._headers.at(revision), kv=kv)
         except ApiError as error:
-            # etcd ends the stream without a word, also where a permission is missing; but for a leader of the cluster,
-            # for who asked that there be one.
+            # etcd closes the stream silently, even on permission errors. The exception is "no leader" for clients that
+            # required one.
             if error == ApiError.of(ErrorKind.NO_LEADER):
                 raise
 

@@ -1,4 +1,4 @@
-"""The header of every answer: which cluster, member, revision and term it comes from."""
+"""Builds response headers: cluster ID, member ID, revision and Raft term."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trioetcd.storage.machine import StateMachine
 
 
 class Headers:
-    """Fills in headers. A response of apply comes with its revision alone; the rest is the member's."""
+    """Creates and completes this member's response headers."""
 
     def __init__(self, *, cluster_id: int, member_id: int, machine: StateMachine, leadership: Leadership) -> None:
         self.cluster_id = cluster_id
@@ -17,15 +17,15 @@ class Headers:
         self.leadership = leadership
 
     def current(self) -> m.ResponseHeader:
-        """A header at the store's revision of now."""
+        """Return a header with the store's current revision."""
         return self.at(self._machine.store.revision)
 
     def at(self, revision: int) -> m.ResponseHeader:
-        """A header at a revision; 0 leaves it out."""
+        """Return a header with the given revision. Use 0 to omit it."""
         return m.ResponseHeader(self.cluster_id, self.member_id, revision, self.leadership.term)
 
     def complete(self, header: m.ResponseHeader | None) -> None:
-        """Fill in the header of a response of apply, which has the revision of its own write."""
+        """Add the IDs and term to a header that already has its revision."""
         assert header is not None, "apply gives every response a header with its revision"
         header.cluster_id = self.cluster_id
         header.member_id = self.member_id

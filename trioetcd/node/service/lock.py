@@ -1,4 +1,4 @@
-"""The Lock service: mutual exclusion for those who hold a lease."""
+"""The Lock service: distributed mutexes backed by leases."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from trioetcd.node.service.concurrency import KeyQueues, errors_as_unknown
 from trioetcd.node.service.kv import KvService
 
 SESSION_EXPIRED: Final = (Code.UNKNOWN, "mutex: session is expired")
-"""The refusal when the key was gone at its turn: its lease had ended, or someone deleted it."""
+"""The error for a waiter whose key was deleted, or whose lease expired, before it acquired the lock."""
 
 
 class LockService:
-    """Each caller has a key in a queue (`concurrency`); the owner of the first holds the lock while the key exists."""
+    """Queues callers as keys (see `concurrency`). The owner of the first key holds the lock."""
 
     def __init__(self, *, queues: KeyQueues, kv: KvService) -> None:
         self._queues = queues
         self._kv = kv
 
     async def lock(self, request: m.LockRequest, context: CallContext) -> m.LockResponse:
-        """Wait for the lock of a name; a caller whose lease holds it already is answered at once.
+        """Acquire the named lock. Return immediately if the caller's lease already holds it.
 
-        Success means that the key was first in the queue at the revision of the header. A call that is cancelled or
-        fails while it waits deletes its key. Writes made under the lock should compare the key's create revision in
-        their transaction, since the lease may end at any time.
+        On success, the key was first in the queue at the header's revision. A call that fails or is cancelled while
+        waiting deletes its key. The lease can expire at any time, so writes protected by the lock should use a
+        transaction that compares the key's create revision.
         """
         with errors_as_unknown():
             context = self._queues.context_to_wait(context)
@@ -46,7 +46,7 @@ class LockService:
         return m.LockResponse(header=seen, key=place.key)
 
     async def unlock(self, request: m.UnlockRequest, context: CallContext) -> m.UnlockResponse:
-        """Delete the key of a lock; one that is not there is as good as unlocked."""
+        """Release a lock by deleting its key. A missing key is not an error."""
         with errors_as_unknown():
             response = await self._kv.delete_range(m.DeleteRangeRequest(key=request.key), context)
         return m.UnlockResponse(header=response.header)

@@ -1,4 +1,4 @@
-"""The Maintenance service: how the member is, alarms, defragmentation, hashes, snapshots, leadership, downgrades."""
+"""The Maintenance service: status, alarms, defragmentation, hashes, snapshots, leader transfer and downgrades."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _ALARMS: Final = frozenset(int(alarm) for alarm in m.AlarmType)
 
 
 class MaintenanceService:
-    """Alarms and downgrades go through the log; the rest is about this member."""
+    """Implements the Maintenance RPCs. Alarms and downgrades are replicated, and the others act on this member."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class MaintenanceService:
         self._quota = quota
 
     async def status(self, _: m.StatusRequest, __: CallContext) -> m.StatusResponse:
-        """Tell versions, sizes, leader, alarms and log position; served without a leader and by learners."""
+        """Return versions, sizes, leader, alarms and Raft indexes. Works on learners and without a leader."""
         driver = self._driver.status()
         size_bytes = self._machine.size_bytes()
         target = self._machine.downgrade.target
@@ -84,17 +84,17 @@ class MaintenanceService:
         )
 
     def _storage_version(self) -> str:
-        """The version that the state is written for: the cluster's. etcd has told it since 3.6."""
+        """Return the cluster version as the storage version, which etcd reports only from 3.6 onward."""
         version = self._machine.members.cluster_version
         return version if version is not None and parse_minor(version) >= (3, 6) else ""
 
     def _errors(self) -> list[str]:
-        """Errors in etcd's words: a missing leader, then the alarms as protobuf writes them."""
+        """Return status errors in etcd's format: a missing leader, then each alarm in protobuf text format."""
         missing = [] if self._leadership.has_leader else [ErrorKind.NO_LEADER.message]
         return missing + [_text_of(alarm) for alarm in self._machine.alarms.get()]
 
     async def alarm(self, request: m.AlarmRequest, context: CallContext) -> m.AlarmResponse:
-        """List alarms, raise one, or take one back; all of it through the log, as by etcd."""
+        """List, activate or deactivate alarms. As in etcd, all three go through Raft."""
         if request.action not in _ACTIONS:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm action {request.action}")
         if request.action == m.AlarmAction.ACTIVATE and request.alarm not in _ALARMS:
@@ -104,18 +104,18 @@ class MaintenanceService:
         return response
 
     async def defragment(self, _: m.DefragmentRequest, __: CallContext) -> m.DefragmentResponse:
-        """Give back the room that the database does not need, while requests go on. The answer has no header."""
+        """Reclaim unused disk space without blocking other requests. The response has no header."""
         await self._defragmenter.defragment()
         return m.DefragmentResponse()
 
     async def hash(self, _: m.HashRequest, __: CallContext) -> m.HashResponse:
-        """Hash everything replicated; equal on all members that have applied the same."""
+        """Hash all replicated state. Members at the same applied index return the same hash."""
         with self._durations.hash.timing(self._durations.clock):
             result = await hash_state(self._machine)
         return m.HashResponse(header=self._headers.current(), hash=result)
 
     async def hash_kv(self, request: m.HashKVRequest, _: CallContext) -> m.HashKVResponse:
-        """Hash the keys as of a revision, 0 being now; equal on all members, and to etcd's own for the same history."""
+        """Hash the keys at a revision (0 for the latest). The result matches etcd's for the same history."""
         with self._durations.hash_kv.timing(self._durations.clock):
             result = await hash_keys(self._machine, request.revision, for_clients=True)
         return m.HashKVResponse(
@@ -126,8 +126,8 @@ class MaintenanceService:
         )
 
     async def snapshot(self, _: m.SnapshotRequest, __: CallContext) -> AsyncGenerator[m.SnapshotResponse, None]:
-        """Iterate over the state as of now, for a file that a cluster can be made from; learners have it too."""
-        from trioetcd.node.maintenance.snapshot_stream import snapshot_blobs  # noqa: PLC0415 # no start waits for it
+        """Stream a snapshot of the current state for backup. Learners also serve this."""
+        from trioetcd.node.maintenance.snapshot_stream import snapshot_blobs  # noqa: PLC0415 # keeps startup fast
 
         await wait_written(self._machine)
         view = self._machine.view()[1]
@@ -138,17 +138,15 @@ class MaintenanceService:
                         async for blob in blobs:
                             yield blob
             except EngineClosed as error:
-                raise ApiError(
-                    Code.UNAVAILABLE, "etcdserver: the state was replaced by the leader's meanwhile: ask again"
-                ) from error
+                raise ApiError(Code.UNAVAILABLE, "etcdserver: a snapshot replaced the store; please retry") from error
 
     async def move_leader(self, request: m.MoveLeaderRequest, _: CallContext) -> m.MoveLeaderResponse:
-        """Hand leadership to another member; to be asked of the leader. The answer has no header."""
+        """Transfer leadership to another member. Must be called on the leader. The response has no header."""
         await self._leader_transfer.transfer(request.targetID)
         return m.MoveLeaderResponse()
 
     async def downgrade(self, request: m.DowngradeRequest, _: CallContext) -> m.DowngradeResponse:
-        """Ask whether the cluster can go back to the version before, say that it does, or that it does not."""
+        """Validate, enable or cancel a downgrade to the previous minor version."""
         if request.action == m.DowngradeAction.VALIDATE:
             version = await self._downgrades.validate(request.version)
         elif request.action == m.DowngradeAction.ENABLE:

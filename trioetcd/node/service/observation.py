@@ -1,7 +1,7 @@
-"""Follows a queue of keys: its first key, and every value of that.
+"""Observes the first key of an election queue.
 
-After a deletion the queue is read at that very revision, and the watch goes on from there. So no leader is missed,
-however short its time, unless the history was compacted before: then the present state is read again.
+When that key is deleted, the queue is read at the revision of the deletion and the watch resumes from there, so even a
+short-lived leader is reported. If that history has been compacted, observation restarts from the current state.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PRESENT: Final = 0
 async def observe_queue(
     queues: KeyQueues, kv: KvService, prefix: bytes, context: CallContext
 ) -> AsyncGenerator[tuple[int, m.KeyValue], None]:
-    """Revisions, and the first in line with the value of then; never ends by itself. Close it (`aclosing`)."""
+    """Yield (revision, first key) on every change, indefinitely. Use with `aclosing`."""
     revision = _PRESENT
     while True:
         try:
@@ -40,7 +40,7 @@ async def observe_queue(
 
 
 async def _first_at(kv: KvService, prefix: bytes, revision: int, context: CallContext) -> tuple[int, m.KeyValue | None]:
-    """The first key at a revision that this member has, or now; and that revision."""
+    """Read the queue at `revision` (0 for the latest). Return the revision read and the first key, if any."""
     is_past = revision != _PRESENT
     try:
         found = await kv.range(first_in(prefix, revision=revision, serializable=is_past), context)
@@ -52,7 +52,7 @@ async def _first_at(kv: KvService, prefix: bytes, revision: int, context: CallCo
 
 
 async def _next_to_enter(queues: KeyQueues, prefix: bytes, seen_at: int, context: CallContext) -> m.KeyValue:
-    """Wait for the first key in a queue that was empty at a revision."""
+    """Wait for the first key to join a queue that was empty at `seen_at`."""
     request = m.WatchCreateRequest(
         key=prefix, range_end=end_of_queue(prefix), start_revision=seen_at + 1, filters=[m.FilterType.NODELETE]
     )

@@ -25,24 +25,23 @@ _SHOWN_UNCHANGED = frozenset(
 
 
 def _reason(refusal: ApiError) -> str:
-    """Word the reason to refuse a watcher, as etcd does: like an error of its RPC library, whatever the wire.
+    """Format the cancel reason for a rejected watcher as a gRPC error string, which etcd uses on all transports.
 
-    Errors that a new token would solve are passed on, as by etcd from 3.5.5 on (its issue 12385); all others become
-    "permission denied".
+    Errors that a new token would fix are preserved (etcd issue 12385). All others become "permission denied".
     """
     shown = refusal if refusal in _SHOWN_UNCHANGED else ApiError.of(ErrorKind.PERMISSION_DENIED)
     return shown.as_reason
 
 
 class WatchMessage(NamedTuple):
-    """One response of a watch stream: what is delivered, and the header to send it under (its revision is set)."""
+    """One watch response and its header."""
 
     header: m.ResponseHeader
     delivery: WatchDelivery
 
 
 class WatchSession:
-    """One stream. One task may call `handle` while another waits in `receive`."""
+    """A watch stream. One task may call `handle` while another waits in `receive`."""
 
     def __init__(
         self,
@@ -60,19 +59,19 @@ class WatchSession:
         self._durations = durations
         self._fragment_bytes_max = fragment_bytes_max
         self._queued = Signal()
-        self._pieces: Iterator[WatchDelivery] = iter(())  # of a delivery that is split, each made when it is sent
+        self._pieces: Iterator[WatchDelivery] = iter(())  # lazily built fragments of a large delivery
         self._sending: WatchDelivery | None = None  # its send is complete when the next message is requested
         self._sending_since = 0.0
         self._is_leaderless = False
         self._stream = WatchStream(machine.watch_hub, self._note_queued)
         self._is_awaited = False  # a task waits in `receive`, and has not been woken
         self._error: Exception | None = None  # from sending inline; raised by `receive`
-        self._held: WatchMessage | None = None  # taken from the stream, and not sent
+        self._held: WatchMessage | None = None  # dequeued but not yet sent
         self.send_nowait: Callable[[WatchMessage], bool] | None = None
-        """Sends a message in the place of the task that waits in `receive`; False leaves it to the task."""
+        """Sends a message inline. If it returns False, `receive` returns the message instead."""
 
     def handle(self, request: m.WatchRequest) -> None:
-        """Take a request; its responses come from `receive`. An empty request is ignored, as by etcd."""
+        """Handle a request, queuing any response for `receive`. Empty requests are ignored, as in etcd."""
         if request.create_request is not None:
             self._create(request.create_request)
         elif request.cancel_request is not None:
@@ -90,11 +89,11 @@ class WatchSession:
 
     @property
     def takes_more(self) -> bool:
-        """True if more requests should be read: their answers are queued without bound."""
+        """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
         return self._stream.has_room
 
     async def receive(self) -> WatchMessage:
-        """Wait for the next response. Cancelling loses none. Raises `ApiError` once the stream is ended from here."""
+        """Wait for the next response. Safe to cancel. Raises `ApiError` if the server terminates the stream."""
         while True:
             if self._error is not None:
                 raise self._error
@@ -121,7 +120,7 @@ class WatchSession:
                     return
             except Exception as error:  # noqa: BLE001 # raised again by `receive`
                 self._error = error
-        self._is_awaited = False  # what comes next is behind this
+        self._is_awaited = False  # later messages must not overtake the held message
         self._queued.set()
 
     def _next_message(self) -> WatchMessage | None:
@@ -145,12 +144,12 @@ class WatchSession:
             self._durations.watch_progress.observe(seconds)
 
     def end_leaderless(self) -> None:
-        """The stream asked for a leader, and there is none."""
+        """Terminate the stream with a "no leader" error."""
         self._is_leaderless = True
         self._queued.set()
 
     def close(self) -> None:
-        """End all watchers of the stream."""
+        """Cancel all of the stream's watchers."""
         self._stream.close()
         self.send_nowait = None
 
@@ -169,9 +168,9 @@ class WatchSession:
 
 
 class WatchService:
-    """Opens streams of watchers over the member's own store: a watch never waits for a leader.
+    """Opens watch streams on the local store.
 
-    One that asks for a leader (`CallContext.require_leader`) ends when there is none for long.
+    Watches work without a leader, but a stream with `CallContext.require_leader` is closed on prolonged leader loss.
     """
 
     def __init__(
@@ -193,7 +192,7 @@ class WatchService:
 
     @asynccontextmanager
     async def open(self, context: CallContext) -> AsyncIterator[WatchSession]:
-        """Open a stream for the length of the block; raises `ApiError` when the member serves none."""
+        """Open a watch stream for the duration of the block."""
         session = WatchSession(
             machine=self._machine,
             headers=self._headers,

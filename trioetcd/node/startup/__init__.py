@@ -1,1 +1,1 @@
-"""The start of a member: recovers its data directory, or makes a new one."""
+"""Member startup: recovering, creating and restoring data directories."""

@@ -1,15 +1,15 @@
-"""Recovers a member from its data directory, or makes the directory of a new one.
+"""Recovers a member from its data directory, or initializes a new one.
 
     data-dir/
-      trioetcd-format       whose directory this is, and in which format; written before anything else
+      trioetcd-format       identifies the directory's format; written first
       lock                  held while a member runs
       proxy                 an empty directory that keeps etcd from starting here
-      member/db             the engine (and its neighbours, see storage/engine/folder.py)
+      member/db             the storage engine (see storage/engine/folder.py for its sibling directories)
       member/snap           snapshot files
-      member/wal            the write-ahead log, unless --wal-dir says otherwise
+      member/wal            the write-ahead log, unless --wal-dir is set
 
-Never starts with empty state by mistake: another program's directory, a log without its engine, an engine without its
-log, or a damaged file of either are refused with a line that names them.
+A member must never start with empty state by mistake. Startup fails with an error naming the path if the directory
+belongs to another program, or if the WAL or the engine is missing or damaged.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ from trioetcd.storage.members import (
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalContents, WalDamage, WalSnapshot, WriteAheadLog, read_markers
 
-BOOTSTRAP_TERM = 1  # etcd's: the entries that name the first members are of term 1, the first election makes term 2
+BOOTSTRAP_TERM = 1  # as in etcd: the initial membership entries have term 1, and the first election starts term 2
 
 
 @dataclass(frozen=True, kw_only=True)
 class Recovered:
-    """The parts of a member, recovered or new."""
+    """A member's identity and open storage, either recovered or newly created."""
 
     member_id: int
     cluster_id: int
     initial_peers: tuple[PeerInfo, ...]
-    """The peers to connect to before the log has named the members."""
+    """The peers to connect to until the membership has been applied from the log."""
     joins_as_learner: bool
-    """True if this member is a learner before the log has named it."""
+    """Whether to act as a learner until this member's own addition has been applied."""
     wal: WriteAheadLog
     raft_log: MemoryStorage
     hard_state: HardState
@@ -66,11 +66,11 @@ class Recovered:
 
     @property
     def knows_nobody(self) -> bool:
-        """True if it has joined and ended before its log named it; or is alone, which its log has yet to tell."""
+        """Whether the member has no initial peers and has not yet applied its own addition."""
         return not self.initial_peers and not self.machine.members.knows(self.member_id)
 
     def with_members(self, members: Sequence[Member]) -> Recovered:
-        """The same, with what others tell of who is in the cluster."""
+        """Return a copy that uses a member list fetched from peers."""
         own = next((one for one in members if one.id == self.member_id), None)
         return replace(
             self,
@@ -81,21 +81,20 @@ class Recovered:
 
 @contextmanager
 def recover(config: MemberConfig, environment: Environment, joining: Joining | None = None) -> Iterator[Recovered]:
-    """Recover or make the member of `config`; its files are closed at the end, and its directory held until then.
+    """Recover or create a member, keeping its files open and its directory locked for the duration of the block.
 
-    `joining` is for a member that has no log yet and joins a cluster that is there.
-
-    Raises `StartRefused` with one line for everything that an operator can put right.
+    Pass `joining` for a member that has no WAL yet and is joining an existing cluster. Problems that an operator can
+    fix raise `StartRefused` with a one-line message.
     """
     with ExitStack() as stack:
         try:
             recovered = _recover(config, environment, joining, stack)
         except OSError as error:
-            hint = "give a --data-dir that this user can make and write to"
+            hint = "choose a --data-dir that this user can create and write to"
             if error.errno in NO_ROOM:
                 hint = how_to_make_room(config.data_dir)
             raise StartRefused(
-                f"{error.filename or config.data_dir} cannot be used for the data: {error.strerror or error}; {hint}"
+                f"{error.filename or config.data_dir} cannot be used to store data: {error.strerror or error}; {hint}"
             ) from error
         except (DirectoryInUse, DiskFailure, EngineDamage, WalDamage) as error:
             raise StartRefused(str(error)) from error
@@ -117,7 +116,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
         wal, contents, snapshot = _open_log(config, environment, snapshot_files)
         stack.callback(wal.close)
         engine = _open_engine(environment, snapshot)
-        stack.callback(engine.close)  # also when the state in it turns out to be damaged
+        stack.callback(engine.close)  # closes the engine even if loading its state fails
     else:
         engine = _make_engine(config, environment, stack)
         wal, contents, snapshot = _make_log(config, environment, joining)
@@ -128,7 +127,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     if machine.members.is_removed(member_id):
         raise StartRefused(
             f"member {member_id:x} ({config.name}) has been permanently removed from its cluster: move "
-            f"{config.data_dir} aside, and start it with `trioetcd join` if it is to come back"
+            f"{config.data_dir} aside, and start it with `trioetcd join` to rejoin"
         )
     if not (has_joined or contents.hard_state.term or contents.entries or snapshot.index):
         contents = _write_first_entries(wal, contents, _first_members(config, cluster_id))
@@ -140,7 +139,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     hard_state, raft_log = _log_of(config, contents, snapshot, machine)
     _tidy(environment, snapshot_files)
     log.info(
-        "recovered member" if found else "made a new member",
+        "recovered member" if found else "created a new member",
         data_dir=str(config.data_dir),
         member_id=f"{member_id:x}",
         cluster_id=f"{cluster_id:x}",
@@ -164,9 +163,9 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
 
 
 def _known_members(contents: WalContents, joining: Joining | None, *, has_joined: bool) -> Sequence[Member]:
-    """The members before the log has been applied: those it begins with, or those of the cluster that is joined now.
+    """Return the members known before replay, from `joining` or the log's bootstrap entries.
 
-    Nobody, for one that has joined earlier: its log may tell of times before it.
+    A member that joined in an earlier run gets an empty list, because its log may start with an obsolete membership.
     """
     if joining is not None:
         return joining.members
@@ -187,7 +186,7 @@ def _peers_of(members: Sequence[Member], member_id: int) -> tuple[PeerInfo, ...]
 
 
 def has_log(config: MemberConfig, environment: Environment) -> bool:
-    """True if this member has run before."""
+    """Return whether a WAL exists, which means that this member has run before."""
     try:
         return WriteAheadLog.exists(environment.filesystem, config.wal_directory)
     except WalDamage as error:
@@ -195,12 +194,12 @@ def has_log(config: MemberConfig, environment: Environment) -> bool:
 
 
 def own_member(config: MemberConfig, members: Sequence[Member]) -> Member:
-    """This member among those of `--initial-cluster`, where `check_initial_cluster` has found it."""
+    """Find this member in the initial cluster. `check_initial_cluster` guarantees that it is present."""
     return next(one for one in members if one.name == config.own_initial_name)
 
 
 def initial_members(config: MemberConfig) -> list[Member]:
-    """The members of a new cluster, in the order of their IDs, which is that of their first entries."""
+    """Return a new cluster's members sorted by ID, which is the order of their bootstrap entries."""
     members = []
     for one in config.initial_members:
         urls = tuple(str(url) for url in one.peer_urls)
@@ -210,20 +209,20 @@ def initial_members(config: MemberConfig) -> list[Member]:
 
 
 def encode_identity(member_id: int, cluster_id: int, *, has_joined: bool = False) -> bytes:
-    """The log's metadata: member and cluster ID. The log of a joined member does not begin with the first members."""
+    """Encode the WAL metadata. `has_joined` marks a member that must not write bootstrap entries."""
     packed: bytes = msgpack.packb((member_id, cluster_id, has_joined))
     return packed
 
 
 def _make_engine(config: MemberConfig, environment: Environment, stack: ExitStack) -> Engine:
-    """An empty engine, for a member that has no log yet. One with a state in it is not ours to throw away."""
+    """Open an empty engine for a member without a WAL. Raise `StartRefused` rather than discard existing data."""
     engine = environment.engine_folder.open(create=True)
     applied = StateMachine.open(engine=engine).applied
     if applied.index:
         engine.close()
         raise StartRefused(
             f"the database in {config.data_dir / 'member'} has entries up to {applied.index}, but there is no "
-            f"write-ahead log in {config.wal_directory}: give --wal-dir as it was, or restore the log"
+            f"write-ahead log in {config.wal_directory}: use the original --wal-dir, or restore the log"
         )
     stack.callback(engine.close)
     return engine
@@ -247,18 +246,18 @@ def _make_log(
 
 
 def _first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
-    """The members of `--initial-cluster`, which a start that was interrupted may have read otherwise."""
+    """Return the initial members, checking that the flags have not changed since an interrupted first start."""
     members = initial_members(config)
     if compute_cluster_id([one.id for one in members]) != cluster_id:
         raise StartRefused(
             f"the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token have "
-            f"changed since: start it with those of then, or move {config.data_dir} aside, which holds nothing yet"
+            f"changed since: use the original values, or move {config.data_dir} aside (it holds no data yet)"
         )
     return members
 
 
 def _write_first_entries(wal: WriteAheadLog, contents: WalContents, members: Sequence[Member]) -> WalContents:
-    """The log of a new cluster begins with one committed configuration change a member, alike on all of them."""
+    """Write the bootstrap entries: one committed configuration change per member, identical on all members."""
     entries = []
     for index, member in enumerate(members, 1):
         change = ConfChange(ConfChangeType.ADD_NODE, member.id, encode_member_context(member))
@@ -281,14 +280,16 @@ def _open_log(
         if not snapshot_files.damaged:
             raise
         damaged = ", ".join(map(str, snapshot_files.damaged))
-        raise StartRefused(f"{damaged}: the checksum does not match, and without it: {error}") from error
+        raise StartRefused(
+            f"{damaged}: the checksum does not match, and recovery without this file failed: {error}"
+        ) from error
     _log_found(environment.log, contents, snapshot)
     return wal, contents, snapshot
 
 
 def _log_found(log: Logger, contents: WalContents, snapshot: SnapshotMetadata) -> None:
     if contents.torn is not None:
-        log.warning("cut off the torn tail of the write-ahead log, left by a crash", torn=str(contents.torn))
+        log.warning("truncated the torn tail of the write-ahead log, left by a crash", torn=str(contents.torn))
     log.info(
         "read the write-ahead log",
         snapshot_index=snapshot.index,
@@ -299,7 +300,7 @@ def _log_found(log: Logger, contents: WalContents, snapshot: SnapshotMetadata) -
 
 
 def _open_engine(environment: Environment, snapshot: SnapshotMetadata) -> Engine:
-    """The engine that goes with the log; a swap that a crash interrupted is brought to its end first."""
+    """Open the engine, first completing any snapshot installation that a crash interrupted."""
     folder = environment.engine_folder
     if folder.has_received(snapshot.index):
         environment.log.info("finishing the installation of a received snapshot", snapshot_index=snapshot.index)
@@ -308,22 +309,22 @@ def _open_engine(environment: Environment, snapshot: SnapshotMetadata) -> Engine
 
 
 def _tidy(environment: Environment, snapshot_files: SnapshotFiles) -> None:
-    """Remove or rename files that the start did not need; called when it can no longer fail."""
+    """Clean up unused files. Call this only after recovery has succeeded."""
     for path in snapshot_files.damaged:
-        environment.log.warning("a damaged snapshot file is passed over; the log has what it stood for", file=str(path))
+        environment.log.warning("skipped a damaged snapshot file and recovered from the WAL", file=str(path))
     snapshot_files.tidy()
-    # Of received states that are not in use a newer one was taken, or a crash came before the log had its marker.
+    # Any remaining received snapshot was superseded, or a crash occurred before its WAL marker was written.
     environment.engine_folder.discard_received()
 
 
 def _log_of(
     config: MemberConfig, contents: WalContents, snapshot: SnapshotMetadata, machine: StateMachine
 ) -> tuple[HardState, MemoryStorage]:
-    """The log as the core will read it. What is applied was committed, even where the commit index was lost."""
+    """Build the core's log storage. Applied entries count as committed even if the saved commit index is lower."""
     _check_position(config, contents, snapshot, machine)
     applied = machine.applied
     hard_state = contents.hard_state._replace(commit=max(contents.hard_state.commit, applied.index))
-    # The core starts at the applied entry, so it is given the configuration as of that one.
+    # The core starts at the applied index, so it needs the configuration at that index.
     start = snapshot._replace(conf_state=applied.conf_state)
     return hard_state, MemoryStorage(hard_state=hard_state, snapshot=Snapshot(start), entries=contents.entries)
 
@@ -331,12 +332,12 @@ def _log_of(
 def _check_position(
     config: MemberConfig, contents: WalContents, snapshot: SnapshotMetadata, machine: StateMachine
 ) -> None:
-    """Raise `StartRefused` unless the log goes on where the database is."""
+    """Raise `StartRefused` unless the WAL covers the database's applied index."""
     applied = machine.applied
     last_index = contents.entries[-1].index if contents.entries else snapshot.index
     if not snapshot.index <= applied.index <= last_index:
         raise StartRefused(
             f"the database in {config.data_dir / 'member'} is at entry {applied.index}, the write-ahead log in "
             f"{config.wal_directory} has {snapshot.index} to {last_index}: they do not "
-            f"belong together: put both back from one copy; or, {how_to_replace(config.name)}"
+            f"belong together: restore both from the same backup; or, {how_to_replace(config.name)}"
         )

@@ -1,11 +1,11 @@
-"""`--force-new-cluster`: a member whose cluster has lost its quorum goes on as the only one.
+"""`--force-new-cluster`: recovers from quorum loss by turning one member into a single-member cluster.
 
-Its log is given one committed entry for each other member, which removes that one. So the start goes on as any other,
-and members that are added later read the same history. All that the log has counts as committed: some of it may never
-have been, but so nothing is lost that was acknowledged and is here (etcd drops what it did not know to be committed).
+A committed removal entry is appended for every other member, so startup proceeds normally and future members see the
+same history. The entire local log is treated as committed. This may include unacknowledged writes, but preserves every
+acknowledged write that reached this member. (etcd discards entries not known to be committed.)
 
-A unit file keeps its flags. So the flag acts once: a note in the data directory makes later starts pass over it, or
-each would throw out the members that were added since. A start without the flag removes the note.
+The flag takes effect only once, because leaving it in a unit file would otherwise remove new members on every restart.
+A marker file records that it was used, and starting without the flag deletes the marker.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _CHANGES: Final = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2})
 
 
 def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger) -> bool:
-    """True if this start has to remove the other members."""
+    """Return whether `--force-new-cluster` takes effect now. Delete the marker if the flag is no longer set."""
     note = config.data_dir / "member" / NOTE
     if not filesystem.exists(note):
         return config.force_new_cluster
     if config.force_new_cluster:
         log.warning(
-            "--force-new-cluster has no effect, since the start before had it too; leave it out; "
+            "--force-new-cluster has no effect because the previous start already used it; remove the flag; "
             "to force it again, start once without it, then with it",
             note=str(note),
         )
@@ -45,7 +45,7 @@ def must_remove_others(config: MemberConfig, filesystem: FileSystem, log: Logger
 
 
 def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
-    """Note that it is done; called when it is."""
+    """Write the marker file. Call this after the other members have been removed."""
     directory = config.data_dir / "member"
     filesystem.create(directory / NOTE).close()
     filesystem.sync_directory(directory)
@@ -54,19 +54,19 @@ def write_note(config: MemberConfig, filesystem: FileSystem) -> None:
 def remove_others(
     wal: WriteAheadLog, contents: WalContents, *, machine: StateMachine, member_id: int, log: Logger
 ) -> WalContents:
-    """Write the end of the old cluster to the log, durably; return the log as it is then."""
+    """Durably append entries that remove all other members, and return the updated WAL contents."""
     members = members_at_end(contents, machine)
     if member_id not in {one.id for one in members}:
         raise StartRefused(
-            f"member {member_id:x} is none of the members by its own log: --force-new-cluster needs the data of one "
-            "that was a member to the end"
+            f"member {member_id:x} is not in the cluster according to its own log: --force-new-cluster needs "
+            "the data of a member that was not removed"
         )
     own = next(one for one in members if one.id == member_id)
     others = [one for one in members if one.id != member_id]
     last_index = contents.entries[-1].index if contents.entries else machine.applied.index
     term = contents.hard_state.term
     changes = [ConfChange(ConfChangeType.REMOVE_NODE, one.id, encode_member_context(one)) for one in others]
-    if own.is_learner:  # first, as the last voter cannot be removed
+    if own.is_learner:  # promote first, because the last voter cannot be removed
         context = encode_member_context(own, is_promote=True)
         changes.insert(0, ConfChange(ConfChangeType.ADD_NODE, own.id, context))
     entries = [
@@ -77,7 +77,7 @@ def remove_others(
     wal.append(hard_state, entries)
     wal.sync()
     log.warning(
-        "this member goes on alone: the others were removed from the cluster",
+        "forced a new single-member cluster: all other members were removed",
         member_id=f"{member_id:x}",
         removed=[f"{one.id:x} {one.name} {','.join(one.peer_urls)}" for one in others],
         known_commit=contents.hard_state.commit,
@@ -87,8 +87,8 @@ def remove_others(
 
 
 def members_at_end(contents: WalContents, machine: StateMachine) -> tuple[Member, ...]:
-    """The members once the whole log is applied."""
-    membership = Membership(engine=machine.engine, writes=PendingWrites(machine.engine))  # dropped, unwritten
+    """Return the membership that results from applying the entire log."""
+    membership = Membership(engine=machine.engine, writes=PendingWrites(machine.engine))  # never flushed
     for entry in contents.entries:
         if entry.type in _CHANGES and entry.index > machine.applied.index:
             change = decode_conf_change(entry.data)

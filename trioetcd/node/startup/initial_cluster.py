@@ -1,6 +1,6 @@
-"""`--initial-cluster` at a member's first start, with etcd's rules: later starts do not read it.
+"""Validates `--initial-cluster` on a member's first start, using etcd's rules. Later starts ignore the flag.
 
-URLs are compared by what they mean. Where their text differs, names are resolved before anything is refused.
+URLs that differ as text are compared again after resolving their host names.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from trioetcd.config.member import contradictions
 from trioetcd.log import Logger
 
 RESOLVE_SECONDS = 30.0
-"""The time that a name may take to be known (etcd's): that of a new container often is not at once."""
+"""How long to retry DNS lookups, as in etcd. A new container's name often takes a while to appear."""
 
 RETRY_SECONDS = 1.0
 
 Resolve = Callable[[str], Awaitable[frozenset[str]]]
-"""Resolves a host to its addresses; raises `OSError` where there are none."""
+"""Resolves a host name to its addresses, or raises `OSError`."""
 
 
 async def check_initial_cluster(config: MemberConfig, *, resolve: Resolve, log: Logger) -> None:
-    """Raise `ConfigError` unless this member is in its own cluster, with its own URLs, which nobody else has.
+    """Raise `ConfigError` unless `--initial-cluster` lists this member with its advertised URLs and no duplicates.
 
-    Of a member that joins, the cluster knows the URLs: there they are compared (`joining`).
+    A joining member's URLs are checked against the running cluster instead (see `joining`).
     """
     if not config.initial_cluster:
         return
@@ -51,7 +51,7 @@ async def _check_own_urls(config: MemberConfig, named: tuple[Url, ...], resolve:
 
 
 async def resolve_hosts(hosts: Iterable[str], *, resolve: Resolve, log: Logger) -> Mapping[str, frozenset[str]]:
-    """The addresses of each host that has some within 30 seconds."""
+    """Resolve hosts concurrently, omitting any that do not resolve within `RESOLVE_SECONDS`."""
     addresses: dict[str, frozenset[str]] = {}
 
     async def look_up(host: str) -> None:

@@ -1,4 +1,4 @@
-"""Reads the files of a stopped member as a start would, and changes nothing."""
+"""Read-only inspection of a stopped member's files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from trioetcd.storage.wal.reading import read_log
 
 
 class Finding(NamedTuple):
-    """The result of looking at a part of the files. `fault` is empty if a start can use it."""
+    """The result of checking the WAL or the database. `fault` is empty if it is usable."""
 
     part: str
     text: str
@@ -32,7 +32,7 @@ class Finding(NamedTuple):
 
 
 class StoppedLog(NamedTuple):
-    """The log of a stopped member, from the newest snapshot on."""
+    """A stopped member's WAL contents since its latest snapshot."""
 
     member_id: int
     cluster_id: int
@@ -41,17 +41,15 @@ class StoppedLog(NamedTuple):
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry."""
         return self.contents.entries[-1].index if self.contents.entries else self.start.index
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry."""
         return self.contents.entries[-1].term if self.contents.entries else self.start.term
 
 
 class StoppedMember:
-    """A member's directories. Its lock is held while they are looked at, so it cannot start meanwhile."""
+    """A stopped member's data. Use `held` to keep the member from starting during inspection."""
 
     def __init__(self, *, data_dir: Path, wal_dir: Path | None, filesystem: FileSystem, log: Logger) -> None:
         self.data_dir = data_dir
@@ -61,14 +59,14 @@ class StoppedMember:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Hold the directory. Raises `StartRefused` if it is not a member's, `DirectoryInUse` while that runs."""
+        """Lock the directory. Raises `StartRefused` if it is not a member's, or `DirectoryInUse` if it is in use."""
         if not self._filesystem.exists(self.data_dir):
             raise StartRefused(f"{self.data_dir}: there is no such directory")
         owner = owner_of(self._filesystem, self.data_dir)
         if owner == "etcd":
             raise StartRefused(
-                f"{self.data_dir} is the data directory of etcd: `etcdutl` works on it, and `trioetcd utl import` "
-                "makes a member from it"
+                f"{self.data_dir} is the data directory of etcd: use `etcdutl` to inspect it, or "
+                "`trioetcd utl import` to import it"
             )
         if owner != OWN_NAME:
             raise StartRefused(f"{self.data_dir} is not the data directory of a member: it has no {OWNER_FILE}")
@@ -77,7 +75,7 @@ class StoppedMember:
             yield
 
     def read_log(self) -> StoppedLog:
-        """Read the log, and verify every record of it. Raises `WalDamage`."""
+        """Read and verify the WAL. May raise `WalDamage`."""
         check_not_truncated_by_etcd(self._filesystem, self._wal_dir)
         markers = read_markers(self._filesystem, self._wal_dir)
         snapshots = SnapshotFiles(fs=self._filesystem, directory=self.data_dir / "member" / "snap")
@@ -89,15 +87,15 @@ class StoppedMember:
 
     @contextmanager
     def open_state(self) -> Iterator[StateMachine]:
-        """The state in the database, during the block. Raises `EngineDamage`."""
+        """Open a copy of the database for the duration of the block. May raise `EngineDamage`."""
         with open_copy(self.data_dir / "member" / "db") as engine:
             yield StateMachine.open(engine=engine)
 
     @contextmanager
     def open_newest_state(self) -> Iterator[StateMachine]:
-        """The state with all that the log has, during the block: as if this member had become the leader.
+        """Open a copy of the database and replay the entire WAL, including uncommitted entries.
 
-        Changes of the members are left out. Raises `EngineDamage` and `WalDamage`.
+        Membership changes are skipped. May raise `EngineDamage` or `WalDamage`.
         """
         entries = self.read_log().contents.entries
         with self.open_state() as machine:
@@ -110,7 +108,7 @@ class StoppedMember:
             yield machine
 
     def check(self) -> Iterator[Finding]:
-        """Look at every part, and read all of it."""
+        """Read the WAL and the database in full, yielding a finding for each."""
         logs: list[StoppedLog] = []
         yield _finding("log", lambda: self._check_log(logs))
         yield _finding("database", lambda: self._check_database(logs))
@@ -124,7 +122,7 @@ class StoppedMember:
             f"{log.last_term}, committed {contents.hard_state.commit}"
         )
         if contents.torn is not None:
-            text += f"; a start will cut off {contents.torn.size_bytes} bytes that a crash left at its end"
+            text += f"; the next start will truncate {contents.torn.size_bytes} bytes left by a crash"
         return text
 
     def _check_database(self, logs: list[StoppedLog]) -> str:
@@ -142,8 +140,8 @@ class StoppedMember:
         return f"{records} records, {size_bytes / 1e6:,.1f} MB, revision {revision}, applied up to entry {applied}"
 
 
-def _finding(part: str, look: Callable[[], str]) -> Finding:
+def _finding(part: str, check: Callable[[], str]) -> Finding:
     try:
-        return Finding(part, look())
+        return Finding(part, check())
     except (EngineDamage, OSError, StartRefused, WalDamage) as error:
         return Finding(part, "", str(error))

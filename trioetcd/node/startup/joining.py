@@ -1,8 +1,8 @@
-"""Joining an existing cluster: what a new member takes from the others, and the checks before (etcd's rules).
+"""Validation for joining an existing cluster, using etcd's rules.
 
-It was added before it is started, so the others know its peer URLs and have given it an ID. Its own
-`--initial-cluster` must name the same members, by their peer URLs; then it takes the cluster's ID and its own from
-them, and begins with an empty log. Who the members are, it learns from the log like everything else.
+A member is added before it starts, so the cluster already has its ID and peer URLs. Its `--initial-cluster` must list
+the same peer URLs as the cluster. It then adopts the assigned member and cluster IDs, starts with an empty log, and
+learns the membership through replication.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from trioetcd.storage.members import Member
 
 
 class ClusterMismatch(StartRefused):
-    """A member's answer does not match the configuration. It may be behind, so the others are asked too."""
+    """A peer's member list does not match the configuration. The peer may be lagging, so try the others."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Joining:
-    """The cluster that a member joins, itself among the members."""
+    """The cluster being joined. `members` includes the joining member, `own`."""
 
     cluster_id: int
     own: Member
@@ -41,9 +41,9 @@ def match_cluster(
     members: Sequence[Member],
     addresses: Mapping[str, Collection[str]] = MappingProxyType({}),
 ) -> Joining:
-    """The cluster that was found, if it is the one that `config` describes; `addresses` are those of its hosts.
+    """Match a discovered cluster against `config`. `addresses` maps host names to resolved addresses.
 
-    Raises `ClusterMismatch` if not, and `StartRefused` for a member that its cluster has seen running.
+    Raises `ClusterMismatch` if they differ, or `StartRefused` if this member has run in the cluster before.
     """
     configured = {one.name: one.peer_urls for one in config.initial_members}
     if len(members) != len(configured):
@@ -60,7 +60,7 @@ def match_cluster(
 
 
 def find_successor(config: MemberConfig, former: Member, *, cluster_id: int, members: Sequence[Member]) -> Joining:
-    """The member that was added at the address of a former one, which this start then is. Raises `StartRefused`."""
+    """Join as the member that replaced `former` at the same address, or raise `StartRefused`."""
     for member in members:
         if set(member.peer_urls).intersection(former.peer_urls):
             if member.client_urls:
@@ -68,43 +68,44 @@ def find_successor(config: MemberConfig, former: Member, *, cluster_id: int, mem
             return Joining(cluster_id=cluster_id, own=member, members=tuple(members))
     raise StartRefused(
         f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]: to "
-        "add it anew, start it with `trioetcd join` in place of `trioetcd serve`"
+        "add it again, start it with `trioetcd join` instead of `trioetcd serve`"
     )
 
 
 def refuse_added(config: MemberConfig, members: Sequence[Member]) -> None:
-    """Raise `StartRefused` if a new cluster is asked for by a member that was added to the one that `members` are of.
+    """Raise `StartRefused` if this member would bootstrap a new cluster after being added to a running one.
 
-    It waits for this one, maybe without a quorum. One that has run there may be meant for a new cluster, though.
+    The running cluster is waiting for this member and may lack a quorum without it. A member that has already run there
+    is allowed, because it may have been deliberately reassigned.
     """
     urls = {str(url) for url in config.initial_advertise_peer_urls}
     added = next((one for one in members if not one.client_urls and urls.intersection(one.peer_urls)), None)
     if added is not None and any(one.client_urls for one in members):
         raise StartRefused(
-            f"member {added.id:x} ({config.name}) was added to a cluster that runs "
-            f"[{', '.join(map(_describe, members))}], and would make a new one: start it with "
+            f"member {added.id:x} ({config.name}) was added to a running cluster "
+            f"[{', '.join(map(_describe, members))}], but is configured to create a new one: start it with "
             "--initial-cluster-state=existing, or with `trioetcd join`"
         )
 
 
 def lost(config: MemberConfig, member: Member) -> StartRefused:
-    """The refusal of a start without the data of a member that its cluster has seen running."""
+    """Build the error for a member that has run before but whose data is missing."""
     return StartRefused(
         f"member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
-        f"{config.wal_directory}: put its data directory back where --data-dir and --wal-dir say; or, "
+        f"{config.wal_directory}: restore its files to --data-dir and --wal-dir; or, "
         f"{how_to_replace(f'{member.id:x}', member.peer_urls)}"
     )
 
 
 def hosts_to_resolve(config: MemberConfig, members: Sequence[Member]) -> set[str]:
-    """The hosts that a comparison of the two depends on."""
+    """Return the host names in both the configured and the discovered peer URLs."""
     found = (urlsplit(url).hostname for member in members for url in member.peer_urls)
     named = {url.host for one in config.initial_members for url in one.peer_urls if not url.is_path}
     return named | set(filter(None, found))
 
 
 def _same(member: Member, urls: Sequence[Url], addresses: Mapping[str, Collection[str]]) -> bool:
-    """True if a member has these peer URLs. What was added to a cluster need not be a URL that is served here."""
+    """Return whether `member` has these peer URLs. A registered URL that cannot be parsed never matches."""
     try:
         return same_urls([parse_url(url) for url in member.peer_urls], urls, addresses=addresses)
     except ConfigError:

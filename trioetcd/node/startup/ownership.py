@@ -1,4 +1,4 @@
-"""Ownership of the data directory: a small file at its top marks it as ours, and names the format."""
+"""Identifies which program owns a data directory, and marks trioetcd's directories with a format file."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.storage.filesystem import LOCK_FILE, FileSystem, read_file
 
 OWNER_FILE: Final = "trioetcd-format"
 CERTIFICATES: Final = "fixtures"
-"""The directory of certificates that a member makes for itself, as etcd calls it; it may be there before the rest."""
+"""etcd's name for the directory of auto-generated certificates. It may be created before any other data."""
 OWN_NAME: Final = "trioetcd"
 FORMAT: Final = b"trioetcd data directory, format 1\n"
 
@@ -24,7 +24,7 @@ CONVERTED: Final = "trioetcd-converted"
 """This directory exists while etcd's files are being exchanged for their converted copy."""
 
 _PART_OF_A_VOLUME: Final = frozenset({"lost+found"})
-"""Files of a new file system's root, which count as no data."""
+"""Entries in the root of a new file system, which do not count as data."""
 
 _DATA_OF_OTHERS: Final = {
     "PG_VERSION": "PostgreSQL",
@@ -33,13 +33,13 @@ _DATA_OF_OTHERS: Final = {
     "version-2": "ZooKeeper",
     "raft": "Consul",
 }
-"""Programs by a name in their data directories."""
+"""Maps characteristic file names to the programs that create them."""
 
 _NAMED_IN_LOG_MAX: Final = 10
 
 
 def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
-    """Raise `StartRefused` for a directory that holds another program's data; warn of single files. Changes nothing."""
+    """Raise `StartRefused` if the directory holds another program's data, and warn about unrecognized files."""
     if filesystem.exists(data_dir / RESTORING):
         raise StartRefused(
             f"a restore into {data_dir} is running or did not finish: wait for it, or empty the directory and repeat it"
@@ -55,14 +55,14 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger) -> None:
     names = set(filesystem.list_directory(data_dir)) - _PART_OF_A_VOLUME
     if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, "member"}):
         log.warning(
-            "the data directory has files in it that are not trioetcd's; they stay as they are",
+            "the data directory contains files that are not trioetcd's; ignoring them",
             count=len(foreign),
             files=foreign[:_NAMED_IN_LOG_MAX],
         )
 
 
 def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
-    """The program whose data a directory has; None if it has none that is known."""
+    """Return the name of the program that owns the directory, or None if it is not recognized."""
     names = set(filesystem.list_directory(data_dir))
     if needs_conversion(filesystem, data_dir):
         return "etcd"
@@ -103,12 +103,12 @@ def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
 
 
 def is_empty(filesystem: FileSystem, directory: Path) -> bool:
-    """True if nobody has written to a directory; one that does not exist is empty, too."""
+    """Return whether the directory is missing or contains no data."""
     return not set(filesystem.list_directory(directory)) - _PART_OF_A_VOLUME - {LOCK_FILE}
 
 
 def write_owner(filesystem: FileSystem, data_dir: Path) -> None:
-    """Mark a directory as ours, durably, before anything else is written to it."""
+    """Durably write the format file. This must precede all other data in the directory."""
     path = data_dir / OWNER_FILE
     if filesystem.exists(path):
         return
@@ -123,8 +123,8 @@ def write_owner(filesystem: FileSystem, data_dir: Path) -> None:
 
 def _check_format(filesystem: FileSystem, path: Path) -> None:
     found = read_file(filesystem, path, 4 * len(FORMAT))
-    if found not in (FORMAT, b""):  # empty: a crash came between the name and the bytes, and nothing else was written
+    if found not in (FORMAT, b""):  # empty if a crash interrupted its creation, before any data was written
         raise StartRefused(
-            f"{path} says {found.decode(errors='replace').strip()!r}, this version reads "
+            f"{path} contains {found.decode(errors='replace').strip()!r}, but this version reads "
             f"{FORMAT.decode().strip()!r}: start the version of trioetcd that wrote the directory"
         )

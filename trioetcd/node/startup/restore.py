@@ -27,14 +27,14 @@ from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 _RECEIVED_INDEX: Final = 0
-"""The index in the name of the received engine; nothing depends on it."""
+"""An arbitrary index for naming the staging directory."""
 
 _UNREADABLE: Final = (LookupError, TypeError, ValueError, struct.error, msgpack.UnpackException)
-"""Errors that decoding raises for records that no member has written."""
+"""Errors raised when decoding malformed records."""
 
 
 class Restored(NamedTuple):
-    """The result of a restore. `revision` is the newest of the keys."""
+    """The restored member's identity and latest revision."""
 
     member_id: int
     cluster_id: int
@@ -53,7 +53,7 @@ def _identity_from_flags(config: MemberConfig) -> Identity:
 
 
 def _replay_nothing(_: StateMachine) -> None:
-    """The stream has all there is."""
+    """Default: the stream is complete, so there is nothing to replay."""
 
 
 def restore(
@@ -115,12 +115,12 @@ def _claim(config: MemberConfig, filesystem: FileSystem) -> Iterator[None]:
 
 
 def require_empty(config: MemberConfig, filesystem: FileSystem) -> None:
-    """Raise `StartRefused` unless the member's directories are empty, or not there."""
+    """Raise `StartRefused` unless the data and WAL directories are empty or missing."""
     for directory in (config.data_dir, config.wal_directory):
         if not is_empty(filesystem, directory):
             raise StartRefused(
                 f'data-dir "{directory}" not empty or could not be read: '
-                "a snapshot is restored to a directory that is empty, or does not exist yet"
+                "restore the snapshot to a new or empty directory"
             )
 
 
@@ -140,7 +140,7 @@ def _regroup(
         machine = StateMachine.open(engine=engine)
         replay(machine)
         return machine.regroup(members), machine.store.revision
-    except _UNREADABLE as error:  # the checksums hold, so it was written like this
+    except _UNREADABLE as error:  # the checksums passed, so the snapshot was invalid when written
         raise StartRefused(
             f"the snapshot's content is not the state of a member ({type(error).__name__}: {error}): save a new one"
         ) from error

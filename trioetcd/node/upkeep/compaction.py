@@ -12,7 +12,7 @@ from trioetcd.metrics import Durations
 from trioetcd.node.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
-PAUSE_SECONDS: Final = 0.002  # as long as a slice takes; with etcd's 10 ms, removal hardly keeps up with puts
+PAUSE_SECONDS: Final = 0.002  # about one slice's duration; etcd's 10 ms would barely keep up with puts
 
 
 class Compactor:
@@ -29,7 +29,7 @@ class Compactor:
         self._waiters = trio.lowlevel.ParkingLot()
 
     def wake(self) -> None:
-        """A compaction was applied, or the state was replaced."""
+        """Check for work after a compaction is applied or a snapshot is installed."""
         self._scheduled.set()
 
     async def wait_compacted(self, revision: int) -> None:
@@ -39,19 +39,19 @@ class Compactor:
             await self._waiters.park()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Remove until cancelled; a removal cut short goes on after the next start."""
+        """Run compactions until cancelled. An interrupted compaction resumes after a restart."""
         task_status.started()
         self.wake()
         while True:
             await self._scheduled.wait()
             self._started = self._durations.clock()
-            while self._step():  # it paces work, it waits for nothing
+            while self._step():
                 self._waiters.unpark_all()  # a stream of new compactions may keep this loop running
                 await trio.sleep(PAUSE_SECONDS)
             self._waiters.unpark_all()
 
     def _step(self) -> bool:
-        """Hash a slice of the keys, or remove one; return whether more remains."""
+        """Hash or compact one slice of keys, and return whether more work remains."""
         store, durations = self._machine.store, self._durations
         started, finished = durations.clock(), store.compaction.finished_revision
         if store.compaction_hashes.step():

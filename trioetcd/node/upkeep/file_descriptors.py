@@ -1,7 +1,7 @@
-"""File descriptors: how many there are, how many are in use, how many clients may have.
+"""File descriptor limits and monitoring.
 
-A member that runs out of descriptors cannot open a WAL segment or answer its peers; so it keeps some back from clients
-and says early when they grow few. The numbers are etcd's (server/embed/etcd.go, server/etcdserver/metrics.go).
+A member that runs out of descriptors cannot open WAL segments or peer connections, so it reserves some and warns when
+usage is high. The thresholds match etcd's (server/embed/etcd.go, server/etcdserver/metrics.go).
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ import trio
 
 from trioetcd.log import Logger
 
-if sys.platform != "win32":  # where only in-memory members run
+if sys.platform != "win32":  # Windows runs only in-memory members
     import resource
 
 RESERVED_FOR_MEMBER: Final = 150
-"""Descriptors that clients leave to the log, the database and the peers; with fewer a member does not start."""
+"""Descriptors reserved for the WAL, the database and peers. A member does not start with a lower limit."""
 
 CHECK_INTERVAL_SECONDS: Final = 600.0
 _NO_LIMIT: Final = 2**31
@@ -31,19 +31,19 @@ _WARN_NUMERATOR, _WARN_DENOMINATOR = 4, 5
 
 @dataclass(frozen=True, slots=True)
 class DescriptorStatus:
-    """Open descriptors of this process and the limit on them (the soft one, which is what `open` meets)."""
+    """The process's open file descriptor count and soft limit."""
 
     used: int
     limit: int
 
     @property
     def is_short(self) -> bool:
-        """True if 80 % are in use."""
+        """Whether at least 80% of the limit is in use."""
         return self.used >= self.limit // _WARN_DENOMINATOR * _WARN_NUMERATOR
 
 
 def descriptor_limit() -> int:
-    """Return how many descriptors this process may have open; a huge number where there is no limit."""
+    """Return the soft limit on open descriptors, or a very large number if there is none."""
     if sys.platform == "win32":
         return _NO_LIMIT
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -51,7 +51,7 @@ def descriptor_limit() -> int:
 
 
 def raise_descriptor_limit() -> None:
-    """Make the soft limit the hard one, as Go programs do: the usual soft one is for select(2)."""
+    """Raise the soft limit to the hard limit, as Go does. The low default exists only for select(2)."""
     if sys.platform == "win32":
         return
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -62,19 +62,19 @@ def raise_descriptor_limit() -> None:
 
 
 def read_descriptors() -> DescriptorStatus:
-    """Count what is open now: one directory listing (of /dev/fd where there is no /proc), tens of microseconds."""
+    """Count the open descriptors by listing /proc/self/fd or /dev/fd."""
     if sys.platform == "win32":
         return DescriptorStatus(used=0, limit=_NO_LIMIT)
-    return DescriptorStatus(used=len(os.listdir(_descriptor_directory())), limit=descriptor_limit())  # noqa: PTH208 # names alone
+    return DescriptorStatus(used=len(os.listdir(_descriptor_directory())), limit=descriptor_limit())  # noqa: PTH208 # only the count is needed
 
 
 def client_connections_max(limit: int) -> int:
-    """Return how many connections client listeners may hold under a limit of descriptors; below 1 is no room."""
+    """Return the number of client connections that a descriptor limit allows. The result can be zero or negative."""
     return limit - RESERVED_FOR_MEMBER
 
 
 class DescriptorMonitor:
-    """Looks at the descriptors every ten minutes and warns while 80 % or more are in use."""
+    """Checks descriptor usage every ten minutes and warns at 80% of the limit."""
 
     def __init__(self, *, log: Logger, read: Callable[[], DescriptorStatus] = read_descriptors) -> None:
         self._log = log
@@ -82,11 +82,11 @@ class DescriptorMonitor:
         self._last = read()
 
     def status(self) -> DescriptorStatus:
-        """The result of the last check, at most ten minutes old."""
+        """Return the result of the last check."""
         return self._last
 
     def check(self) -> None:
-        """Look once; warn when descriptors are short."""
+        """Read the current usage and warn if it is high."""
         self._last = status = self._read()
         if status.is_short:
             self._log.warning(
@@ -96,7 +96,7 @@ class DescriptorMonitor:
             )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look, now and every ten minutes, until cancelled."""
+        """Check immediately and then periodically, until cancelled."""
         task_status.started()
         while True:
             self.check()

@@ -1,7 +1,7 @@
-"""Publishes a member's name and client URLs through the log when it starts; then it serves clients.
+"""Publishes a member's name and client URLs through Raft at startup.
 
-Clients take their endpoints from the list of members, and some give up at the first answer that says that there is no
-leader, or no version of the cluster.
+Clients are served only afterward, because they discover endpoints from the member list, and some fail on the first
+response that reports no leader or no cluster version.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from trioetcd.storage.requests import RaftRequest
 RETRY_SECONDS: Final = 0.5
 
 ELECTION_TIMEOUTS: Final = 3
-"""Election timeouts for which a member that was published earlier waits for a quorum: an election may take two."""
+"""How many election timeouts a restarted member waits for a quorum. An election can take two."""
 
 
 class Publisher:
-    """Publishes the member, and tells when clients can be served."""
+    """Publishes the member's attributes and signals when it is ready for clients."""
 
     def __init__(
         self,
@@ -44,12 +44,12 @@ class Publisher:
         self._wait_applied = wait_applied
         self._member_id = member_id
         self._attributes = MemberAttributes(member_id=member_id, name=name, client_urls=list(client_urls))
-        self._patience_seconds = ELECTION_TIMEOUTS * election_timeout_seconds
+        self._timeout_seconds = ELECTION_TIMEOUTS * election_timeout_seconds
         self._log = log
         self._published = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Publish until it is done and the cluster has a version; cancelling leaves it to the next start."""
+        """Publish, retrying until it succeeds, then wait for the cluster version to be set."""
         task_status.started()
         await self._publish()
         while self._machine.members.cluster_version is None:
@@ -70,8 +70,8 @@ class Publisher:
         )
 
     async def wait_servable(self) -> None:
-        """Return once it is published; without a quorum only if an earlier start was, whose data can be read then."""
-        with trio.move_on_after(self._patience_seconds):
+        """Wait until the member is published. A restarted member times out so that it can serve local reads."""
+        with trio.move_on_after(self._timeout_seconds):
             await self._published.wait()
         if self._published.is_set():
             return
@@ -80,4 +80,4 @@ class Publisher:
             self._log.info("waiting for the other members before serving clients")
             await self._published.wait()
         else:
-            self._log.warning("there is no quorum yet: serving clients what needs none")
+            self._log.warning("there is no quorum yet: serving only requests that do not need one")

@@ -1,7 +1,6 @@
-"""Purging: every 30 seconds the oldest log segments and snapshot files beyond the number to keep are removed.
+"""Periodically deletes WAL segments and snapshot files beyond the retention limits.
 
-The owners of the files decide which may be removed: a segment that a restart or a slow follower still needs is not
-released, and so stays, however many there are (etcd: server/etcdserver/server.go, purgeFile).
+Segments that are still needed are kept regardless of the limit (like `purgeFile` in etcd's server.go).
 """
 
 from __future__ import annotations
@@ -20,10 +19,7 @@ INTERVAL_SECONDS: Final = 30.0
 
 
 class Purge:
-    """Removes old segments and snapshot files. A maximum of 0 keeps all, as etcd's flags say.
-
-    Segments go in a thread: the system takes 20 ms for the pages of each.
-    """
+    """Deletes old files in a thread, because unlinking a large file is slow. A limit of 0 keeps all files."""
 
     def __init__(
         self,
@@ -43,7 +39,7 @@ class Purge:
         self._log = log
 
     async def purge_once(self) -> None:
-        """Remove what is over, now. What the file system refuses is raised: the directory is not ours then."""
+        """Delete excess files now. File system errors propagate and stop the member."""
         if self._max_wals > 0 and (names := self._wal.give_up(self._max_wals)):
             await self._run_blocking(partial(self._wal.remove, names))
             self._note("write-ahead log", names, self._max_wals)

@@ -1,4 +1,4 @@
-"""Closes files that the engine removed in a thread: the system takes 20 ms to free each 60 MB of their pages."""
+"""Closes the engine's deleted files in a thread, because freeing their cached pages would block the event loop."""
 
 from __future__ import annotations
 

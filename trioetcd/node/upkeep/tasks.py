@@ -20,7 +20,7 @@ from trioetcd.node.upkeep.versions import VersionMonitor
 from trioetcd.node.upkeep.watches import ProgressNotifier, WatchResync
 
 Run = Callable[..., Awaitable[None]]
-"""The `run` of a part, which takes a `task_status`."""
+"""A component's `run` method, suitable for `nursery.start`."""
 
 
 def upkeep_tasks(
@@ -33,7 +33,7 @@ def upkeep_tasks(
     hashes: HashSource,
     log: Logger,
 ) -> list[Run]:
-    """The tasks, in the order in which they start."""
+    """Return the background tasks in startup order."""
     machine, leadership, proposals = parts.machine, parts.leadership, parts.proposals
     run_blocking = environment.run_blocking
     progress_seconds = config.watch_progress_notify_interval_seconds

@@ -1,7 +1,7 @@
-"""The version of the cluster: the lowest of its members', decided by the leader, replicated through the log.
+"""Maintains the cluster version: the lowest member version, chosen by the leader and replicated through Raft.
 
-It only rises. As long as a member's version is not known the cluster stays where it is; a cluster that has none yet
-gets the lowest this version works with (etcd's `monitorVersions`).
+The version never decreases. While any member's version is unknown, it stays unchanged or, in a new cluster, is set to
+the minimum supported version (etcd's `monitorVersions`).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _VERSION: Final = re.compile(r"([0-9]{1,5})\.([0-9]{1,5})\.")
 
 
 class VersionMonitor:
-    """Decides the cluster version while this member leads."""
+    """Updates the cluster version while this member is the leader."""
 
     def __init__(
         self, *, machine: StateMachine, transport: Transport, leadership: Leadership, proposals: Proposals, log: Logger
@@ -38,7 +38,7 @@ class VersionMonitor:
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look at every change of the leader and every 4 seconds, until cancelled."""
+        """Check periodically and on every leader change, until cancelled."""
         task_status.started()
         while True:
             changed = self._leadership.changed
@@ -62,7 +62,7 @@ class VersionMonitor:
             self._log.info("set the cluster version", version=decided)
 
     def _lowest_version(self) -> str | None:
-        """The lowest of all members' versions without its patch level; None while one is not known."""
+        """Return the lowest member version as `major.minor.0`, or None if any version is unknown."""
         known = {peer.id: peer.version for peer in self._transport.status().peers}
         versions = [_minor_of(SERVER_VERSION)]
         for member in self._machine.members.members():
@@ -80,6 +80,6 @@ def _is_higher(version: str, than: str) -> bool:
 
 
 def _minor_of(version: str | None) -> tuple[int, int] | None:
-    """Major and minor of `3.5.1` or `3.6.0-rc.1`; None for what a peer says that is no version."""
+    """Parse the major and minor numbers from a version such as `3.6.0-rc.1`, or return None if it is invalid."""
     found = _VERSION.match(version or "")
     return None if found is None else (int(found[1]), int(found[2]))

@@ -1,4 +1,4 @@
-"""Serves watchers that are behind from the store, in slices, and sends progress notifications."""
+"""Background tasks that catch up lagging watchers and send progress notifications."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from trioetcd.node.turns import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 
-_JITTER = 0.1  # etcd's, so that not all streams of a cluster speak at once
+_JITTER = 0.1  # as in etcd, so that members do not all notify simultaneously
 
 
 class WatchResync:
-    """Lets unsynced watchers catch up."""
+    """Replays stored events to unsynced watchers."""
 
     def __init__(self, *, machine: StateMachine) -> None:
         self._hub = machine.watch_hub
         self._work = Signal()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve slices while any watcher can take more, until cancelled."""
+        """Replay events in slices whenever a lagging watcher can accept more, until cancelled."""
         self._hub.wake = self._work.set
         self._work.set()
         task_status.started()
@@ -35,11 +35,11 @@ class WatchResync:
         try:
             return await run_slices(self._hub.catch_up_steps())
         except EngineClosed:
-            return True  # a snapshot replaced the state: the next one goes on from there
+            return True  # a snapshot replaced the store, so retry on the new one
 
 
 class ProgressNotifier:
-    """Sends progress notifications to idle watchers, at etcd's interval plus up to a tenth."""
+    """Sends periodic progress notifications to idle watchers, with up to 10% jitter."""
 
     def __init__(self, *, machine: StateMachine, interval_seconds: float, random: Random) -> None:
         self._hub = machine.watch_hub

@@ -1,10 +1,10 @@
-"""Users, roles and permissions of the v2 API. They are files of the v2 store below `/2`, as in etcd.
+"""Users, roles and permissions for the v2 API, stored under `/2` in the v2 store as in etcd.
 
     /2/enabled        "true" or "false"
-    /2/users/NAME     the user, with the hash of its password
-    /2/roles/NAME     the role; the root role is not there, and may do everything
+    /2/users/NAME     a user and its password hash
+    /2/roles/NAME     a role; the all-powerful root role is implicit
 
-etcd reads a user, changes it and writes it back; what another member wrote meanwhile is lost. Here the write compares.
+Unlike etcd, updates use compare-and-swap so that concurrent changes are not lost.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ _ROOT_ROLE: Final = Role(name=ROOT, access=EVERYTHING)
 
 
 class Credentials(NamedTuple):
-    """A name and a password in the clear."""
+    """A user name and plaintext password."""
 
     name: str
     password: str
 
     def __repr__(self) -> str:
-        """Without the password."""
+        """Omit the password."""
         return f"Credentials({self.name!r})"
 
 
 class Caller(NamedTuple):
-    """The Authorization field, and the name in the client's certificate, which counts where there is no such field."""
+    """A request's Authorization header and its client certificate name, which is used if the header is absent."""
 
     authorization: bytes = b""
     certificate_user: str | None = None
@@ -51,7 +51,7 @@ class Caller(NamedTuple):
 
 
 def basic_credentials(authorization: bytes) -> Credentials | None:
-    """Read an Authorization field of the scheme Basic; None for another field."""
+    """Parse a Basic Authorization header. Return None if it is malformed or uses another scheme."""
     scheme, _, encoded = authorization.partition(b" ")
     if scheme.lower() != b"basic":
         return None
@@ -63,24 +63,23 @@ def basic_credentials(authorization: bytes) -> Credentials | None:
 
 
 class V2Auth:
-    """The service. What refuses is a `V2AuthError`, or the `V2Error` of a store that could not be asked."""
+    """The v2 auth service. Methods raise `V2AuthError` for rejected requests and `V2Error` for store failures."""
 
     def __init__(self, *, keys: V2Keys, passwords: Passwords, log: Logger) -> None:
         self._keys = keys
         self._passwords = passwords
         self._log = log
-        self._checked: dict[str, bytes] = {}  # user -> digest of the hash and the password that were found to match
+        self._checked: dict[str, bytes] = {}  # user -> digest of the last verified (hash, password) pair
 
-    # -- who may
+    # -- authorization
 
     @property
     def is_enabled(self) -> bool:
-        """True if permissions are checked."""
         file = self._read(_ENABLED)
         return file is not None and file.value == b"true"
 
     async def may_access(self, caller: Caller, key: bytes, *, writes: bool, recursive: bool) -> bool:
-        """True if a request for a key is permitted; one of nobody who is known has the role guest."""
+        """Return whether the caller may access `key`. Anonymous callers have the guest role."""
         if not self.is_enabled:
             return True
         path = key.decode("utf-8", "replace")
@@ -92,7 +91,7 @@ class V2Auth:
         return any(role is not None and role.allows(path, writes=writes, recursive=recursive) for role in roles)
 
     async def is_root(self, caller: Caller) -> bool:
-        """True if a request for administration is permitted."""
+        """Return whether the caller may perform administrative requests."""
         if not self.is_enabled:
             return True
         user = await self._authenticated(caller)
@@ -114,15 +113,15 @@ class V2Auth:
         digest = sha256(f"{user.password} {given.password}".encode()).digest()
         if self._checked.get(user.name) != digest:
             if not await self._passwords.matches(given.password, user.password.encode()):
-                self._log.warning("a password of the v2 API was wrong", user=user.name)
+                self._log.warning("incorrect v2 API password", user=user.name)
                 return None
             self._checked[user.name] = digest
         return user
 
-    # -- auth as a whole
+    # -- enabling and disabling
 
     async def enable(self) -> None:
-        """Check permissions from now on."""
+        """Enable auth. Requires a root user, and creates the guest role if it is missing."""
         if self.is_enabled:
             raise V2AuthError(409, "auth: already enabled")
         await self._keys.wait_linearizable()
@@ -131,37 +130,35 @@ class V2Auth:
         if self._role(GUEST) is None:
             await self.create_role(Role(name=GUEST, access=EVERYTHING))
         await self._write(_ENABLED, "true", exists=True)
-        self._log.info("auth of the v2 API is on")
+        self._log.info("enabled v2 API authentication")
 
     async def disable(self) -> None:
-        """Permit everything."""
         if not self.is_enabled:
             raise V2AuthError(409, "auth: already disabled")
         await self._write(_ENABLED, "false", exists=True)
-        self._log.info("auth of the v2 API is off")
+        self._log.info("disabled v2 API authentication")
 
     # -- users
 
     def users(self) -> list[User]:
-        """All users, sorted."""
+        """Return all users, sorted by name."""
         return [user for name in self._names(_USERS) if (user := self._user(name)) is not None]
 
     def user(self, name: str) -> User:
-        """A user by name."""
         user = self._user(name)
         if user is None:
             raise V2AuthError(404, f"auth: User {name} does not exist.")
         return user
 
     async def put_user(self, change: User) -> tuple[User, bool]:
-        """Create a user, or give it another password; whether it was created."""
+        """Create or update a user. Return the user and whether it was created."""
         await self._keys.wait_linearizable()
         if self._user(change.name) is not None:
             return await self.update_user(change), False
         return await self.create_user(change), True
 
     async def create_user(self, user: User) -> User:
-        """Create a user; `root` has the root role."""
+        """Create a user. The user `root` always gets the root role."""
         user = _with_root_role(user)
         if not user.password:
             raise V2AuthError(400, f"auth: Cannot create user {user.name} with an empty password")
@@ -175,7 +172,7 @@ class V2Auth:
         return user
 
     async def update_user(self, change: User) -> User:
-        """Grant and revoke roles, change the password."""
+        """Update a user's roles or password."""
         await self._keys.wait_linearizable()
         path = _below(_USERS, change.name)
         file, before = self._read(path), self._user(change.name)
@@ -191,7 +188,6 @@ class V2Auth:
         return after
 
     async def delete_user(self, name: str) -> None:
-        """Delete a user."""
         if name == ROOT and self.is_enabled:
             raise V2AuthError(403, "auth: Cannot delete root user while auth is enabled.")
         await self._delete(_below(_USERS, name), f"auth: User {name} does not exist")
@@ -199,18 +195,16 @@ class V2Auth:
     # -- roles
 
     def roles(self) -> list[Role]:
-        """All roles, sorted; the root role is one."""
+        """Return all roles, including root, sorted by name."""
         return [role for name in sorted([ROOT, *self._names(_ROLES)]) if (role := self._role(name)) is not None]
 
     def role(self, name: str) -> Role:
-        """A role by name."""
         role = self._role(name)
         if role is None:
             raise V2AuthError(404, f"auth: Role {name} does not exist.")
         return role
 
     async def create_role(self, role: Role) -> None:
-        """Create a role."""
         _refuse_root_role(role.name)
         try:
             await self._write(_below(_ROLES, role.name), role.json(), exists=False)
@@ -234,7 +228,7 @@ class V2Auth:
         return after
 
     async def delete_role(self, name: str) -> None:
-        """Delete a role; users that have it keep its name."""
+        """Delete a role without removing it from users' role lists."""
         _refuse_root_role(name)
         await self._delete(_below(_ROLES, name), f"auth: Role {name} doesn't exist.")
 
@@ -252,7 +246,7 @@ class V2Auth:
             node = self._keys.store.find(path)
         except V2Error:
             return []
-        assert isinstance(node, Directory), "it was made as one"
+        assert isinstance(node, Directory), "auth paths are created as directories"
         return sorted(name.decode("utf-8", "replace") for name in node.children if not name.startswith(b"_"))
 
     def _user(self, name: str) -> User | None:
@@ -272,7 +266,7 @@ class V2Auth:
             await self._keys.change(request)
         except V2Error as error:
             if error.kind is V2ErrorKind.TEST_FAILED:
-                raise V2AuthError(409, "auth: it was changed by another request meanwhile: try again") from error
+                raise V2AuthError(409, "auth: modified concurrently by another request; try again") from error
             raise
 
     async def _delete(self, path: bytes, missing: str) -> None:
@@ -285,7 +279,7 @@ class V2Auth:
             raise
 
     async def _make_directories(self) -> None:
-        """Before the first change, in etcd's order."""
+        """Create the auth directories on first use, in the same order as etcd."""
         if self._read(_ENABLED) is not None:
             return
         first = [V2Request(method="PUT", path=path, dir=True) for path in (AUTH_PATH, _USERS, _ROLES)]
@@ -299,7 +293,7 @@ class V2Auth:
 
 
 def _below(directory: bytes, name: str) -> bytes:
-    """The path of a name, which may have come as bytes that are no text."""
+    """Return the path of `name` in `directory`, preserving bytes that are not valid UTF-8."""
     return directory + b"/" + name.encode("utf-8", "surrogateescape")
 
 

@@ -1,4 +1,4 @@
-"""The leader removes what has expired in the v2 store through the log, by its own time of day, as in etcd."""
+"""Expires v2 keys through Raft, based on the leader's wall clock, as in etcd."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOOK_SECONDS: Final = 0.5
 
 
 class V2Expiry:
-    """Proposes a SYNC when there is something for it to do."""
+    """Proposes a SYNC request whenever keys are due to expire."""
 
     def __init__(self, *, keys: V2Keys, leadership: Leadership, proposals: Proposals, log: Logger) -> None:
         self._keys = keys
@@ -27,7 +27,7 @@ class V2Expiry:
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look twice a second while this member leads, until cancelled."""
+        """Poll for expired keys while this member is the leader, until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(LOOK_SECONDS)
@@ -36,5 +36,5 @@ class V2Expiry:
                     sync = V2Request(method="SYNC", time=self._keys.now())
                     await self._proposals.submit(RaftRequest(sync), bounded=False)
                 except ApiError as error:
-                    self._log.warning("keys of the v2 API were not expired yet", error=error.message)
+                    self._log.warning("failed to expire v2 keys; retrying", error=error.message)
                     break

@@ -1,4 +1,4 @@
-"""Keys of the v2 API: changes through the log, reads of the local state, waits for changes."""
+"""The v2 keys service: replicated writes, local reads and watches."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from trioetcd.storage.v2.events import Event
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
 
-_WOKEN_A_TURN: Final = 50
-"""Clients waiting for one key that are answered in one turn."""
+_WAKE_BATCH_SIZE: Final = 50
+"""Maximum watchers woken per event loop iteration."""
 
 
 class V2Keys:
-    """The service. Every method that reaches the cluster raises `V2Error`; what is not about keys becomes its 300."""
+    """Serves v2 key requests. Failures raise `V2Error`, with code 300 (Raft internal) for cluster errors."""
 
     def __init__(
         self,
@@ -50,15 +50,14 @@ class V2Keys:
 
     @property
     def store(self) -> V2Store:
-        """The local state."""
         return self._machine.v2
 
     def now(self) -> int:
-        """The time of day in nanoseconds."""
+        """Return Unix time in nanoseconds."""
         return int(self._wall_seconds() * 1_000_000_000)
 
     async def change(self, request: V2Request) -> Event:
-        """Make a change through the log."""
+        """Replicate and apply a write, and return its event."""
         request.time = self.now()
         try:
             if not self.store.is_begun:
@@ -71,7 +70,7 @@ class V2Keys:
             raise _internal(error) from error
         if isinstance(result, V2Error):
             raise V2Error(result.kind, result.cause, result.index)
-        assert isinstance(result, Event), "a change has an event, or a refusal"
+        assert isinstance(result, Event), "a write returns an event or an error"
         return result
 
     async def wait_linearizable(self) -> None:
@@ -81,11 +80,11 @@ class V2Keys:
         except ApiError as error:
             raise _internal(error) from error
 
-    # -- waits
+    # -- watches
 
     @contextmanager
     def watching(self, path: bytes, *, recursive: bool, stream: bool, since: int) -> Iterator[Waiting]:
-        """Wait for changes during the block. Raises EVENT_INDEX_CLEARED."""
+        """Watch `path` for the duration of the block. May raise EVENT_INDEX_CLEARED."""
         signal = Signal()
 
         def wake() -> None:
@@ -101,18 +100,18 @@ class V2Keys:
             store.end_watch(watcher)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Wake those who waited for a change, few a turn, until cancelled."""
+        """Wake triggered watchers in small batches until cancelled."""
         task_status.started()
         while True:
             await self._work.wait()
             while self._woken:
-                for _ in range(min(_WOKEN_A_TURN, len(self._woken))):
+                for _ in range(min(_WAKE_BATCH_SIZE, len(self._woken))):
                     self._woken.popleft().set()
                 await trio.lowlevel.checkpoint()
 
 
 class Waiting:
-    """The events of one wait."""
+    """The event stream of one v2 watch."""
 
     def __init__(self, signal: Signal, events: deque[Event], is_over: Callable[[], bool]) -> None:
         self._signal = signal
@@ -120,7 +119,7 @@ class Waiting:
         self._is_over = is_over
 
     async def next_event(self) -> Event | None:
-        """The next event; None if the wait was ended here."""
+        """Wait for the next event. Return None if the server has closed the watch."""
         while not self._events:
             if self._is_over():
                 return None

@@ -1,7 +1,4 @@
-"""Users and roles of the v2 API: read from JSON, changed, and written as etcd writes them.
-
-Lists may be missing (None), which etcd tells as `null`. Both kinds are stored as the JSON of `stored`.
-"""
+"""v2 user and role records in etcd's JSON format. A missing list is None and is encoded as `null`."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ GUEST: Final = "guest"
 
 
 class V2AuthError(Exception):
-    """A refusal: HTTP status and text."""
+    """A rejected v2 auth request, with its HTTP status and message."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -26,41 +23,39 @@ class V2AuthError(Exception):
 
 
 class BadShape(ValueError):
-    """JSON that is no user, or no role."""
+    """The JSON is not a valid user or role."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Access:
-    """The keys that may be read, and those that may be written: whole paths, or beginnings that end with `*`."""
+    """Readable and writable key patterns. Each is an exact path or a prefix ending in `*`."""
 
     read: tuple[str, ...] | None = None
     write: tuple[str, ...] | None = None
 
     @property
     def is_empty(self) -> bool:
-        """True if it names no key."""
         return not self.read and not self.write
 
     def allows(self, key: str, *, writes: bool, recursive: bool) -> bool:
-        """True if a key, or all below it, may be read or written."""
+        """Return whether access to `key` is allowed, including all its descendants if `recursive`."""
         patterns = (self.write if writes else self.read) or ()
         starts = (one[:-1] for one in patterns if one.endswith("*"))
         return (not recursive and key in patterns) or any(key.startswith(start) for start in starts)
 
     def granted(self, other: Access | None) -> Access:
-        """With more permissions. Raises `V2AuthError` for one that is there."""
+        """Return a copy with permissions added. Raises `V2AuthError` for a duplicate."""
         if other is None:
             return self
         return Access(read=_added(self.read, other.read, "read"), write=_added(self.write, other.write, "write"))
 
     def revoked(self, other: Access | None) -> Access:
-        """Without some permissions; those that are not there are passed over."""
+        """Return a copy with permissions removed, ignoring any that were not granted."""
         if other is None:
             return self
         return Access(read=_removed(self.read, other.read), write=_removed(self.write, other.write))
 
     def json(self) -> str:
-        """As etcd writes it."""
         return f'{{"kv":{{"read":{_list_json(self.read)},"write":{_list_json(self.write)}}}}}'
 
     @classmethod
@@ -71,12 +66,12 @@ class Access:
 
 
 def _added(present: Sequence[str] | None, more: Sequence[str] | None, what: str) -> tuple[str, ...]:
-    all_of_them = set(present or ())
+    merged = set(present or ())
     for one in more or ():
-        if one in all_of_them:
+        if one in merged:
             raise V2AuthError(409, f"auth: Granting duplicate {what} permission {one}")
-        all_of_them.add(one)
-    return tuple(sorted(all_of_them))
+        merged.add(one)
+    return tuple(sorted(merged))
 
 
 def _removed(present: Sequence[str] | None, less: Sequence[str] | None) -> tuple[str, ...]:
@@ -85,7 +80,7 @@ def _removed(present: Sequence[str] | None, less: Sequence[str] | None) -> tuple
 
 @dataclass(frozen=True, kw_only=True)
 class Role:
-    """A role; `grant` and `revoke` are those of a request to change it."""
+    """A v2 role. `grant` and `revoke` are used in update requests."""
 
     name: str
     access: Access = field(default_factory=Access)
@@ -93,11 +88,10 @@ class Role:
     revoke: Access | None = None
 
     def allows(self, key: str, *, writes: bool, recursive: bool) -> bool:
-        """True if it permits a request; the root role permits all."""
+        """Return whether the role allows the access. The root role allows everything."""
         return self.name == ROOT or self.access.allows(key, writes=writes, recursive=recursive)
 
     def json(self) -> str:
-        """As clients see it, and as it is stored."""
         return f'{{"role":{quote(self.name)},"permissions":{self.access.json()}{self._changes_json()}}}'
 
     def _changes_json(self) -> str:
@@ -106,7 +100,7 @@ class Role:
 
     @classmethod
     def parse(cls, text: str | bytes) -> Role:
-        """Raises `BadShape`."""
+        """Parse a role from JSON, or raise `BadShape`."""
         members = _members(_load(text))
         grant, revoke = (
             None if members.get(name) is None else Access.parse(members[name]) for name in ("grant", "revoke")
@@ -120,7 +114,7 @@ EVERYTHING: Final = Access(read=("/*",), write=("/*",))
 
 @dataclass(frozen=True, kw_only=True)
 class User:
-    """A user. `password` is in the clear in a request, and its hash in the store."""
+    """A v2 user. `password` is plaintext in requests and a hash in the store."""
 
     name: str
     password: str = field(default="", repr=False)
@@ -129,7 +123,7 @@ class User:
     revoke: tuple[str, ...] | None = None
 
     def merged_roles(self, change: User) -> tuple[str, ...]:
-        """The roles after a change. Raises `V2AuthError` for a role that is granted twice, or revoked and not there."""
+        """Return the roles after `change`. Raises `V2AuthError` for a duplicate grant or an invalid revocation."""
         roles = set(self.roles or ())
         for one in change.grant or ():
             if one in roles:
@@ -142,7 +136,7 @@ class User:
         return tuple(sorted(roles))
 
     def json(self, *, stored: bool = False) -> str:
-        """As clients see it, without the password; or as it is stored."""
+        """Encode the user as JSON, including the password hash only if `stored`."""
         password = f',"password":{quote(self.password)}' if stored and self.password else ""
         changes = (("grant", self.grant), ("revoke", self.revoke))
         more = "".join(f',"{name}":{_list_json(names)}' for name, names in changes if names)
@@ -150,27 +144,27 @@ class User:
 
     @classmethod
     def parse(cls, text: str | bytes) -> User:
-        """Raises `BadShape`."""
+        """Parse a user from JSON, or raise `BadShape`."""
         members = _members(_load(text))
         lists = {name: _texts(members.get(name)) for name in ("roles", "grant", "revoke")}
         return cls(name=_text(members.get("user")), password=_text(members.get("password")), **lists)
 
 
 def _load(text: str | bytes) -> Any:
-    """The first value of the text, as Go's decoder takes it: what follows is not looked at."""
+    """Decode the first JSON value and ignore trailing data, like Go's decoder."""
     try:
         decoded = text if isinstance(text, str) else text.decode("utf-8", "replace")
         return json.JSONDecoder().raw_decode(decoded.lstrip(" \t\r\n"))[0]
     except (ValueError, RecursionError) as error:
-        raise BadShape(f"it is no JSON: {error}") from error
+        raise BadShape(f"invalid JSON: {error}") from error
 
 
 def _members(value: Any) -> Mapping[str, Any]:
-    """The members of an object by their names in lower case; `null` has none."""
+    """Return an object's fields keyed by lowercase name, treating `null` as empty."""
     if value is None:
         return {}
     if not isinstance(value, dict):
-        raise BadShape(f"an object was expected, {type(value).__name__} came")
+        raise BadShape(f"expected an object, got {type(value).__name__}")
     return {name.lower(): one for name, one in value.items()}
 
 
@@ -178,7 +172,7 @@ def _text(value: Any) -> str:
     if value is None:
         return ""
     if not isinstance(value, str):
-        raise BadShape(f"a text was expected, {type(value).__name__} came")
+        raise BadShape(f"expected a string, got {type(value).__name__}")
     return value.encode("utf-8", "replace").decode()
 
 
@@ -186,7 +180,7 @@ def _texts(value: Any) -> tuple[str, ...] | None:
     if value is None:
         return None
     if not isinstance(value, list):
-        raise BadShape(f"a list of texts was expected, {type(value).__name__} came")
+        raise BadShape(f"expected a list of strings, got {type(value).__name__}")
     return tuple(map(_text, value))
 
 

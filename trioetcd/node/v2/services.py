@@ -1,4 +1,4 @@
-"""All services of the v2 API, made over the parts of a member."""
+"""Constructs the v2 API services from a member's components."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 
 
 class V2Services:
-    """The services behind `trioetcd.frontend.v2`. `expiry` runs on every member, also on those that do not serve it."""
+    """The services used by `trioetcd.frontend.v2`. `expiry` runs even on members that do not serve the v2 API."""
 
     def __init__(
         self,
@@ -64,26 +64,24 @@ class V2Services:
 
     @cached_property
     def auth(self) -> V2Auth:
-        """Users and roles."""
-        from trioetcd.node.v2.auth import V2Auth  # noqa: PLC0415 # only members that serve the API have it
+        from trioetcd.node.v2.auth import V2Auth  # noqa: PLC0415 # needed only with --enable-v2
 
         return V2Auth(keys=self.keys, passwords=self._parts.passwords, log=self._log)
 
     @property
     def members(self) -> Membership:
-        """The members."""
         return self._parts.machine.members
 
     def leader(self) -> int:
-        """The leader's ID; 0 while there is none."""
+        """Return the leader's ID, or 0 if there is none."""
         return self._parts.leadership.lead
 
     def position(self) -> tuple[int, int]:
-        """The index of what is committed, and the term."""
+        """Return the commit index and the term."""
         return self._parts.driver.status().commit, self._parts.leadership.term
 
     def cluster_method(self, name: str) -> Method:
-        """A method of v3's service Cluster, behind its checks."""
+        """Return a v3 Cluster method, wrapped in its admission checks."""
         method = self._services.method(_BY_NAME[name])
         assert method is not None, f"{name} is served"
         return method

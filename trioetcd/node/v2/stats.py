@@ -1,4 +1,4 @@
-"""Statistics of the v2 API: of this member, of the leader's followers, of the store."""
+"""The v2 API's self, leader and store statistics."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _COUNTED: Final = ("gets", "sets", "delete", "update", "create", "compareAndSwap
 
 
 class FollowerStats(NamedTuple):
-    """The traffic with one other member since the start."""
+    """Traffic totals for one peer since startup."""
 
     round_trips: int
     sum_seconds: float
@@ -31,7 +31,7 @@ class FollowerStats(NamedTuple):
 
 
 class V2Stats:
-    """Reads the parts at each request."""
+    """Computes v2 statistics on demand."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class V2Stats:
         self._started = clock()
 
     def own(self) -> Mapping[str, object]:
-        """Describe this member, and name the one that it follows."""
+        """Return this member's statistics and its view of the leader."""
         leadership = self._leadership
         elected_at = leadership.elected_at if leadership.has_leader else None
         uptime = 0.0 if elected_at is None else self._clock() - elected_at
@@ -71,7 +71,7 @@ class V2Stats:
         }
 
     def leader(self) -> Mapping[str, object] | None:
-        """Return the others' latencies, in milliseconds, and counts of appends; None if another leads."""
+        """Return follower latencies (in milliseconds) and append counts, or None unless this member is the leader."""
         leadership = self._leadership
         if not leadership.is_leader:
             return None
@@ -81,7 +81,7 @@ class V2Stats:
         }
 
     def store(self) -> Mapping[str, int]:
-        """Count the requests for keys that succeeded and failed since the start."""
+        """Return counts of successful and failed key operations since startup."""
         store = self._machine.v2
         counts = {f"{name}{end}": store.counts[f"{name}{end}"] for name in _COUNTED for end in ("Success", "Fail")}
         return {**counts, "expireCount": store.counts["expireCount"], "watchers": store.watchers}
@@ -108,7 +108,7 @@ def _follower(peer: FollowerStats) -> Mapping[str, object]:
 
 
 def _duration(seconds: float) -> str:
-    """As Go writes a duration: `1h2m3.5s`."""
+    """Format a duration in Go's style, such as `1h2m3.5s`."""
     minutes, rest = divmod(seconds, 60)
     hours, minutes = divmod(int(minutes), 60)
     text = f"{rest:.9f}".rstrip("0").rstrip(".") + "s"
