@@ -31,7 +31,7 @@ async def serve(listener, behave) -> None:
 
 
 def reason_of(cluster) -> str:
-    [entry] = [e for e in cluster.capture.entries if "could not be set up" in e["event"]]
+    [entry] = [e for e in cluster.capture.entries if "could not be established" in e["event"]]
     return entry["reason"]
 
 
@@ -71,9 +71,9 @@ async def test_a_server_that_never_answers_is_given_up(autojump_clock, cluster) 
 
 # As they are on the wire, WebSocket's heads included.
 BAD_FRAMES = [
-    (b"\x82\x03\x92\x01\xc0", "a damaged frame came"),
-    (b"\x82\x00", "a damaged frame came"),
-    (b"\x82" + bytes([len(HEARTBEAT_FRAME) + 1]) + HEARTBEAT_FRAME + b"\0", "a damaged frame came"),
+    (b"\x82\x03\x92\x01\xc0", "received a damaged frame"),
+    (b"\x82\x00", "received a damaged frame"),
+    (b"\x82" + bytes([len(HEARTBEAT_FRAME) + 1]) + HEARTBEAT_FRAME + b"\0", "received a damaged frame"),
     (b"\x81\x04text", "TextMessage"),
     (b"\x02\x01a", "expected CONTINUATION"),  # the first of several fragments
     (b"\x82\x81mask" + HEARTBEAT_FRAME, "unexpected masked frame"),

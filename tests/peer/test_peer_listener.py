@@ -70,7 +70,7 @@ STREAM_REFUSALS = [
     ({"X-Server-From": "1" * 17}, 400, b"bad header"),
     ({"X-Server-Version": "three"}, 400, b"bad header"),
     ({"X-Server-Version": "2.3.\xff"}, 412, b"incompatible version"),
-    ({"Upgrade": None}, 426, b"this path is a WebSocket"),
+    ({"Upgrade": None}, 426, b"this path requires a WebSocket upgrade"),
 ]
 
 
@@ -113,7 +113,7 @@ async def test_refusals_are_counted_each_and_logged_at_a_bounded_rate(autojump_c
     for _ in range(50):
         await ask_stream(cluster, {"X-Etcd-Cluster-ID": "c2"})
     assert one.listener.refused_requests == 50
-    [entry] = [e for e in cluster.capture.entries if e["event"] == "refused a request of a peer"]
+    [entry] = [e for e in cluster.capture.entries if e["event"] == "rejected a peer request"]
     assert entry["reason"] == "cluster ID mismatch"
     assert entry["detail"].startswith("the peer is in cluster c2, not c1: one of the two has")
 
@@ -150,7 +150,10 @@ async def test_bodies_of_snapshots_are_checked(autojump_clock, cluster, one, mak
         with_length(frame, len(frame) + 1): (400, b"error unmarshalling raft message\n"),
         with_length(encode_frame([make.beat(1, to=1)])): (400, b"wrong raft message type\n"),
         with_length(encode_frame([Message(MessageType.SNAP, 1, 2)])): (400, b"wrong raft message type\n"),
-        with_length(encode_frame([make.snap(to=3, from_=2)])): (412, b"a snapshot for another member, or from none\n"),
+        with_length(encode_frame([make.snap(to=3, from_=2)])): (
+            412,
+            b"snapshot has the wrong recipient or an unknown sender\n",
+        ),
     }
     for body, (status, reason) in cases.items():
         response = await ask(cluster, "POST", "/raft/snapshot", GOOD, body)
@@ -170,7 +173,7 @@ async def test_a_large_snapshot_that_is_refused_at_once_still_gets_its_answer(
     two.transport.send([make.snap(to=1, from_=2)])
     await trio.sleep(10)
     assert two.handler.snapshots == [(1, False)]
-    [entry] = [e for e in cluster.capture.entries if "did not reach" in e["event"]]
+    [entry] = [e for e in cluster.capture.entries if "failed to send a snapshot" in e["event"]]
     assert entry["reason"].startswith("refused with status 412: cluster ID mismatch; ")
 
 
@@ -230,7 +233,7 @@ async def test_two_clusters_never_talk(autojump_clock, cluster, one, make) -> No
     assert one.handler.received == stranger.handler.received == []
     assert not one.is_active(2)
     assert not stranger.is_active(1)
-    reasons = {e["reason"] for e in cluster.capture.entries if "could not be set up" in e["event"]}
+    reasons = {e["reason"] for e in cluster.capture.entries if "could not be established" in e["event"]}
     (refused,) = [reason for reason in reasons if "status 412: cluster ID mismatch; " in reason]
     assert "`trioetcd join`" in refused
 
@@ -289,7 +292,7 @@ async def test_a_defect_ends_one_connection_of_a_peer(autojump_clock, nursery, o
     with pytest.raises(ServerGone):
         await ClientConnection(client, host="m1").request("GET", "/raft/probing", [], b"")
     assert (await ClientConnection(next_client, host="m1").request("GET", "/version", [], b"")).status == 200
-    assert [entry["event"] for entry in lines.entries] == ["a defect ended the connection of a peer"]
+    assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
 async def test_a_defect_in_a_handshake_ends_one_connection_of_a_peer(nursery, one) -> None:
@@ -299,7 +302,7 @@ async def test_a_defect_in_a_handshake_ends_one_connection_of_a_peer(nursery, on
     await nursery.start(listening(one, listener, lines, contains_defects=True).run)
     async with client:
         assert await client.receive_some() == b""
-    assert [entry["event"] for entry in lines.entries] == ["a defect ended the connection of a peer"]
+    assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
 async def test_a_listener_that_is_broken_ends_the_member(autojump_clock, one) -> None:

@@ -27,7 +27,7 @@ async def test_a_damaged_snapshot_is_dropped_and_reported(autojump_clock, cluste
     assert one.handler.snapshots == [(2, False)]
     assert two.handler.received == []
     assert [(sink.finished, sink.aborted) for sink in two.handler.sinks] == [(False, True)]
-    [entry] = [e for e in cluster.capture.entries if "did not reach" in e["event"]]
+    [entry] = [e for e in cluster.capture.entries if "failed to send a snapshot" in e["event"]]
     assert "failed to save KV snapshot: the checksum of a slice" in entry["reason"]
     assert [c.snapshots_failed for c in one.transport.counters()] == [1]
     assert [(c.snapshots_received, c.snapshots_not_received) for c in two.transport.counters()] == [(0, 1)]

@@ -109,7 +109,7 @@ async def test_a_silent_peer_becomes_inactive_once_and_active_again(autojump_clo
 async def test_a_peer_that_is_not_there_is_logged_once_with_the_reason(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(60)
-    entries = [e for e in cluster.capture.entries if "could not be set up" in e["event"]]
+    entries = [e for e in cluster.capture.entries if "could not be established" in e["event"]]
     assert [e["reason"] for e in entries] == ["http://m2:2380 cannot be reached: nobody listens at http://m2:2380"]
     assert cluster.network.dials > 1000
 

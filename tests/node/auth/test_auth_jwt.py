@@ -216,14 +216,14 @@ def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
     ("method", "private", "public", "reason"),
     [
         ("RS256", "nowhere", None, "nowhere cannot be read: No such file"),
-        ("RS256", "text", None, "text is no private key for RS256"),
-        ("RS256", "rsa.pub", None, "rsa.pub is no private key for RS256"),
-        ("RS256", "p256", None, "p256 is no private key for RS256"),
-        ("ES256", "rsa", None, "rsa is no private key for ES256"),
-        ("ES384", "p256", None, "p256 is no private key for ES384"),
-        ("ES384", None, "p256.pub", "p256.pub is no public key for ES384"),
-        ("EdDSA", "p256", None, "p256 is no private key for EdDSA"),
-        ("PS256", None, "rsa", "rsa is no public key for PS256"),
+        ("RS256", "text", None, "text is not an unencrypted PEM private key for RS256"),
+        ("RS256", "rsa.pub", None, "rsa.pub is not an unencrypted PEM private key for RS256"),
+        ("RS256", "p256", None, "p256 is not an unencrypted PEM private key for RS256"),
+        ("ES256", "rsa", None, "rsa is not an unencrypted PEM private key for ES256"),
+        ("ES384", "p256", None, "p256 is not an unencrypted PEM private key for ES384"),
+        ("ES384", None, "p256.pub", "p256.pub is not an unencrypted PEM public key for ES384"),
+        ("EdDSA", "p256", None, "p256 is not an unencrypted PEM private key for EdDSA"),
+        ("PS256", None, "rsa", "rsa is not an unencrypted PEM public key for PS256"),
     ],
 )
 def test_keys_that_are_no_use_refuse_the_start(method: str, private: str, public: str, reason: str) -> None:

@@ -37,12 +37,12 @@ async def test_warnings_come_once_a_step_and_name_the_largest_prefixes(autojump_
         await fill(cluster, 26)
         await trio.sleep(3 * INTERVAL_SECONDS)
         [warning] = warnings()
-        assert "has reached 70 %" in warning
+        assert "has reached 70%" in warning
         assert "app/logs/* 26" in warning
         assert "/registry/pods/* 3" in warning
         await fill(cluster, 10)
         await trio.sleep(3 * INTERVAL_SECONDS)
-        assert "has reached 95 %" in warnings()[1]
+        assert "has reached 95%" in warnings()[1]
 
 
 async def test_the_alarm_ends_once_there_is_room(autojump_clock: object) -> None:

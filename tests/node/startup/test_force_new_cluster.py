@@ -57,7 +57,7 @@ async def test_the_flag_counts_again_once_a_start_was_without_it(autojump_clock:
         await survivor.kill()
         await survivor.start()
         (warning,) = (line["event"] for line in output.entries if "--force-new-cluster" in line["event"])
-        assert warning.endswith("leave it out; to force it again, start once without it, then with it")
+        assert warning.endswith("remove the flag; to force it again, start once without it, then with it")
         await survivor.kill()
         forced(survivor, is_forced=False)
         await survivor.start()
