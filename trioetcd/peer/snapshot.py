@@ -93,7 +93,8 @@ class SnapshotSender:
         if not self._slots.take():
             return f"{SNAPSHOTS_MAX} snapshots are already in progress; will retry"
         try:
-            await self._send(message)
+            with self._link.counters.snapshot_sends.timing(trio.current_time):
+                await self._send(message)
         except PeerFailure as failure:
             return str(failure)
         except SNAPSHOT_ERRORS as error:
