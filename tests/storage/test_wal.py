@@ -13,6 +13,7 @@ import pytest
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
 from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
+from trioetcd.storage.wal.record import pack
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 WAL = Path("/member/wal")
@@ -484,3 +485,15 @@ def test_a_closed_log_says_so() -> None:
     log.close()
     with pytest.raises(ValueError, match="is closed"):
         log.sync()
+
+
+def test_another_thread_may_encode_in_the_middle_of_a_record() -> None:
+    """A garbage collection can release the GIL at any point, while the event loop encodes a snapshot."""
+
+    class Interrupted(list):
+        def __iter__(self):
+            pack([b"key", b"value"])
+            return super().__iter__()
+
+    entries = [Entry(1, 1), Entry(1, 2)]
+    assert pack((HardState(1, 2, 3), Interrupted(entries))) == pack((HardState(1, 2, 3), entries))

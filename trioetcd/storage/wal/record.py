@@ -160,8 +160,10 @@ def decode_record(data: bytes, offset: int, *, seed: int, previous: int | None) 
     return Record(RecordType(kind), body, offset, end, crc, durable)
 
 
-# msgpack encodes named tuples and integer enums directly, so one call packs an entire batch.
-pack = msgpack.Packer(use_bin_type=True).pack
+def pack(value: object) -> bytes:
+    """Encode a record body. This is called from several threads, which must not share a `Packer` and its buffer."""
+    packed: bytes = msgpack.Packer(buf_size=4096).pack(value)
+    return packed
 
 
 def encode_segment_head(head: SegmentHead) -> bytes:
