@@ -499,3 +499,24 @@ async def test_a_connection_that_is_told_to_finish_starts_no_inline_request(rig:
     rig.connection.finish()
     assert await rig.exchange(post(b"now..2")) == b""
     assert rig.inline_bodies == [b"now..1"]
+
+
+async def test_a_handler_that_waits_for_departure_late_takes_over_from_the_reaper(
+    rig: Rig, autojump_clock: MockClock
+) -> None:
+    """A watch that first waits for an election does this. Two tasks must never wait for one socket."""
+    rig.handling = trio.Event()
+    rig.send(post(b"long"))
+    await trio.sleep(60)
+    with trio.move_on_after(1) as scope:
+        await rig.connection.wait_departure()
+    assert scope.cancelled_caught
+    rig.handling.set()
+    assert await rig.received() == ok(b"long:long")
+    assert await rig.exchange(post(b"now")) == ok(b"now")
+
+
+async def test_a_second_reader_of_a_socket_is_refused(rig: Rig) -> None:
+    with pytest.raises(trio.BusyResourceError), trio.fail_after(5):
+        await rig.stream.receive_some()
+    assert await rig.exchange(post(b"now")) == ok(b"now")

@@ -172,6 +172,7 @@ class ServerConnection:
 
     async def wait_departure(self) -> None:
         """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
+        await self._incoming.stop_watch()  # the reaper starts reading if the handler has already taken a while
         await self._incoming.wait_end()
 
     async def _send_continue(self, request: Request) -> None:

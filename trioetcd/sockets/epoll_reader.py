@@ -131,6 +131,8 @@ class EpollReader:
                 self._ready.discard(fd)
             await trio.lowlevel.cancel_shielded_checkpoint()
             return
+        if fd in self._waiting:
+            raise trio.BusyResourceError("another task is already waiting for this socket")
         self._waiting[fd] = trio.lowlevel.current_task()
         if serve is not None:
             self._serving[fd] = serve
