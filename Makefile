@@ -9,7 +9,7 @@ PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PYTEST := $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile $(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help serve test test-all lint format check bench clean
+.PHONY: help serve test test-all lint format check simulate mutants bench clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -35,6 +35,12 @@ format: .venv/ready-to-develop ## Format the code and apply automatic lint fixes
 	$(BIN)/ruff check --fix .
 
 check: lint test ## Run lint and test. Do this before each commit.
+
+simulate: .venv/ready-to-develop ## Simulate clusters under random faults for a minute. See docs/TESTING.md.
+	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation $(ARGS)
+
+mutants: .venv/ready-to-develop ## Check that the simulator finds each planted bug.
+	$(BIN)/python -m tests.simulation.mutants $(ARGS)
 
 bench: .venv/ready-to-develop ## Compare trioetcd with etcd on realistic workloads. Requires Go.
 	$(BIN)/python -m bench workloads

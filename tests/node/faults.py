@@ -1,13 +1,13 @@
-"""Faults of machines, disks and networks, on whole clusters in memory."""
+"""Machine, disk and network faults for in-memory clusters."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import count
 from random import Random
 
-import pytest
 import trio
 
 from trioetcd.client import EtcdError
@@ -21,106 +21,166 @@ from trioetcd.testing.member import MemoryMember
 
 
 class Faults:
-    """Does to a cluster what the world does, one thing after the other."""
+    """Each method injects a fault, keeps it for `seconds` (by default a random time), and undoes it.
+
+    Faults may overlap. A fault that would end a member is skipped while another one is responsible for restarting it.
+    """
 
     def __init__(self, cluster: MemoryCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
+        self._cuts: Counter[tuple[str, str]] = Counter()
+        self._ending: set[MemoryMember] = set()
+        self.leaving: set[MemoryMember] = set()  # members that are being removed, and so may refuse to restart
 
-    def kinds(self) -> tuple[Callable[[MemoryMember], Awaitable[None]], ...]:
-        """What is done, each as often as it is here."""
-        return (
-            *(self.kill, self.stop, self.isolate, self.cut_one_way, self.stall, self.drop, self.kill_all),
-            *(self.fail_sync, self.fill_disk, self.slow_down, self.set_clock, self.end_behind_snapshot),
-        )
+    async def kill(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """Cut the power."""
+        await self._end_and_restart(member, lambda: member.kill(self._crash_mode()), seconds)
 
-    async def run(self) -> None:
-        """Do any of them to any member, until cancelled."""
-        faults = self.kinds()
-        while True:
-            await trio.sleep(self._random.uniform(0, 4))
-            await self._random.choice(faults)(self._random.choice(self._cluster.members))
+    async def kill_all(self, _: MemoryMember, seconds: float | None = 0) -> None:
+        async with trio.open_nursery() as nursery:
+            for member in self._cluster.members:
+                nursery.start_soon(self.kill, member, seconds)
 
-    async def kill(self, member: MemoryMember) -> None:
-        await member.kill(self._random.choice(list(CrashMode)))
-        await self._pause()
-        await member.start()
+    async def kill_during_io(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """Cut the power between two disk operations, and probably again during the recovery."""
 
-    async def kill_all(self, _: MemoryMember) -> None:
-        mode = self._random.choice(list(CrashMode))
-        for member in self._cluster.members:
-            member.power_off(mode)
-        for member in self._cluster.members:
-            await member.wait_ended()
-        await self._cluster.start_all()
+        async def end() -> None:
+            power_off_at(member, self._random.randint(1, 16), self._crash_mode())
+            await _wait_for_exit(member)
+            if member.is_down:
+                power_off_at(member, self._random.randint(1, 10), self._crash_mode())
+                await self._start(member)
+            member.before_operation = None
 
-    async def stop(self, member: MemoryMember) -> None:
-        with trio.CancelScope(shield=True):  # else the member would end later, when all is at rest
-            await member.stop()
-        await self._pause()
-        await member.start()
+        await self._end_and_restart(member, end, seconds)
 
-    async def isolate(self, member: MemoryMember) -> None:
-        self._cluster.isolate(member)
-        await self._pause()
+    async def abort(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """End the process only. Unsynced data stays in the page cache, where a later power loss can destroy it."""
+        await self._end_and_restart(member, member.cancel, seconds)
+
+    async def stop(self, member: MemoryMember, seconds: float | None = None) -> None:
+        async def end() -> None:
+            with trio.CancelScope(shield=True):  # otherwise the member could exit after `mend`
+                await member.stop()
+
+        await self._end_and_restart(member, end, seconds)
+
+    async def fail_sync(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """Fail an fsync. The data remains readable until the next power loss."""
+
+        async def end() -> None:
+            member.may_fail = True
+            member.filesystem.fail_sync(after=self._random.randint(1, 3))
+            await _wait_for_exit(member)
+            member.filesystem.fail_sync(after=None)
+
+        await self._end_and_restart(member, end, seconds)
         if self._random.random() < 0.5:
-            for other in self._cluster.members:
-                self._cluster.network.drop_connections(member.name, other.name)
+            await self.kill(member, 0)
+
+    async def fill_disk(self, member: MemoryMember, seconds: float | None = None) -> None:
+        async def end() -> None:
+            member.may_fail = True
+            member.filesystem.capacity_bytes = 0
+            await _wait_for_exit(member)
+            if member.is_down:
+                try:
+                    await member.start()
+                except* (OSError, DiskFailure, StartRefused):
+                    assert member.is_down
+                else:
+                    raise AssertionError(f"{member.name} started on a full disk")
+            member.filesystem.capacity_bytes = None
+
+        await self._end_and_restart(member, end, seconds)
+
+    async def _end_and_restart(
+        self, member: MemoryMember, end: Callable[[], Awaitable[None]], seconds: float | None
+    ) -> None:
+        if member in self._ending or not member.is_running:
+            return
+        self._ending.add(member)
+        try:
+            await end()
+            if member.may_fail and member.is_running:  # a failed member cannot exit while its disk is stalled
+                await member.kill(CrashMode.KEEP)
+            await self._pause(seconds)
+            if not member.is_running:
+                await member.wait_ended()
+                _check_failure(member)
+                await self._start(member)
+        finally:
+            self._ending.remove(member)
+
+    async def _start(self, member: MemoryMember) -> None:
+        try:
+            if member in self._cluster.members:
+                await member.start()
+        except* StartRefused:
+            if member not in self.leaving:
+                raise
+
+    def _crash_mode(self) -> CrashMode:
+        return self._random.choice(list(CrashMode))
+
+    async def isolate(self, member: MemoryMember, seconds: float | None = None) -> None:
+        await self._separate([member], seconds)
+
+    async def split(self, member: MemoryMember, seconds: float | None = None) -> None:
+        await self._separate([member, self._random.choice(self._cluster.members)], seconds)
+
+    async def cut_one_way(self, member: MemoryMember, seconds: float | None = None) -> None:
+        link = member.name, self._random.choice(self._cluster.others(member) or [member]).name
+        await self.cut([link[:: self._random.choice([1, -1])]], seconds)
+
+    async def _separate(self, side: list[MemoryMember], seconds: float | None) -> None:
+        links = [(here.name, there.name) for here in side for there in self._cluster.members if there not in side]
+        await self.cut(links + [link[::-1] for link in links], seconds)
+        if self._random.random() < 0.5:  # otherwise the held messages arrive late
+            for link in links:
+                self._cluster.network.drop_connections(*link)
+
+    async def cut(self, links: Iterable[tuple[str, str]], seconds: float | None = None) -> None:
+        """Hold the traffic between (source, target) pairs of hosts."""
+        own = Counter(links)
+        self._set_cuts(self._cuts + own)
+        try:
+            await self._pause(seconds)
+        finally:
+            self._set_cuts(self._cuts - own)
+
+    def _set_cuts(self, cuts: Counter[tuple[str, str]]) -> None:
+        self._cuts = cuts
         self._cluster.heal()
+        for link in cuts:
+            self._cluster.network.partition(*link, one_way=True)
 
-    async def cut_one_way(self, member: MemoryMember) -> None:
-        other = self._random.choice(self._cluster.members)
-        self._cluster.network.partition(member.name, other.name, one_way=True)
-        await self._pause()
-        self._cluster.heal()
-
-    async def stall(self, member: MemoryMember) -> None:
-        member.stall_disk()
-        await self._pause()
-        member.release_disk()
-
-    async def drop(self, member: MemoryMember) -> None:
+    async def drop(self, member: MemoryMember, _: float | None = None) -> None:
         for other in self._cluster.members:
             self._cluster.network.drop_connections(member.name, other.name)
         await trio.lowlevel.checkpoint()
 
-    async def fail_sync(self, member: MemoryMember) -> None:
-        """A sync fails and the member ends. What it was to write can still be read, until the power goes."""
-        member.may_fail = True
-        member.filesystem.fail_sync(after=self._random.randint(1, 3))
-        with trio.move_on_after(10):
-            await member.wait_ended()
-        member.filesystem.fail_sync(after=None)
-        await self._start_failed(member)
-        if self._random.random() < 0.5:
-            await member.kill(CrashMode.DROP)
-            await member.start()
+    async def stall(self, member: MemoryMember, seconds: float | None = None) -> None:
+        member.stall_disk()
+        try:
+            await self._pause(seconds)
+        finally:
+            member.release_disk()
 
-    async def fill_disk(self, member: MemoryMember) -> None:
-        """Nothing can be written any more, and the member ends; it starts when there is room again."""
-        member.may_fail = True
-        member.filesystem.capacity_bytes = 0
-        with trio.move_on_after(10):
-            await member.wait_ended()
-        if member.is_down:
-            with pytest.raises((OSError, DiskFailure, StartRefused, ExceptionGroup)):
-                await member.start()
-        member.filesystem.capacity_bytes = None
-        await self._start_failed(member)
+    async def slow_down(self, member: MemoryMember, seconds: float | None = None) -> None:
+        extra = self._random.choice([0.1, 0.5, 2])
+        member.disk_seconds += extra
+        await self._pause(seconds)
+        member.disk_seconds = round(member.disk_seconds - extra, 6)
 
-    async def _start_failed(self, member: MemoryMember) -> None:
-        await self._pause()
-        if member.is_down:
-            assert member.failure is not None
-            await member.start()
-        member.may_fail = False
+    async def slow_engine(self, member: MemoryMember, seconds: float | None = None) -> None:
+        """Delay engine writes and snapshots, but not the WAL."""
+        member.thread_seconds = self._random.choice([0.1, 0.5, 2])
+        await self._pause(seconds)
+        member.thread_seconds = 0.0
 
-    async def slow_down(self, member: MemoryMember) -> None:
-        before, member.disk_seconds = member.disk_seconds, self._random.choice([0.1, 0.5, 2])
-        await self._pause()
-        member.disk_seconds = before
-
-    async def set_clock(self, member: MemoryMember) -> None:
+    async def set_clock(self, member: MemoryMember, _: float | None = None) -> None:
         member.wall_offset_seconds = self._random.choice([-1, 1]) * 10 ** self._random.uniform(-3, 6)
         await trio.lowlevel.checkpoint()
 
@@ -167,8 +227,22 @@ class Faults:
         with suppress(EtcdError):
             await member.client.delete("not there")
 
-    async def _pause(self) -> None:
-        await trio.sleep(self._random.choice([0.1, 1, 3, 8]))
+    async def _pause(self, seconds: float | None) -> None:
+        await trio.sleep(self._random.choice([0.1, 1, 3, 8]) if seconds is None else seconds)
+
+
+async def _wait_for_exit(member: MemoryMember) -> None:
+    with trio.move_on_after(2):
+        await member.wait_ended()
+
+
+def _check_failure(member: MemoryMember) -> None:
+    """Raise the error that ended a member, unless it is the injected disk error."""
+    failure, member.failure, member.may_fail = member.failure, None, False
+    if failure is not None:
+        _, unexpected = ExceptionGroup(f"{member.name} crashed", [failure]).split((OSError, DiskFailure))
+        if unexpected is not None:
+            raise unexpected
 
 
 async def _until(look: Callable[[], bool]) -> None:

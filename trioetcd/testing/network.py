@@ -4,7 +4,7 @@
     listener = network.host("b").listen("http://b:2380")
     stream = await network.host("a").dial("http://b:2380")
 
-Bytes arrive in order and at once, or not at all. Between two hosts that are partitioned nothing gets through in the
+Bytes arrive in order, or not at all. Between two hosts that are partitioned nothing gets through in the
 directions that are cut: connections stay open and silent, as behind a switch that drops packets, and dials wait for
 ever. What was sent meanwhile arrives when the partition is healed, as TCP would have it. `drop_connections` resets.
 """
@@ -12,7 +12,8 @@ ever. What was sent meanwhile arrives when the partition is healed, as TCP would
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -32,6 +33,9 @@ class MemoryNetwork:
         self._connections: list[_Connection] = []
         self._changed = trio.lowlevel.ParkingLot()
         self.dials = 0
+        self.buffer_bytes = _BUFFER_BYTES
+        self.transit: Callable[[str, str, Callable[[], None]], None] | None = None
+        """Simulates latency. Called for each send with the source, the target, and a function to call on arrival."""
 
     def host(self, name: str) -> MemoryHost:
         """The network as one host sees it."""
@@ -175,6 +179,30 @@ class _Pipe:
         self.closed = False  # the receiver is gone
         self.broken = False
         self.changed = trio.lowlevel.ParkingLot()
+        self.on_change: Callable[[], None] | None = None
+        self._in_transit: deque[bytes] = deque()
+
+    @property
+    def room(self) -> int:
+        return max(0, self._network.buffer_bytes - len(self.data) - sum(map(len, self._in_transit)))
+
+    @property
+    def has_eof(self) -> bool:
+        """True if no data will follow `data`."""
+        return self.ended and not self._in_transit
+
+    def put(self, data: bytes | memoryview) -> None:
+        self._in_transit.append(bytes(data))
+        if self._network.transit is None:
+            self._arrive()
+        else:
+            self._network.transit(self._source, self._target, self._arrive)
+
+    def _arrive(self) -> None:
+        data = self._in_transit.popleft()
+        if not self.broken:
+            self.data += data
+            self.wake()
 
     @property
     def is_held(self) -> bool:
@@ -183,7 +211,10 @@ class _Pipe:
 
     def wake(self) -> None:
         """Wake the tasks that wait at either end."""
-        self.changed.unpark_all()
+        if self.changed:
+            self.changed.unpark_all()
+        if self.on_change is not None:
+            self.on_change()
 
 
 class _Connection:
@@ -239,10 +270,9 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         """Hand over what there is room for, as a socket does that is not waited for."""
         pipe = self._sends
         self._raise_if_unsendable()
-        room = max(0, _BUFFER_BYTES - len(pipe.data))
-        pipe.data += data[:room]
-        pipe.wake()
-        return min(room, len(data))
+        if size := min(pipe.room, len(data)):
+            pipe.put(data[:size])
+        return size
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Wait for data; empty when the other side ended."""
@@ -252,7 +282,7 @@ class MemoryStream(trio.abc.HalfCloseableStream):
             self._raise_if_closed()
             if pipe.broken:
                 raise trio.BrokenResourceError("the connection was reset")
-            if not pipe.is_held and (pipe.data or pipe.ended):
+            if not pipe.is_held and (pipe.data or pipe.has_eof):
                 size = len(pipe.data) if max_bytes is None else max_bytes
                 data = bytes(pipe.data[:size])
                 del pipe.data[:size]
@@ -264,14 +294,14 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         """Wait for so many bytes, and leave them to be received; fewer when no more come."""
         await trio.lowlevel.checkpoint()
         pipe = self._receives
-        while pipe.is_held or not (len(pipe.data) >= size or pipe.ended or pipe.broken or self._closed):
+        while pipe.is_held or not (len(pipe.data) >= size or pipe.has_eof or pipe.broken or self._closed):
             await pipe.changed.park()
         return bytes(pipe.data[:size])
 
     async def wait_send_all_might_not_block(self) -> None:
         """Wait until there is room."""
         await trio.lowlevel.checkpoint()
-        while not (self._closed or self._sends.broken or len(self._sends.data) < _BUFFER_BYTES):
+        while not (self._closed or self._sends.broken or self._sends.room):
             await self._sends.changed.park()
 
     async def send_eof(self) -> None:

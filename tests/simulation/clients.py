@@ -1,0 +1,159 @@
+"""Connections over gRPC, JSON and the proxy. Every response is checked against the model when it arrives."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any, NamedTuple
+
+import trio
+
+from tests.proxy.rig import PROXY_URL
+from tests.simulation.health import Health
+from tests.simulation.model import GUEST, WRITES, Model, Outcome, is_for_guest, parts_of, summarize
+from tests.simulation.world import World
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client import Compacted, DeadlineExceeded, EtcdError, Unavailable
+from trioetcd.client.channel import STALE_TOKEN, Channel
+from trioetcd.client.client import open_channel
+from trioetcd.client.methods import METHODS
+from trioetcd.node.consensus.proposals import DROPPED
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
+
+PASSWORD = "password"
+TIMEOUT_SECONDS = 5
+_KV = (m.RangeRequest, *WRITES)
+_TIMED = (*_KV, m.LeaseGrantRequest, m.LeaseKeepAliveRequest)
+
+
+class Route(NamedTuple):
+    url: str
+    transport: str = "grpc"
+    user: str = "root"
+    host: str = "client"
+
+
+class _Start(NamedTuple):
+    """The state when a request was sent."""
+
+    time: float
+    revision: int  # the highest in any linearizable response
+    outcomes: int
+    access_changes: int  # acknowledged so far
+
+
+class Clients:
+    def __init__(
+        self, world: World, cluster: MemoryCluster, model: Model, health: Health, nursery: trio.Nursery
+    ) -> None:
+        self.counts: Counter[str] = Counter()
+        self.revision = 1
+        self._access_changes = 0
+        self._world = world
+        self._cluster = cluster
+        self._model = model
+        self._health = health
+        self._nursery = nursery
+        self._random = Random(f"{world.seed} clients")
+        self._channels: dict[Route, Channel] = {}
+
+    def route(self, member: MemoryMember | None = None) -> Route:
+        if member is None and self._world.has_proxy and self._random.random() < 0.4:
+            return Route(PROXY_URL)
+        member = member or self._random.choice(self._cluster.running or self._cluster.members)
+        return Route(member.client_url, self._random.choice(["grpc", "grpc", "json"]))
+
+    async def channel(self, route: Route) -> Channel:
+        if route not in self._channels:
+            self._channels[route] = await self._nursery.start(self._hold_channel, route)
+        return self._channels[route]
+
+    async def _hold_channel(self, route: Route, *, task_status: trio.TaskStatus[Channel]) -> None:
+        async with open_channel(
+            route.url.split(","),
+            credentials=(route.user, PASSWORD) if self._world.has_auth else None,
+            open_stream=lambda endpoint: self._cluster.network.dial(route.host, endpoint.url),
+            transport=route.transport,
+            retry_seconds=0,
+            random=self._random,
+        ) as channel:
+            task_status.started(channel)
+            await trio.sleep_forever()
+
+    async def call(self, request: Any, route: Route | None = None) -> Any:
+        """Send a request and check the result. Return the response, or None after an error."""
+        route = route or self.route()
+        channel = await self.channel(route)
+        start = _Start(trio.current_time(), self.revision, len(self._model.outcomes), self._access_changes)
+        access_changes = len(self._model.guest_access) - 1
+        try:
+            with trio.fail_after(TIMEOUT_SECONDS):
+                response = await channel.call(request, METHODS[type(request)].response)
+        except (EtcdError, trio.TooSlowError) as error:
+            self.counts["failed"] += 1
+            if isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError) or error.message == DROPPED[1]:
+                self._check_latency(request, route, start, error)
+            elif isinstance(request, _KV) and error.message not in STALE_TOKEN:
+                self._check_refusal(request, route, start, error)
+            return None
+        self.counts["proxy" if route.url == PROXY_URL else route.transport] += 1
+        self._check_latency(request, route, start, None)
+        if isinstance(request, _KV):
+            self._check_response(request, route, start, response)
+        elif isinstance(request, m.LeaseGrantRequest | m.LeaseKeepAliveRequest):
+            if response.TTL > 0:
+                self._model.promise(response.ID, start.time + response.TTL)
+            else:
+                assert request.ID not in self._model.leases, f"a live lease was reported as gone: {request}"
+        elif isinstance(request, m.AuthRoleGrantPermissionRequest | m.AuthRoleRevokePermissionRequest):
+            self._access_changes = max(self._access_changes, access_changes + 1)
+        return response
+
+    def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
+        deadline = self._health.deadline(route.url, start.time)
+        if deadline is not None and isinstance(request, _TIMED):
+            self.counts["with a latency bound"] += 1
+            if isinstance(request, m.LeaseKeepAliveRequest):
+                deadline += 0.5  # renewing an expired lease waits for its revocation
+            if isinstance(error, EtcdError) or trio.current_time() > deadline:
+                raise AssertionError(
+                    f"a healthy quorum did not serve a request in time: {type(request).__name__} to {route} "
+                    f"from {start.time:.3f} to {trio.current_time():.3f}, {error=}; {self._cluster.describe()}"
+                )
+
+    def _check_response(self, request: Any, route: Route, start: _Start, response: Any) -> None:
+        revision, result = response.header.revision, summarize(response)
+        if _is_write(request):
+            self._find_outcome(Outcome(request, (revision, result)), start)
+        else:
+            expected = self._model.read(request, revision)
+            assert result == expected, f"a read returned wrong data: {request} at {revision}: {result}, not {expected}"
+            if getattr(request, "serializable", False):
+                return
+            if route.user == GUEST:
+                is_permitted = is_for_guest(request) and any(self._model.guest_access[start.access_changes :])
+                assert is_permitted, f"a read was served without permission: {request}"
+        assert revision >= start.revision, f"a response was stale: {route} returned {revision} after {start.revision}"
+        self.revision = max(self.revision, revision)
+
+    def _check_refusal(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
+        if _is_write(request):
+            self._find_outcome(Outcome(request, error.message), start)
+            return
+        if error.message == ErrorKind.PERMISSION_DENIED.message and route.user == GUEST:
+            is_justified = not (is_for_guest(request) and all(self._model.guest_access[start.access_changes :]))
+        else:
+            is_justified = isinstance(error, Compacted) and 0 < getattr(request, "revision", 0) < self._model.compacted
+        assert is_justified, f"a read was wrongly refused: {request} to {route}: {error!r}"
+
+    def _find_outcome(self, outcome: Outcome, start: _Start) -> None:
+        """Check that a write was committed, with this result, between its request and its response."""
+        outcomes = self._model.outcomes
+        candidates = [one for one in outcomes[start.outcomes :] if one.request == outcome.request]
+        assert outcome in candidates, f"a write's response does not match the log: {outcome}, not in {candidates}"
+
+
+def _is_write(request: object) -> bool:
+    return any(isinstance(part, WRITES) for part in parts_of(request))

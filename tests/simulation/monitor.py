@@ -1,0 +1,206 @@
+"""Checks Raft's invariants on every message, commit and recovery, and counts the rare states that a run reaches.
+
+The monitor wraps production methods to observe their arguments. It never changes their behavior.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import msgpack
+import trio
+
+from tests.simulation.model import Model
+from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.driver import RaftDriver
+from trioetcd.node.service.kv import KvService
+from trioetcd.node.startup import bootstrap
+from trioetcd.peer.transport import Transport
+from trioetcd.raft import Ready
+from trioetcd.raft.types import NORMAL, Entry, HardState, Message, MessageType
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
+from trioetcd.storage.mvcc.watch_hub import WatchHub
+from trioetcd.storage.mvcc.watch_stream import WatchStream
+from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
+
+_COUNTED = {
+    "large deletion": (StateMachine, "apply_in_slices"),
+    "snapshot installed": (StateMachine, "reload"),
+    "read in slices": (KvService, "_continue_read"),
+    "write response in slices": (KvService, "_continue_response"),
+    "watcher behind": (WatchHub, "_unsync"),
+    "watcher compacted": (WatchStream, "cancel_compacted"),
+    "space reclaimed": (ObsoleteRecords, "take"),
+    "leadership transfer": (RaftDriver, "transfer_leadership"),
+}
+
+
+@dataclass
+class DurableLog:
+    """The contents of a member's WAL as of its last completed fsync."""
+
+    hard_state: HardState = field(default_factory=HardState)
+    snapshot_index: int = 0
+    terms: dict[int, int] = field(default_factory=dict)  # by index
+    unsynced: list[Callable[[], None]] = field(default_factory=list)
+
+    def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        self.hard_state = hard_state or self.hard_state
+        while entries and self.terms and next(reversed(self.terms)) >= entries[0].index:
+            self.terms.popitem()
+        self.terms.update((entry.index, entry.term) for entry in entries)
+
+    def mark(self, snapshot: WalSnapshot) -> None:
+        self.snapshot_index = snapshot.index
+        if self.terms.get(snapshot.index) != snapshot.term:
+            self.terms.clear()
+
+    def has(self, index: int, term: int) -> bool:
+        return index <= self.snapshot_index or self.terms.get(index) == term
+
+    def remembers(self, term: int, vote: int) -> bool:
+        return self.hard_state.term > term or (self.hard_state.term == term and vote in (0, self.hard_state.vote))
+
+
+class Monitor:
+    def __init__(self, model: Model) -> None:
+        self.reached: Counter[str] = Counter()
+        self._model = model
+        self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
+        self._committed: list[Entry] = []
+        self._commit_index = 0
+        self._leaders: dict[int, int] = {}  # by term
+        self._votes: dict[tuple[int, int], int] = {}  # by voter and term
+        self._last_member: dict[str, int] = {}
+        self._waiters: defaultdict[str, trio.lowlevel.ParkingLot] = defaultdict(trio.lowlevel.ParkingLot)
+
+    def note(self, state: str, member_id: int = 0) -> None:
+        self.reached[state] += 1
+        self._last_member[state] = member_id
+        self._waiters[state].unpark_all()
+
+    async def wait_for(self, state: str) -> int:
+        """Return the ID of the next member that reaches a state."""
+        await self._waiters[state].park()
+        return self._last_member[state]
+
+    @contextmanager
+    def attached(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            for owner, name, observer in (
+                (Transport, "send", self._on_send),
+                (RaftDriver, "_handle", self._on_ready),
+                (Applier, "submit", self._on_committed),
+                (WriteAheadLog, "append", self._on_append),
+                (WriteAheadLog, "append_marker", self._on_marker),
+                (WriteAheadLog, "sync", self._on_sync),
+                (bootstrap, "_recover", self._on_recovered),
+                (KvService, "begin_put", self._on_put),
+            ):
+                stack.enter_context(_observed(owner, name, observer))
+            for state, method in _COUNTED.items():
+                stack.enter_context(_observed(*method, lambda *_, state=state, **__: self.note(state)))
+            yield
+
+    def _on_put(self, *_: object, has_room: bool = False) -> None:
+        self.note("put served by a task" if has_room else "put served inline")
+
+    def _on_append(self, _: None, wal: WriteAheadLog, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        log = self._logs[_owner(wal)]
+        log.unsynced.append(partial(log.append, hard_state, entries))
+        if entries and entries[0].index in log.terms:
+            self.note("log truncated")
+
+    def _on_marker(self, _: None, wal: WriteAheadLog, snapshot: WalSnapshot, hard_state: object = None) -> None:
+        log = self._logs[_owner(wal)]
+        log.unsynced.append(partial(log.mark, snapshot))
+        if hard_state is None:
+            self.note("snapshot taken", _owner(wal))
+
+    def _on_sync(self, _: None, wal: WriteAheadLog) -> None:
+        log = self._logs[_owner(wal)]
+        while log.unsynced:
+            log.unsynced.pop(0)()
+
+    def _on_recovered(self, recovered: bootstrap.Recovered, *_: object) -> None:
+        storage, before = recovered.raft_log, self._logs[recovered.member_id]
+        terms = {index: storage.term(index) for index in range(storage.first_index(), storage.last_index() + 1)}
+        after = self._logs[recovered.member_id] = DurableLog(recovered.hard_state, recovered.snapshot.index, terms)
+        assert after.remembers(*before.hard_state[:2]), f"a restart lost the term or vote: {before}, {after}"
+        for term, index, _, _ in self._committed:
+            assert after.has(index, term) or not before.has(index, term), f"a restart lost a committed entry: {index}"
+        if before.unsynced:
+            self.note("crash during a WAL write")
+        else:
+            expected = {index: term for index, term in before.terms.items() if index > after.snapshot_index}
+            assert terms == expected, f"a restart changed the log: {expected} became {terms}"
+
+    def _on_send(self, _: None, transport: Transport, messages: Sequence[Message]) -> None:
+        sender = transport.local.member_id
+        log = self._logs[sender]
+        for message in messages:
+            match message.type:
+                case MessageType.VOTE | MessageType.VOTE_RESP if not message.reject:
+                    vote = sender if message.type is MessageType.VOTE else message.to
+                    assert log.remembers(message.term, vote), f"a vote was sent before it was durable: {message}"
+                    assert self._votes.setdefault((sender, message.term), vote) == vote, f"voted twice: {message}"
+                    self.note("vote", sender)
+                case MessageType.APP_RESP if not message.reject and log.hard_state.term <= message.term:
+                    is_durable = message.index <= log.snapshot_index or message.index in log.terms
+                    assert is_durable, f"an entry was acknowledged before it was durable: {message}"
+
+    def _on_ready(self, _: None, driver: RaftDriver, ready: Ready) -> None:
+        member_id, term = driver._leadership.member_id, driver._leadership.term
+        if ready.snapshot is not None:
+            self.note("snapshot received", member_id)
+        if not driver._leadership.is_leader:
+            return
+        if term not in self._leaders:
+            self.note("new leader", member_id)
+            if self._committed and term > max(self._leaders, default=0):
+                last = self._committed[-1]
+                assert self._logs[member_id].has(last.index, last.term), f"a leader lacks a committed entry: {last}"
+        assert self._leaders.setdefault(term, member_id) == member_id, f"two leaders in one term: {term}"
+        if ready.hard_state is not None and ready.hard_state.commit > max(self._commit_index, len(self._committed) - 1):
+            index = self._commit_index = ready.hard_state.commit
+            voters = driver._raw_node._core.tracker.configuration.voters
+            copies = sum(self._logs[voter].has(index, term) for voter in voters)
+            assert copies > len(voters) // 2, f"committed without a durable quorum: entry {index} in term {term}"
+
+    def _on_committed(self, _: None, applier: Applier, entries: Sequence[Entry]) -> None:
+        member_id, compacted = applier._raw_node._core.id, self._model.compacted
+        for entry in entries:
+            if entry.index == len(self._committed) + 1:
+                self._committed.append(entry)
+                if entry.type is NORMAL and entry.data:
+                    for request in decode_proposal(entry.data, 0).requests:
+                        self._model.apply(request, entry.term)
+            assert entry == self._committed[entry.index - 1], f"members committed different entries: {entry}"
+            if entry.type is not NORMAL and entry.term > bootstrap.BOOTSTRAP_TERM:
+                self.note("membership change", member_id)
+        if self._model.compacted > compacted:
+            self.note("compaction", member_id)
+
+
+def _owner(wal: WriteAheadLog) -> int:
+    return msgpack.unpackb(wal._metadata)[0]
+
+
+def _observed(owner: object, name: str, observer: Callable[..., None]) -> Any:
+    """Return a patch that calls `observer` with the result and the arguments of each successful call."""
+    original = getattr(owner, name)
+
+    def wrapper(*arguments: object, **keywords: object) -> object:
+        result = original(*arguments, **keywords)
+        observer(result, *arguments, **keywords)
+        return result
+
+    return patch.object(owner, name, wrapper)

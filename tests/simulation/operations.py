@@ -1,0 +1,163 @@
+"""Operator actions, and the faults that need the simulator's clients or network."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from tempfile import NamedTemporaryFile
+
+import trio
+
+from tests.node.faults import Faults
+from tests.simulation import watchers
+from tests.simulation.clients import TIMEOUT_SECONDS, Clients
+from tests.simulation.workload import ALL_KEYS, Workload
+from trioetcd.api import messages as m
+from trioetcd.client import Client, EtcdError
+from trioetcd.config import StartRefused
+from trioetcd.storage.etcd_files.summary import summarise_database
+from trioetcd.storage.members import Member
+from trioetcd.testing.cluster import MemoryCluster, _peer_url
+from trioetcd.testing.member import MemoryMember
+
+MEMBERS_MAX = 5
+_RETRY_SECONDS = 0.3
+
+
+class Operations(Faults):
+    def __init__(self, cluster: MemoryCluster, random: Random, clients: Clients, workload: Workload) -> None:
+        super().__init__(cluster, random)
+        self._clients = clients
+        self._workload = workload
+        self._reconfiguring = trio.Lock()
+
+    async def _call(self, member: MemoryMember, request: object) -> object:
+        return await self._clients.call(request, self._clients.route(member))
+
+    async def _write_steadily(self, member: MemoryMember, count: int, interval_seconds: float) -> None:
+        route = self._clients.route(member)._replace(transport="grpc")
+        async with trio.open_nursery() as nursery:
+            for number in range(count):
+                nursery.start_soon(self._clients.call, self._workload.put(), route)
+                if number == 3:
+                    nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
+                await trio.sleep(interval_seconds)
+
+    async def flood(self, member: MemoryMember, _: float) -> None:
+        """Send a write during every fsync, so that the WAL is never idle."""
+        await self._write_steadily(member, 45, 0.9 * min(member.disk_seconds, 0.1))
+
+    async def fall_behind(self, member: MemoryMember, seconds: float) -> None:
+        """Make a member miss enough writes to need a snapshot, and keep writing while it installs it."""
+        other = self._random.choice(self._cluster.others(member) or [member])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
+            await self.isolate(member, seconds)
+            await self.drop(member)
+            await self._random.choice([self.slow_engine, self.kill_during_io, self.flood])(member, 0.5)
+
+    async def freeze(self, member: MemoryMember, seconds: float) -> None:
+        """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""
+        if not member.is_running:
+            return
+        node = member.parts.raw_node
+        node.tick = lambda: None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.split if len(self._cluster.members) > 3 else self.isolate, member, seconds + 3)
+            await trio.sleep(2.5)
+            for reader in (member, *self._cluster.members):
+                nursery.start_soon(self._workload.write_then_read, self._clients.route(reader))
+            await trio.sleep(seconds + 0.5)
+            vars(node).pop("tick", None)
+
+    async def slow_link(self, member: MemoryMember, seconds: float) -> None:
+        links = Counter(frozenset((member.name, other.name)) for other in self._cluster.others(member))
+        self._cluster.network.transit.slow_links += links
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
+            await trio.sleep(seconds)
+            self._cluster.network.transit.slow_links -= links
+
+    async def stall_watchers(self, member: MemoryMember, seconds: float) -> None:
+        hosts = ["proxy", *(one.name for one in self._cluster.members)]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.cut, [(host, watchers.HOST) for host in hosts], seconds)
+            await self._write_steadily(member, 20, 0)
+
+    async def compact(self, *_: object) -> None:
+        await self._workload.compact()
+
+    async def defragment(self, member: MemoryMember, _: float) -> None:
+        await self._workload.compact()
+        await self._call(member, m.DefragmentRequest())
+
+    async def backup(self, member: MemoryMember, _: float) -> None:
+        """Check that a backup and a hash include a deletion that the engine may not have yet."""
+        if not (deletion := await self._call(member, m.DeleteRangeRequest(**ALL_KEYS))):
+            return
+        revision = deletion.header.revision
+        client = Client(channel=await self._clients.channel(self._clients.route(member)), random=self._random)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._compare_hashes, revision)
+            with suppress(EtcdError), trio.move_on_after(TIMEOUT_SECONDS), NamedTemporaryFile(buffering=0) as file:
+                run = member.is_running and member.parts
+                async with client.snapshot() as pieces:
+                    async for piece in pieces:
+                        file.write(piece)
+                if member.is_running and member.parts is run:  # after a restart it may still be replaying its log
+                    assert summarise_database(Path(file.name)).revision >= revision, "a backup lacks a deletion"
+
+    async def _compare_hashes(self, revision: int) -> None:
+        hashes: dict[int, int] = {}
+        for member in self._cluster.running:
+            if found := await self._call(member, m.HashKVRequest(revision=revision)):
+                assert hashes.setdefault(found.compact_revision, found.hash) == found.hash, f"hashes differ: {found}"
+
+    async def move_leader(self, *_: object) -> None:
+        if leader := self._cluster.leader():
+            await self._call(leader, m.MoveLeaderRequest(targetID=self._random.choice(self._cluster.running).id))
+
+    async def add_member(self, *_: object) -> None:
+        async with self._reconfiguring:
+            if len(self._cluster.members) >= MEMBERS_MAX:
+                return
+            url = str(_peer_url(self._cluster._size))
+            while not (added := next((one for one in self._membership() if url in one.peer_urls), None)):
+                await self._reconfigure(m.MemberAddRequest(peerURLs=[url], isLearner=self._random.random() < 0.5))
+            listed = [m.Member(ID=one.id, name=one.name, peerURLs=list(one.peer_urls)) for one in self._membership()]
+            member = self._cluster.new_member(m.MemberAddResponse(member=m.Member(ID=added.id), members=listed))
+            while not await _try_to_join(member):  # noqa: ASYNC110 # as a service manager would
+                await trio.sleep(_RETRY_SECONDS)
+            while not any(one.id == added.id and not one.is_learner for one in self._membership()):
+                await self._reconfigure(m.MemberPromoteRequest(ID=added.id))
+
+    async def remove_member(self, member: MemoryMember, _: float) -> None:
+        """Remove a member, but not the first, which the proxy relies on, nor one of two, which tolerate no fault."""
+        async with self._reconfiguring:
+            if len(self._cluster.members) < 3 or member not in self._cluster.members[1:]:
+                return
+            self.leaving.add(member)
+            while not any(one.parts.machine.members.is_removed(member.id) for one in self._cluster.running):
+                await self._reconfigure(m.MemberRemoveRequest(ID=member.id))
+            await member.wait_ended()
+            self._cluster.members = tuple(self._cluster.others(member))
+
+    def _membership(self) -> tuple[Member, ...]:
+        machines = [member.parts.machine for member in self._cluster.running]
+        return max(machines, key=lambda machine: machine.applied.index).members.members() if machines else ()
+
+    async def _reconfigure(self, request: object) -> None:
+        if not await self._call(self._random.choice(self._cluster.members), request):
+            await trio.sleep(_RETRY_SECONDS)
+
+
+async def _try_to_join(member: MemoryMember) -> bool:
+    """Start a new member. It refuses to while its peers are unreachable or do not know it yet."""
+    has_started = True
+    try:
+        await member.start()
+    except* StartRefused:
+        has_started = False
+    return has_started

@@ -1,0 +1,121 @@
+"""Realistic bugs that the simulator must find. `mutants.py` applies them to a copy of the package."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Bug(NamedTuple):
+    """`old` is code as `ast.unparse` prints it. It occurs exactly once in all modules named `module`."""
+
+    name: str
+    module: str
+    old: str
+    new: str
+
+
+BUGS = [
+    # Consensus
+    Bug(
+        "vote-not-persisted",
+        "wal_writer",
+        "self._wal.append(hard_state,",
+        "self._wal.append(hard_state._replace(vote=0),",
+    ),
+    Bug("vote-not-synced", "rawnode", "bool(entries) or ballot_changed", "bool(entries)"),
+    Bug("vote-requested-before-sync", "driver", "message.type in _VOTE_REQUESTS", "False"),
+    Bug("vote-for-stale-log", "election", "not core.log.is_up_to_date(message.index, message.log_term)", "False"),
+    Bug("ack-during-fsync", "driver", "if self._wal_writer.is_idle:", "if self._wal_writer.pending is None:"),
+    Bug(
+        "single-member-replies-before-fsync",
+        "driver",
+        "if self._wal_writer.is_idle:",
+        "if self._wal_writer.is_idle or self._reads.may_read_now():",
+    ),
+    Bug("heartbeat-commits-unmatched", "heartbeat", "min(progress.match, committed)", "committed"),
+    Bug("read-without-quorum", "reads", "if lease or core.tracker", "if True or core.tracker"),
+    Bug("read-before-apply", "reads", "self._applied.applied_index >= index", "True"),
+    Bug(
+        "read-joins-running-round",
+        "reads",
+        "self._waiting.append((waiter,",
+        "(self._round.reads if self._round else self._waiting).append((waiter,",
+    ),
+    # WAL, snapshots and engine
+    Bug("wal-not-synced", "log", "(self._file or self._opened).sync()", "pass"),
+    Bug("wal-keeps-overwritten-entries", "reading", "self._count = end", "self._count = max(end, self._count)"),
+    Bug("snapshot-without-barrier", "snapshotting", "make_durable()", "pass"),
+    Bug("snapshot-file-not-saved", "wal_writer", "self._snapshot_files.save(metadata)", "pass"),
+    Bug("interrupted-install-not-finished", "bootstrap", "folder.has_received(snapshot.index)", "False"),
+    Bug(
+        "view-misses-flush-in-progress",
+        "buffered",
+        "changes = self._in_flight | self._active",
+        "changes = dict(self._active)",
+    ),
+    # MVCC
+    Bug("count-ignores-revision", "reader", "count_live(start, end) - change", "count_live(start, end)"),
+    Bug(
+        "compact-revision-unreadable",
+        "versions",
+        "if main < self.compact_revision:",
+        "if main <= self.compact_revision:",
+    ),
+    Bug(
+        "compaction-drops-too-much",
+        "compaction",
+        "compact(key, self.kept_revision)",
+        "compact(key, self.kept_revision + 1)",
+    ),
+    Bug("overwritten-key-keeps-lease", "versions", "if previous_lease:", "if previous_lease and lease:"),
+    # Watches
+    Bug(
+        "slow-watcher-skips-revision",
+        "watch_hub",
+        "watcher.next_revision = events[0].mod_revision",
+        "watcher.next_revision = events[0].mod_revision + 1",
+    ),
+    Bug("progress-overtakes-events", "watch_stream", "self._hub.is_synced(watcher) and ", ""),
+    Bug("watcher-skips-snapshot", "watch_hub", "former_revision + 1", "store.revision + 1"),
+    Bug("full-watcher-never-resumes", "watch_stream", "self._hub.wake()", "pass"),
+    Bug("watch-stream-leaks", "watch_stream", "self._hub.remove_stream(self)", "pass"),
+    Bug(
+        "proxy-merges-lagging-watch",
+        "broadcasts",
+        "elif broadcast.next_revision == present:",
+        "elif not setattr(broadcast, 'next_revision', present):",
+    ),
+    # Leases and locks
+    Bug("lease-expires-at-a-tenth", "lessor", "self._granted += 1", "self._clock = lambda: 10 * trio.current_time()"),
+    Bug("renewal-ignored", "lessor", "if lease.expires_at > now:", "if False:"),
+    Bug("new-leader-forgets-leases", "lessor", "self._start_all(leases, self._clock())", "pass"),
+    Bug("lock-does-not-wait", "lock", "if is_first:", "if True:"),
+    # Auth
+    Bug("write-not-authorized", "machine", "self.auth.check_request(request)", "pass"),
+    Bug("nested-txn-not-authorized", "access", "_txn(access, info, op.request_txn)", "pass"),
+    Bug("read-not-authorized", "authenticator", "auth.check_op(info, op)", "pass"),
+    # Membership
+    Bug("removal-lost-on-power-loss", "applier", "await self._wal_writer.wait_commit_durable(entry.index)", "pass"),
+    Bug(
+        "configuration-not-stored",
+        "machine",
+        "self._conf_state_bytes = msgpack.packb(conf_state)",
+        "self._conf_state_bytes = msgpack.packb(conf_state) if term == 1 else self._conf_state_bytes",
+    ),
+    # Liveness
+    Bug(
+        "reads-starve-behind-writes",
+        "reads",
+        "await gather(self._waiting)",
+        "while not flush.__self__._wal_writer.is_idle or flush.__self__._proposals.status().waiting: "
+        "await trio.sleep(0.005)",
+    ),
+    Bug(
+        "late-read-index-reply-dropped",
+        "reads",
+        "current.request_ids.add(request_id)",
+        "current.request_ids = {request_id}",
+    ),
+    Bug("stalled-leader-stays", "handover", "self._driver.transfer_leadership(member_id)", "pass"),
+    Bug("lost-proposals-never-expire", "driver", "self._proposals.expire()", "pass"),
+]

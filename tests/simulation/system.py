@@ -1,0 +1,234 @@
+"""The simulated operating system: sockets, epoll, network latency and threads.
+
+Client connections run through the production `LeanSocketStream` and `EpollReader`, so requests are served inline, as
+they are on a real socket.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import select
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import count
+from random import Random
+from types import SimpleNamespace
+from typing import Any, Self
+from unittest.mock import patch
+
+import trio
+
+from trioetcd.sockets import LeanSocketStream
+from trioetcd.testing.engines import StoredEngine
+from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.network import MemoryStream
+
+_EVENTS = SimpleNamespace(EPOLLIN=1, EPOLLPRI=2, EPOLLERR=8, EPOLLHUP=16, EPOLLRDHUP=1 << 13, EPOLLET=1 << 31)
+SLOW_LINK_SECONDS = 0.3
+"""The round trip is longer than the ReadIndex retry interval, but shorter than an election timeout."""
+
+
+class Socket:
+    """A non-blocking socket over the pipes of a `MemoryStream`. It serves as its own file descriptor."""
+
+    def __init__(self, stream: MemoryStream) -> None:
+        self._stream = stream
+        self.incoming, self._outgoing = stream._receives, stream._sends
+
+    def fileno(self) -> Socket:
+        return self
+
+    def getblocking(self) -> bool:
+        return False
+
+    def getpeername(self) -> str:
+        return "client"
+
+    def events(self) -> int:
+        pipe = self.incoming
+        if pipe.broken or (pipe.has_eof and not pipe.is_held):
+            return _EVENTS.EPOLLIN | _EVENTS.EPOLLRDHUP
+        return _EVENTS.EPOLLIN if pipe.data and not pipe.is_held else 0
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        if self.incoming.broken:
+            raise ConnectionResetError
+        if not self.events():
+            raise BlockingIOError
+        data = bytes(self.incoming.data[:size])
+        if not flags & socket.MSG_PEEK:
+            del self.incoming.data[:size]
+            self.incoming.changed.unpark_all()
+        return data
+
+    def send(self, data: bytes) -> int:
+        if self._is_unsendable():
+            raise BrokenPipeError
+        if not self._outgoing.room:
+            raise BlockingIOError
+        return self._stream.send_nowait(data)
+
+    def _is_unsendable(self) -> bool:
+        return self._outgoing.broken or self._outgoing.closed or self._outgoing.ended
+
+    async def wait_writable(self) -> None:
+        await trio.lowlevel.checkpoint()
+        while not (self._outgoing.room or self._is_unsendable()):
+            await self._outgoing.changed.park()
+
+    def shutdown(self, _: int) -> None:
+        self._outgoing.ended = True
+        self._outgoing.wake()
+
+    def close(self) -> None:
+        self.shutdown(socket.SHUT_WR)
+        self.incoming.closed = True
+        self.incoming.wake()
+
+
+class Epoll:
+    """An edge-triggered epoll for `Socket`s."""
+
+    def __init__(self) -> None:
+        self._edges: dict[Socket, None] = {}
+        self._waiter = trio.lowlevel.ParkingLot()
+
+    def fileno(self) -> Epoll:
+        return self
+
+    def register(self, sock: Socket, _: int) -> None:
+        def notify() -> None:
+            if sock.events():
+                self._edges[sock] = None
+                self._waiter.unpark_all()
+
+        sock.incoming.on_change = notify
+        notify()
+
+    def unregister(self, sock: Socket) -> None:
+        sock.incoming.on_change = None
+        self._edges.pop(sock, None)
+
+    def poll(self, *_: int) -> list[tuple[Socket, int]]:
+        edges, self._edges = self._edges, {}
+        return [(sock, events) for sock in edges if (events := sock.events())]
+
+    async def wait_readable(self) -> None:
+        if self._edges:
+            await trio.lowlevel.checkpoint()
+        else:
+            await self._waiter.park()
+
+    def close(self) -> None:
+        self._edges.clear()
+
+
+class Latency:
+    """A `MemoryNetwork.transit` that delays each send by up to twice `seconds`."""
+
+    def __init__(self, seconds: float, random: Random) -> None:
+        self._seconds = seconds
+        self._random = random
+        self._arrivals: list[tuple[float, int, Callable[[], None]]] = []
+        self._order = count()
+        self._sleep = trio.CancelScope()
+        self.slow_links: Counter[frozenset[str]] = Counter()
+
+    def __call__(self, source: str, target: str, arrive: Callable[[], None]) -> None:
+        delay = self._seconds * self._random.randint(0, 2)
+        if self.slow_links and self.slow_links[frozenset((source, target))]:
+            delay += SLOW_LINK_SECONDS
+        if not delay:
+            arrive()
+            return
+        heapq.heappush(self._arrivals, (trio.current_time() + delay, next(self._order), arrive))
+        self._sleep.deadline = self._arrivals[0][0]
+
+    async def run(self) -> None:
+        while True:
+            with trio.move_on_at(self._arrivals[0][0] if self._arrivals else math.inf) as self._sleep:
+                await trio.sleep_forever()
+            while self._arrivals and self._arrivals[0][0] <= trio.current_time():
+                heapq.heappop(self._arrivals)[2]()
+
+
+class ThreadedMember(MemoryMember):
+    """A member whose blocking work takes effect some time before the event loop learns of it, as in a real thread."""
+
+    async def _run_blocking(self, work: Callable[[], None]) -> None:
+        def announced() -> None:
+            self._operation("blocking work")  # makes engine writes crash points too
+            work()
+
+        await super()._run_blocking(announced)
+        await self._return_late()
+
+    async def _run_in_wal_thread(self, work: Callable[[], None]) -> None:
+        await super()._run_in_wal_thread(work)
+        await self._return_late()
+
+    async def _return_late(self) -> None:
+        if self._random.random() < 0.3:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(self.disk_seconds / 2)
+
+
+class EngineView:
+    """A view that fails once its engine is closed, as LevelDB's does."""
+
+    def __init__(self, engine: StoredEngine) -> None:
+        self._check_open = engine._live
+        self._view = engine._live().view()
+        self.close = self._view.close
+
+    def get(self, key: bytes) -> bytes | None:
+        self._check_open()
+        return self._view.get(key)
+
+    def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        for pair in self._view.range(start, end):
+            self._check_open()
+            yield pair
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class _OrderedSet(dict):
+    """Replaces sets of connections, whose order would depend on memory addresses and so prevent exact replay."""
+
+    add, remove = dict.setdefault, dict.pop
+
+    def discard(self, item: object) -> None:
+        self.pop(item, None)
+
+
+async def _open_accepted(stream: MemoryStream, *, reader: Any, **_: object) -> LeanSocketStream:
+    return LeanSocketStream(Socket(stream), reader=reader)
+
+
+@contextmanager
+def simulated_system() -> Iterator[None]:
+    replacements = {
+        "trioetcd.sockets.epoll_reader.select": SimpleNamespace(**vars(select) | vars(_EVENTS) | {"epoll": Epoll}),
+        "trioetcd.sockets.epoll_reader.wait_readable": Epoll.wait_readable,
+        "trio.lowlevel.wait_writable": Socket.wait_writable,
+        "trio.lowlevel.notify_closing": lambda _: None,
+        "trioetcd.frontend.listener.open_accepted": _open_accepted,
+        "trioetcd.http11.client._has_input": lambda one: isinstance(one, MemoryStream) and Socket(one).events(),
+        "trioetcd.frontend.listener.set": _OrderedSet,
+        "trioetcd.frontend.grpc.session.set": _OrderedSet,
+        "trioetcd.http11.reaper.set": _OrderedSet,
+        "trioetcd.testing.cluster.MemoryMember": ThreadedMember,
+        "trioetcd.testing.engines.StoredEngine.view": lambda engine: EngineView(engine),  # noqa: PLW0108 # must bind
+    }
+    with ExitStack() as stack:
+        for name, replacement in replacements.items():
+            stack.enter_context(patch(name, replacement))
+        yield

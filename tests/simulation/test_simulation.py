@@ -1,0 +1,66 @@
+"""A few simulator seeds, and checks of the simulator itself. `make simulate` and `make mutants` run much longer."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from tests.simulation.__main__ import attempt, reduce_schedule
+from tests.simulation.mutants import mutate
+from tests.simulation.operations import Operations
+from tests.simulation.planted_bugs import BUGS
+from tests.simulation.run import run_world
+from tests.simulation.world import KINDS, Fault, draw_world
+from trioetcd.storage.mvcc.versions import Versions
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_all_checks_pass(seed):
+    report = run_world(draw_world(seed))
+    assert all(report.requests[kind] for kind in ("grpc", "json", "watch events", "with a latency bound"))
+    assert report.states["put served inline"] > report.states["put served by a task"]
+
+
+class Steps(trio.abc.Instrument):
+    """Records every task step. Two runs differ in these long before their clients notice."""
+
+    def __init__(self):
+        self.taken = []
+
+    def before_task_step(self, task):
+        self.taken.append((trio.current_time(), task.name))
+
+
+def test_a_seed_replays_exactly():
+    world, first, second = replace(draw_world(7), size=3, has_auth=True, has_proxy=True), Steps(), Steps()
+    assert run_world(world, instrument=first) == run_world(world, instrument=second)
+    for one, other in zip(first.taken, second.taken, strict=True):
+        assert one == other
+
+
+def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
+    original = Versions.__init__
+
+    def skip_a_revision_at_restart(self, *, scanned, **keywords):
+        original(self, scanned=scanned._replace(revision=scanned.revision + (scanned.revision > 1)), **keywords)
+
+    monkeypatch.setattr(Versions, "__init__", skip_a_revision_at_restart)
+    schedule = dict(enumerate(Fault(at, kind, 0, 0.1) for at, kind in enumerate(["set_clock", "stop", "compact"])))
+    world = replace(draw_world(2), size=1, schedule=schedule)
+    error = attempt(world)
+    assert isinstance(error, AssertionError)
+    reduced = reduce_schedule(world, error).schedule
+    assert schedule[1] in reduced.values()
+    assert schedule[2] not in reduced.values()
+
+
+def test_every_fault_kind_is_implemented():
+    assert [kind for kind in KINDS if not hasattr(Operations, kind)] == []
+
+
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+def test_a_planted_bug_still_applies(bug):
+    path, source = mutate(bug)
+    assert compile(source, path, "exec")

@@ -1,0 +1,100 @@
+"""Everything that a seed decides before its run starts: the configuration and the fault schedule."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, NamedTuple
+
+from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize
+
+# Method names of `Operations`.
+OUTAGES = ("kill", "stop", "isolate", "stall")
+"""Faults that make one member useless. The others must continue if they are a quorum."""
+HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watchers")
+"""Events that must not make any request fail."""
+DISRUPTIONS = (
+    *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
+    *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
+)
+KINDS = OUTAGES + HARMLESS + DISRUPTIONS
+TRIGGERS = ("vote", "new leader", "snapshot taken", "snapshot received", "membership change", "compaction")
+
+
+class Fault(NamedTuple):
+    at: float
+    kind: str
+    target: int | str  # a member's position, "leader", or one of TRIGGERS: the next member that reaches this state
+    seconds: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class World:
+    seed: int
+    size: int
+    disk_seconds: float
+    network_seconds: float
+    socket_bytes: int
+    pause_seconds: float  # the mean time between background requests
+    burst: int  # concurrent clients around each fault
+    has_auth: bool
+    has_proxy: bool
+    watch_queue: int
+    settings: dict[str, Any]  # for `MemoryCluster`
+    limits: dict[str, float]  # module constants below `trioetcd`, lowered so that a small load reaches them
+    schedule: dict[int, Fault] = field(repr=False)
+
+
+def draw_world(seed: int) -> World:
+    random = Random(f"{seed} world")
+    choice = random.choice
+    limits = {
+        "node.consensus.proposals.BATCH_REQUESTS_MAX": choice([1, 3]),
+        "node.consensus.applier.SLICE_ENTRIES_MAX": 2,
+        "node.consensus.write_behind.BUFFER_BYTES_MAX": 8000,
+        "node.consensus.write_behind.FLUSH_SECONDS": choice([0.001, 1.0]),
+        "node.maintenance.defragment.OBSOLETE_BYTES_MIN": 1,
+        "node.parts._MESSAGE_BYTES_MAX": 1000,
+        "node.parts._INFLIGHT_MESSAGES_MAX": 8,
+        "storage.machine._FLUSH_STEP_KEYS": 2,
+        "storage.mvcc.compaction._STEP_BYTES": 100,
+        "storage.mvcc.watch_hub._TOLD_AT_ONCE_MAX": 1,
+        "storage.mvcc.watch_hub._CHANGES_A_STEP": 2,
+        "storage.mvcc.watch_hub._BYTES_A_SLICE": 500,
+    }
+    return World(
+        seed=seed,
+        size=choice([1, 2, 3, 3, 3, 3, 3, 4, 5]),
+        disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
+        network_seconds=choice([0.0, 0.002, 0.02]),
+        socket_bytes=choice([4096, 1 << 18]),
+        pause_seconds=choice([0.2, 0.4, 2.0]),
+        burst=choice([2, 4, 8]),
+        has_auth=random.random() < 0.3,
+        has_proxy=random.random() < 0.3,
+        watch_queue=choice([1, 4, 4096]),
+        settings={
+            "wal_segment_bytes": choice([8000, 30_000]),
+            "snapshot_count": choice([3, 10, 30, 1000]),
+            "snapshot_catchup_entries": choice([1, 5]),
+            "slice_size": choice([SLICE_SIZE, SliceSize(1, 1, 1, 1), SliceSize(3, 2, 2, 1)]),
+            "pre_vote": random.random() < 0.8,
+            "lease_checkpoint_interval_seconds": choice([None, 1.0]),
+        },
+        limits={name: value for name, value in limits.items() if random.random() < 0.4},
+        schedule=dict(enumerate(_draw_schedule(random))),
+    )
+
+
+def _draw_schedule(random: Random) -> list[Fault]:
+    """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
+    kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 4), *random.sample(HARMLESS, 2), "fall_behind"]
+    # The first fault is alone, so that the latency bound applies.
+    opening = random.choice([random.choice(OUTAGES), "flood", "slow_link", "stall_watchers"])
+    at = 8.0 if opening in OUTAGES else 3.0
+    schedule = [Fault(0.0, opening, random.choice(["leader", 0]), at)]
+    for _ in range(random.randint(6, 12)):
+        at += random.choice([0.01, 0.1, 1, 3]) * random.random()
+        target = random.choice(["leader", random.randrange(5), random.choice(TRIGGERS)])
+        schedule.append(Fault(round(at, 3), random.choice(kinds), target, random.choice([0.05, 0.5, 1.5, 3.5])))
+    return schedule
