@@ -17,6 +17,7 @@ from bench import (
     layers,
     rewrite,
     scale,
+    standby,
     waits,
     workloads,
 )
@@ -66,6 +67,7 @@ PIECES = (
     Piece("waits", "latency of other clients during one large request", waits.measure, waits.page),
     Piece("failover", "time without a leader after kill -9", failover.measure, failover.page),
     Piece("catch-up", "time for a restarted follower to catch up", catch_up.measure, catch_up.page),
+    Piece("standby", "lag of a standby of etcd, and the write pause at promotion", standby.measure, standby.page),
     Piece("layers", "CPU time per operation, by layer", layers.measure, layers.page),
     Piece("durability", "survival of acknowledged writes after crashes", durability.measure, durability.page),
 )

@@ -32,7 +32,13 @@ BANS = (
     Ban(
         "time.",
         "clocks are passed in",
-        owners=("production/clock.py", "production/environment.py", "http11/responses.py", "testing/server.py"),
+        owners=(
+            "production/clock.py",
+            "production/environment.py",
+            "http11/responses.py",
+            "cli/ctl/following.py",
+            "testing/server.py",
+        ),
     ),
     Ban(
         "datetime.datetime.now",
@@ -59,7 +65,7 @@ BANS = (
     Ban(
         "trio.to_thread.",
         "blocking work is passed in",
-        owners=("production/environment.py", "cli/process/log_upkeep.py"),
+        owners=("production/environment.py", "cli/process/log_upkeep.py", "cli/ctl/following.py"),
     ),
     Ban(
         "threading.",

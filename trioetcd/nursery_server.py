@@ -239,6 +239,7 @@ class _Tree:
             recovered=self._recovered,
             parts=self._parts,
             peers=partial(peer_metrics, self._transport),
+            wall_seconds=self._environment.wall_seconds,
             descriptors=self._descriptors,
         )
 

@@ -87,7 +87,7 @@ RPC_LEVELS = {
         Lock Unlock Campaign Proclaim Leader Observe Resign""",
     ROOT: """Compact MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash HashKV Snapshot MoveLeader
         Downgrade AuthEnable AuthDisable UserAdd UserGet UserList UserDelete UserChangePassword UserGrantRole
-        UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission""",
+        UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission Standby""",
 }
 HTTP_ROUTES = [
     ("version", ANYONE, "GET", "/version"),

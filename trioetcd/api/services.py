@@ -1,14 +1,15 @@
-"""Every RPC of etcd's v3 API: its messages, its streaming, its gRPC and HTTP paths. Front ends walk these rows."""
+"""The RPCs of the etcd v3 API, and Standby. The front ends build their routes from this table."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
+from trioetcd.api.standby import StandbyRequest, StandbyResponse
 
 
 class Rpc(NamedTuple):
-    """One RPC. `http_paths` are the paths of the JSON gateway, the documented one first; none is gRPC's alone."""
+    """Describes an RPC. `http_paths` lists its JSON gateway paths, canonical first, and is empty if gRPC-only."""
 
     service: str
     name: str
@@ -20,7 +21,6 @@ class Rpc(NamedTuple):
 
     @property
     def grpc_path(self) -> str:
-        """The path of the call over gRPC."""
         return f"/{self.service}/{self.name}"
 
 
@@ -188,4 +188,5 @@ RPCS: Final[tuple[Rpc, ...]] = (
         server_streaming=True,
     ),
     Rpc("v3electionpb.Election", "Resign", m.ResignRequest, m.ResignResponse, ("/v3/election/resign",)),
+    Rpc("trioetcdpb.Standby", "Standby", StandbyRequest, StandbyResponse, ("/v3/standby",)),  # not in etcd
 )

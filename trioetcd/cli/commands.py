@@ -70,6 +70,8 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "alarm": CommandSpec(f"{_CTL}.endpoints", "alarm", "Alarms: list, disarm."),
         "defrag": CommandSpec(f"{_CTL}.endpoints", "defrag", "Give back the room of what was deleted."),
         "snapshot": CommandSpec(f"{_CTL}.snapshot", "snapshot", "Save the state of a member to a file."),
+        "backup": CommandSpec(f"{_CTL}.backup", "backup", "Back up continuously; restore a revision or time."),
+        "standby": CommandSpec(f"{_CTL}.standby", "standby", "Replicate to a standby cluster, and promote it."),
         "downgrade": CommandSpec(f"{_CTL}.endpoints", "downgrade", "Downgrades of the cluster."),
         "check": CommandSpec(f"{_CTL}.check.group", "check", "A cluster under load, or the files of a member."),
     },

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -60,6 +61,23 @@ SERVER_COUNTERS: Final = (
     Row("etcd_server_learner_promote_successes", "Learners promoted.", lambda s: s.learners_promoted),
     Row("etcd_server_health_success", "Successful health checks.", lambda s: s.health_successes),
     Row("etcd_server_health_failures", "Failed health checks.", lambda s: s.health_failures),
+)
+
+STANDBY_GAUGES: Final = (
+    Row(
+        "trioetcd_standby_lag_seconds",
+        "Time since the standby was last known to have every revision of its source.",
+        lambda s: inf if s.lag_seconds is None else s.lag_seconds,
+    ),
+    Row(
+        "trioetcd_standby_lag_revisions", "Revisions seen in the source but not yet copied.", lambda s: s.lag_revisions
+    ),
+    Row(
+        "trioetcd_standby_verified_revision",
+        "Last revision at which the hashes matched.",
+        lambda s: s.verified_revision,
+    ),
+    Row("trioetcd_standby_failed", "1 if replication stopped because the histories diverged.", lambda s: bool(s.error)),
 )
 
 STORE_GAUGES: Final = (
@@ -146,6 +164,8 @@ def counter(name: str, documentation: str, labels: tuple[str, ...] = ()) -> Metr
 def _server(server: ServerMetrics) -> Iterator[Metric]:
     yield from _gauges(SERVER_GAUGES, server)
     yield from _counters(SERVER_COUNTERS, server)
+    if server.standby is not None:
+        yield from _gauges(STANDBY_GAUGES, server.standby)
     yield _gauge("etcd_network_known_peers", "1 for each cluster member.", ("Local", "Remote"), server.known_peers)
     yield _gauge("etcd_debugging_server_alarms", "1 for each active alarm.", ("server_id", "alarm_type"), server.alarms)
     yield _gauge("etcd_server_feature_enabled", "1 if the feature gate is on.", ("name", "stage"), server.features)

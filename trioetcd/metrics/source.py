@@ -20,6 +20,14 @@ ROUND_TRIP_BOUNDS_SECONDS: Final = tuple(0.0001 * 2**power for power in range(16
 """Upper bounds of the histogram of a peer's round trips."""
 
 
+class StandbyMetrics(NamedTuple):
+    lag_seconds: float | None
+    """None until the standby has caught up for the first time."""
+    lag_revisions: int
+    verified_revision: int
+    error: str
+
+
 class ServerMetrics(NamedTuple):
     """The member: who it is, whom it follows, how far its log has come."""
 
@@ -47,6 +55,7 @@ class ServerMetrics(NamedTuple):
     check_results: Series = _EMPTY
     check_counts: Series = _EMPTY
     promotion_failures: Series = _EMPTY
+    standby: StandbyMetrics | None = None
     quota_bytes: int = 0
     """The limit for the database; 0 where there is no quota."""
 

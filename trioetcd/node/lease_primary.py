@@ -20,6 +20,7 @@ from trioetcd.storage.internal_ops import LeasesRemaining
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
+from trioetcd.storage.standby import READ_ONLY
 
 ASK_ALONE: Final = -1
 """Stands in place of a TTL: ask for this lease by itself, as its answer must wait."""
@@ -56,6 +57,13 @@ class LeasePrimary:
                 await self._clear(lease, term)
             else:
                 return lessor.renew(lease)
+
+    async def refuse_on_standby(self) -> None:
+        """Raise `ApiError` on a standby, which has no lease timers."""
+        if self._machine.standby.active:
+            await self._reads.wait_linearizable()  # it may have just been promoted
+            if self._machine.standby.active:
+                raise ApiError(*READ_ONLY)
 
     def keep_alive_now(self, lease_id: int) -> int | None:
         """As `keep_alive`, when that would not wait; None when it would, or when this member does not lead."""

@@ -128,7 +128,7 @@ class Lessor:
     def term(self) -> int | None:
         """The term in which this member leads, as far as it knows; None when it does not."""
         leadership = self._leadership
-        if not leadership.is_leader:
+        if not leadership.is_leader or self._machine.standby.active:  # a standby starts its timers when promoted
             if self._term is not None:
                 self._demote()
         elif self._term != leadership.term or self._leases is not self._machine.leases:

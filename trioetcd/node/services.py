@@ -25,6 +25,7 @@ from trioetcd.node.service.kv import KvService
 from trioetcd.node.service.lease import LeaseService
 from trioetcd.node.service.lock import LockService
 from trioetcd.node.service.maintenance import MaintenanceService
+from trioetcd.node.service.standby import StandbyService
 from trioetcd.node.service.watch import WatchService
 from trioetcd.node.startup.bootstrap import Recovered
 
@@ -43,6 +44,7 @@ class Services:
     lock: LockService
     election: ElectionService
     auth: AuthService
+    standby: StandbyService
     admission: Admission
 
     def method(self, rpc: Rpc) -> Method | None:
@@ -133,6 +135,7 @@ SERVED: Final[dict[str, Served]] = {
     "/v3electionpb.Election/Leader": Served(lambda of: of.election.leader),
     "/v3electionpb.Election/Observe": Served(lambda of: of.election.observe),
     "/v3electionpb.Election/Resign": Served(lambda of: of.election.resign),
+    "/trioetcdpb.Standby/Standby": Served(lambda of: of.standby.control),
 }
 """The service method for each RPC. RPCs without a row are refused as unimplemented."""
 
@@ -198,6 +201,7 @@ def make_services(
         cluster=_make_cluster(config, parts, headers, leader_calls, promotion_forwarder, wall_clock),
         maintenance=_make_maintenance(config, parts, headers),
         auth=_make_auth(parts, headers, log),
+        standby=StandbyService(parts=parts, headers=headers),
         admission=Admission(
             authenticator=parts.authenticator,
             leadership=parts.leadership,

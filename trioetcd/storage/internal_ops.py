@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trioetcd.api import messages as m
 from trioetcd.api.schema import enumeration, int64, message, nested, string, uint64
+from trioetcd.api.standby import StandbyRequest
 
 
 @message("trioetcd.storage.MemberAttributes")
@@ -84,3 +85,11 @@ class LearnerLimitSet:
     """Replicates `--max-learners`, so that members with different flags accept the same membership changes."""
 
     limit: int = uint64(1)
+
+
+@message("trioetcd.storage.StandbyUpdated")
+class StandbyUpdated:
+    """A Standby request whose caller was authorized by the proposing member."""
+
+    request: StandbyRequest | None = nested(1, lambda: StandbyRequest)
+    membership: int = uint64(2)

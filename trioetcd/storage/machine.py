@@ -22,12 +22,13 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.storage.alarms import Alarms
+from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
-from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, TokenGranted
+from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, StandbyUpdated, TokenGranted
 from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
@@ -41,6 +42,8 @@ from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.parts import PARTS, PartContext
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
+from trioetcd.storage.standby import READ_ONLY, Standby
+from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
@@ -103,6 +106,7 @@ class StateMachine:
     auth: AuthStore
     downgrade: Downgrade
     v2: V2Store
+    standby: Standby
 
     def __init__(
         self, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
@@ -123,6 +127,7 @@ class StateMachine:
             LeasesRemaining: self._leases_remaining,
             HistoryExpired: self._compact,
             TokenGranted: self._grant_token,
+            StandbyUpdated: lambda op: self.standby.update(op, self, self._skip_revisions),
         }  # and those of the parts
         self.counts: Final = OpCounts()
         self.durations = Durations()  # replaced by a running member's; the state never depends on its clock
@@ -209,6 +214,8 @@ class StateMachine:
             return keys
         if type(op) is m.DeleteRangeRequest:
             return self.store.index.count_live(op.key, end_of(op.range_end)) if op.range_end else 1
+        if type(op) is StandbyUpdated and op.request is not None:
+            return op.request.deletions
         lease = self.leases.find(_lease_ended_by(op))
         return 0 if lease is None else len(lease.keys)
 
@@ -319,6 +326,8 @@ class StateMachine:
         op, clock = request.op, self.durations.clock
         started, succeeded = clock(), True
         try:
+            if self.standby.active and _is_refused_by_standby(op):
+                raise ApiError(*READ_ONLY)
             if self.alarms.any:
                 self._refuse_for_alarms(op)
             if self.auth.enabled:
@@ -368,6 +377,13 @@ class StateMachine:
     def _compact(self, request: m.CompactionRequest | HistoryExpired) -> m.CompactionResponse:
         self.store.compact(request.revision)
         return m.CompactionResponse(header=self._header())
+
+    def _skip_revisions(self, count: int) -> None:
+        """Bump the revision, and cancel every watcher that has not reached it as compacted."""
+        self.watch_hub.publish(self.store.take_changes())
+        before = self.store.revision
+        self.store.skip_revisions(count)
+        self.watch_hub.rebind(self.store, before)
 
     def _lease_grant(self, request: m.LeaseGrantRequest) -> m.LeaseGrantResponse:
         lease = self.leases.grant(request.ID, request.TTL)
@@ -512,7 +528,9 @@ class StateMachine:
         return packed
 
 
-_MAY_TOUCH_MANY: Final = frozenset({m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired})
+_MAY_TOUCH_MANY: Final = frozenset(
+    {m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired, StandbyUpdated}
+)
 
 
 def _lease_ended_by(op: object) -> int:
@@ -532,6 +550,12 @@ _REFUSED_WHEN_CORRUPT: Final = (
     LeaseExpired,
     HistoryExpired,
 )
+
+
+def _is_refused_by_standby(op: object) -> bool:
+    if isinstance(op, V2Request):
+        return op.method != "SYNC"  # v2 keys are not replicated, so they expire locally
+    return isinstance(op, _REFUSED_WHEN_CORRUPT) or type(op) in CHANGES
 
 
 def _load_position(engine: Reader) -> AppliedPosition:

@@ -16,6 +16,7 @@ from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.members import Membership
 from trioetcd.storage.part import Part
+from trioetcd.storage.standby import Standby
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
@@ -34,4 +35,5 @@ PARTS: Final[dict[str, Callable[[PartContext], Part]]] = {
     "auth": lambda of: AuthStore(engine=of.engine, writes=of.writes, leases=of.leases),
     "downgrade": lambda of: Downgrade(engine=of.engine, writes=of.writes),
     "v2": lambda of: V2Store(engine=of.engine, writes=of.writes),
+    "standby": lambda of: Standby(engine=of.engine, writes=of.writes),
 }

@@ -31,6 +31,7 @@ from trioetcd.storage.internal_ops import (
     LeaseExpired,
     LeasesRemaining,
     MemberAttributes,
+    StandbyUpdated,
     TokenGranted,
 )
 from trioetcd.storage.v2.request import V2Request
@@ -71,6 +72,7 @@ _OPERATIONS: Final[dict[int, type]] = {
     60: V2Request,
     61: AlarmEnded,
     70: LearnerLimitSet,
+    71: StandbyUpdated,
 }
 _NUMBERS: Final = {cls: number for number, cls in _OPERATIONS.items()}
 

@@ -53,6 +53,8 @@ META_COMPACT_SCHEDULED: Final = META_PREFIX + b"compact-scheduled"  # in the bat
 META_COMPACT_FINISHED: Final = META_PREFIX + b"compact-finished"  # with the last slice of removals; <= scheduled
 META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"
 META_DOWNGRADE: Final = META_PREFIX + b"downgrade"  # the target version; absent unless downgrading
+META_STANDBY: Final = META_PREFIX + b"standby"  # a StandbyResponse in protobuf
+META_STANDBY_CHUNKS: Final = META_PREFIX + b"standby-chunk/"  # followed by an 8-byte chunk number
 META_LEARNER_LIMIT: Final = META_PREFIX + b"learner-limit"
 META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the last configuration change
 

@@ -41,7 +41,7 @@ class Rig:
 
         self.compactor = AutoCompactor(
             what=what,
-            machine=SimpleNamespace(store=Store()),  # type: ignore[arg-type] # what the compactor asks of it
+            machine=SimpleNamespace(standby=SimpleNamespace(active=False), store=Store()),  # type: ignore[arg-type] # what the compactor asks of it
             leadership=self.leadership,
             proposals=self,  # type: ignore[arg-type] # as above
             log=null_logger(),

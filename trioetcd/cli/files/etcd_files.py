@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from io import BufferedIOBase
 from pathlib import Path
@@ -40,6 +40,7 @@ def import_files(
     skip_hash_check: bool,
     skipped_revisions: int = 0,
     flags: Mapping[str, str],
+    finish: Callable[[StateMachine], None] | None = None,
 ) -> None:
     """Create a data directory from a snapshot, or from the most up-to-date of an etcd cluster's data directories."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
@@ -64,7 +65,7 @@ def import_files(
                     directories=given,
                     members=members,
                 )
-        import_source(source, config, log, skipped_revisions=skipped_revisions)
+        import_source(source, config, log, skipped_revisions=skipped_revisions, finish=finish)
 
 
 def _check_sources(paths: Sequence[Path], wal_directory: Path | None) -> None:
@@ -79,7 +80,13 @@ def _require_one_cluster(cluster_ids: Mapping[Path, int]) -> None:
 
 
 def import_source(
-    source: Source, config: MemberConfig, log: Logger, *, skipped_revisions: int = 0, identity: Identity | None = None
+    source: Source,
+    config: MemberConfig,
+    log: Logger,
+    *,
+    skipped_revisions: int = 0,
+    identity: Identity | None = None,
+    finish: Callable[[StateMachine], None] | None = None,
 ) -> None:
     """Create the data directory of `config` from etcd's database and WAL."""
     if source.log.broken_end:
@@ -95,6 +102,8 @@ def import_source(
         replay(machine, source.log.entries, source.v2)
         if skipped_revisions:
             machine.store.skip_revisions(skipped_revisions)
+        if finish is not None:
+            finish(machine)
         if has_keys(machine.v2):
             log.info("the data contains v2 keys; use --enable-v2 to serve them")
 
@@ -124,7 +133,7 @@ def export_files(paths: Sequence[Path], target: Path, *, wal_directory: Path | N
         _pairs(source, wal_directory=wal_directory, check_hash=not skip_hash_check) as pairs,
         output_file(target) as file,
     ):
-        _write_snapshot(pairs, file)
+        write_snapshot(pairs, file)
 
 
 def _most_up_to_date(directories: Sequence[Path]) -> Path:
@@ -138,7 +147,7 @@ def _most_up_to_date(directories: Sequence[Path]) -> Path:
     return max(directories, key=last_entries.__getitem__)
 
 
-def _write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -> None:
+def write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -> None:
     writer = BoltWriter()
     file.seek(META_BYTES)
     file.writelines(database_pages(pairs, writer))

@@ -58,7 +58,7 @@ def _common_options(command: F) -> F:
     return command
 
 
-def _member_options(command: F) -> F:
+def member_options(command: F) -> F:
     """Options of commands that make a member's data directory: those of `serve` that have a say in it."""
     for option in (
         click.option(
@@ -105,7 +105,7 @@ def status(file: Path, *, write_out: str, wait_seconds: float) -> None:
 @snapshot.command(needs="snapshot restore requires exactly one argument")
 @click.argument("file", type=click.Path(path_type=Path))
 @_common_options
-@_member_options
+@member_options
 @click.option("--skip-hash-check", is_flag=True, help="Take a file whose SHA-256 is missing or wrong.")
 @click.option("--bump-revision", type=click.IntRange(min=0), default=0, help="Go on so many revisions later.")
 @click.option("--mark-compacted", is_flag=True, help="Give up the history, as --bump-revision needs.")
@@ -126,7 +126,7 @@ def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compa
     from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415 # see above
 
     os.umask(UMASK)
-    flags = _flags(settings)
+    flags = member_flags(settings)
     restore_file(file, skip_hash_check=skip_hash_check, skipped_revisions=bump_revision, flags=flags)
 
 
@@ -202,7 +202,7 @@ def dump(directory: Path, wal_dir: Path | None, start_index: int) -> None:
 
 @utl.command("import")
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
-@_member_options
+@member_options
 @click.option("--source-wal-dir", type=click.Path(path_type=Path), help="etcd's log, when not in its data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Take a file without SHA-256, such as a copy of member/snap/db.")
 def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash_check: bool, **settings: str) -> None:
@@ -215,7 +215,7 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
     from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415 # see above
 
     os.umask(UMASK)
-    import_files(sources, wal_directory=source_wal_dir, skip_hash_check=skip_hash_check, flags=_flags(settings))
+    import_files(sources, wal_directory=source_wal_dir, skip_hash_check=skip_hash_check, flags=member_flags(settings))
 
 
 @utl.command("export")
@@ -233,5 +233,5 @@ def export(sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_
     export_files(sources, file, wal_directory=wal_dir, skip_hash_check=skip_hash_check)
 
 
-def _flags(settings: dict[str, Any]) -> dict[str, str]:
+def member_flags(settings: dict[str, Any]) -> dict[str, str]:
     return {name.replace("_", "-"): text for name, text in settings.items()}

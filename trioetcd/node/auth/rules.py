@@ -73,4 +73,5 @@ RULES: Final[dict[str, Rule]] = {
     "/v3electionpb.Election/Leader": Rule.WITHIN,
     "/v3electionpb.Election/Observe": Rule.WITHIN,
     "/v3electionpb.Election/Resign": Rule.WITHIN,
+    "/trioetcdpb.Standby/Standby": Rule.ROOT,
 }

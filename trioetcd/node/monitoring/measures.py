@@ -8,6 +8,7 @@ from collections.abc import Callable
 from trioetcd.api import messages as m
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import NetworkMetrics, PeerMetrics, ProcessMetrics, ServerMetrics, StoreMetrics
+from trioetcd.metrics.source import StandbyMetrics
 from trioetcd.node.parts import Parts
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.upkeep.file_descriptors import DescriptorMonitor
@@ -24,6 +25,7 @@ class MemberMeasures:
         parts: Parts,
         peers: Callable[[], tuple[PeerMetrics, ...]],
         descriptors: DescriptorMonitor,
+        wall_seconds: Callable[[], float],
     ) -> None:
         self._features: dict[tuple[str, ...], bool] = {
             ("InitialCorruptCheck", "ALPHA"): config.initial_corrupt_check,
@@ -36,6 +38,7 @@ class MemberMeasures:
         self._recovered = recovered
         self._parts = parts
         self._peers = peers
+        self._wall_seconds = wall_seconds
         self._descriptors = descriptors
         self._health_successes = self._health_failures = 0
         self._heartbeat_send_failures = 0
@@ -84,7 +87,19 @@ class MemberMeasures:
             check_results=self._check_results,
             check_counts=self._check_counts,
             promotion_failures={(reason,): count for reason, count in parts.promotion.failures.items()},
+            standby=self._standby_metrics(),
             quota_bytes=parts.quota.limit_bytes or 0,
+        )
+
+    def _standby_metrics(self) -> StandbyMetrics | None:
+        status = self._parts.machine.standby.status
+        if not status.active:
+            return None
+        return StandbyMetrics(
+            lag_seconds=max(self._wall_seconds() - status.synced_ms / 1000, 0.0) if status.synced_ms else None,
+            lag_revisions=max(status.source_revision - self._parts.machine.store.revision, 0),
+            verified_revision=status.verified_revision,
+            error=status.error,
         )
 
     def store_metrics(self) -> StoreMetrics:

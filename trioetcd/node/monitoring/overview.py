@@ -80,6 +80,7 @@ class MemberOverview:
             "database_bytes": store.size_bytes,
             "database_in_use_bytes": store.size_in_use_bytes,
             "quota_bytes": server.quota_bytes,
+            "standby": None if server.standby is None else server.standby._asdict(),
             "counts": {
                 "requests": self._metrics.rpcs.started_count,
                 "writes": store.puts + store.deletes,

@@ -33,6 +33,7 @@ from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.slices import Steps, Unfinished
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
+from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
 
@@ -84,6 +85,8 @@ class KvService:
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
         """The second step of `range`."""
         self._authenticator.check_read(context, request)
+        if self._machine.standby.active and not request.serializable:
+            raise ApiError(*READ_ONLY)
         durations = self._durations
         started = durations.clock()
         try:
@@ -234,6 +237,8 @@ class KvService:
         if applied is not None:
             return self._finish_write(applied)
         self._authenticator.check_read(context, request)
+        if self._machine.standby.active and not (is_serializable(request) and (request.success or request.failure)):
+            raise ApiError(*READ_ONLY)
         response = read_txn(self._machine.store, request)
         if isinstance(response, Unfinished):
             return Later(partial(self._continue_read, response, read_txn, request, context))

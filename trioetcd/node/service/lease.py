@@ -100,6 +100,7 @@ class LeaseService:
         header = self._headers.current()
         ttl = self._primary.keep_alive_now(request.ID)
         if ttl is None:
+            await self._primary.refuse_on_standby()
             ttl = await self._leader_calls.ask(
                 lambda: self._primary.keep_alive(request.ID),
                 lambda leader: self._forwarder.keep_alive(leader, request.ID),
@@ -132,6 +133,7 @@ class LeaseService:
                 f"etcdserver: the keys of a lease are listed up to {KEYS_LISTED_MAX}, and this one has {count}: "
                 "read them by their ranges, which say what lease each is on",
             )
+        await self._primary.refuse_on_standby()
         response = await self._leader_calls.ask(
             lambda: self._primary.time_to_live(request),
             lambda leader: self._forwarder.time_to_live(leader, request),

@@ -76,7 +76,7 @@ class AutoCompactor:
 
     async def _compact(self, revision: int) -> bool:
         """Compact the history before `revision`. Returns False if it failed, to be tried again with the next look."""
-        if revision <= self._compacted:
+        if revision <= self._compacted or self._machine.standby.active:  # a standby copies the compactions
             return False
         try:
             await self._proposals.submit(RaftRequest(HistoryExpired(revision=revision)), bounded=False)

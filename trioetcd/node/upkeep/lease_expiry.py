@@ -40,7 +40,7 @@ class LeaseExpiry:
         task_status.started()
         while True:
             changed = self._leadership.changed
-            if self._lessor.term is None:
+            if self._lessor.term is None and not self._leadership.is_leader:  # a standby may be promoted at any time
                 await changed.wait()
                 continue
             async with trio.open_nursery() as nursery:

@@ -71,6 +71,19 @@ class AuthState:
         self._permitted.clear()
         self._store_config()
 
+    def replace(self, *, users: list[User], roles: list[Role], revision: int, enabled: bool) -> None:
+        for name in list(self.users):
+            self.delete_user(name)
+        for name in list(self.roles):
+            self.delete_role(name)
+        for user in users:
+            self.put_user(user)
+        for role in roles:
+            self.put_role(role)
+        self.revision = revision
+        self._permitted.clear()
+        self.set_enabled(enabled=enabled)
+
     def _store_config(self) -> None:
         self._writes.put(AUTH_CONFIG, msgpack.packb((self.enabled, self.revision)))
 

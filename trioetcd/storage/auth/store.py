@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.auth.access import NOBODY, Access, AuthInfo
 from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER
-from trioetcd.storage.auth.records import ROOT_ROLE, User
+from trioetcd.storage.auth.records import ROOT_ROLE, Role, User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import TokenGranted
@@ -149,10 +149,20 @@ class AuthStore(Part):
         """Adopt the callbacks of the store that a snapshot replaced, and notify them of any differences."""
         self.on_enabled, self.on_disabled = before.on_enabled, before.on_disabled
         self.on_user_changed, self.on_token_granted = before.on_user_changed, before.on_token_granted
-        for user in before.users():
+        self._notify_changes(before.users(), was_enabled=before.enabled)
+
+    def replace(self, *, users: list[User], roles: list[Role], revision: int, enabled: bool) -> None:
+        """Replace the whole auth state with a copy of another cluster's."""
+        former_users, was_enabled = list(self.users()), self.enabled
+        self._state.replace(users=users, roles=roles, revision=revision, enabled=enabled)
+        self.enabled = enabled
+        self._notify_changes(former_users, was_enabled=was_enabled)
+
+    def _notify_changes(self, former_users: Iterable[User], *, was_enabled: bool) -> None:
+        for user in former_users:
             if not self._has_password_of(user):
                 self.on_user_changed(user.name)
-        if self.enabled != before.enabled:
+        if self.enabled != was_enabled:
             (self.on_enabled if self.enabled else self.on_disabled)()
 
     def users(self) -> Iterable[User]:

@@ -71,7 +71,7 @@ def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     `etcdutl snapshot restore --bump-revision` records the new revision under the empty key, which clients cannot
     read. That record is kept, because it is part of etcd's hash.
     """
-    others = sorted([*_alarms(database), *_leases(database), *_meta(database), *_auth(database)])
+    others = sorted([*_alarms(database), *_leases(database), *_meta(database), *auth_pairs(database)])
     yield from (pair for pair in others if pair[0] < REVISION_PREFIX)
     yield from _versions(database)
     yield from (pair for pair in others if pair[0] > REVISION_PREFIX)
@@ -117,7 +117,7 @@ def _alarms(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
         yield id_key(ALARM_PREFIX + bytes((alarm.alarm,)), alarm.memberID), b""
 
 
-def _auth(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
+def auth_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     for key, raw in database.items(b"authUsers"):
         user = _decode(m.User, raw, f"user {key!r}")
         no_password = user.options is not None and user.options.no_password

@@ -301,12 +301,12 @@ class WatchHub:
 
     # -- another store
 
-    def rebind(self, store: Versions) -> None:
+    def rebind(self, store: Versions, former_revision: int = 0) -> None:
         """Go on with a store installed from a snapshot, which is not older than the one before.
 
         Everyone who was synced has heard of everything up to the old store's revision, and is unsynced from there on.
         """
-        former_revision = self._store.revision
+        former_revision = former_revision or self._store.revision  # given if the same store has skipped revisions
         self._follow(store)
         self._punctual.clear()  # the new store may be compacted further than they have come
         self._synced = WatcherSet()

@@ -42,7 +42,12 @@ export async function get(path, signal) {
 /** Call the JSON gateway, for example `call("kv/range", {key})`. */
 export async function call(method, request, signal) {
   const body = JSON.stringify(request);
-  return (await checked(await fetch(`../v3/${method}`, { method: "POST", body, headers: headers(), signal }))).json();
+  try {
+    return (await checked(await fetch(`../v3/${method}`, { method: "POST", body, headers: headers(), signal }))).json();
+  } catch (error) {
+    if (method !== "kv/range" || request.serializable || !error.message.includes("is a standby")) throw error;
+    return call(method, { ...request, serializable: true }, signal);
+  }
 }
 
 /** Yield watch responses until `signal` aborts. */

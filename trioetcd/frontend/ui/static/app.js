@@ -1,7 +1,7 @@
 // The application shell: routing, cluster status, login and theme.
 
 import { ApiError, login, logout } from "./api.js";
-import { ClusterView, summary } from "./cluster.js";
+import { ClusterView, standbyNotice, summary } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
@@ -18,7 +18,7 @@ let isAsking = false; // whether the login form is shown
 
 const ALARMS = {
   NOSPACE: "The database is full, so writes are rejected. Delete keys and compact, or raise the quota. If the alarm stays active, disarm it.",
-  CORRUPT: "The members' data is inconsistent, so writes are rejected. Compare their hashes to find the corrupt member.",
+  CORRUPT: "Writes are rejected. Either the members' data is inconsistent (compare their hashes), or promoting a standby has fenced this cluster.",
 };
 
 function route() {
@@ -89,6 +89,7 @@ function onOverview(cluster, error) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
     notice(name, raised ? "bad" : null, ALARMS[name]);
   }
+  notice("standby", ...standbyNotice(cluster));
   views.cluster.update(cluster);
   views.keys.update(cluster);
 }

@@ -143,6 +143,7 @@ class Card {
     this.fact("Revision", count(overview.revision));
     this.fact("Applied index", count(overview.applied_index));
     this.fact("Keys", count(overview.keys));
+    if (overview.standby || this.facts["Standby lag"]) this.fact("Standby lag", standbyLag(overview.standby));
     this.fact("Watchers", count(overview.watchers));
     this.fact("Pending writes", count(overview.proposals_pending));
     const used = overview.database_in_use_bytes ?? overview.database_bytes; // members before 0.3.0 report only the latter
@@ -165,4 +166,18 @@ export function summary(cluster) {
   if (!leaderIdOf(cluster)) return ["bad", up > voters.length / 2 ? "Electing a leader" : `No quorum: ${up} of ${voters.length} members are up`];
   if (down.length) return ["warn", `${down.length} of ${cluster.members.length} members down, quorum intact`];
   return ["good", cluster.members.length === 1 ? "The member is up" : `All ${cluster.members.length} members are up`];
+}
+
+function standbyLag(standby) {
+  if (!standby) return "promoted";
+  if (standby.lag_seconds === null) return "never in sync";
+  return standby.lag_seconds < 10 ? `${standby.lag_seconds.toFixed(1)} s` : duration(standby.lag_seconds);
+}
+
+/** Return the severity and text of the banner on a standby. The severity is null on a normal cluster. */
+export function standbyNotice(cluster) {
+  const standby = cluster.members.find((member) => member.id === cluster.id)?.overview?.standby;
+  if (!standby) return [null, ""];
+  if (standby.error) return ["bad", `This standby has stopped replicating: ${standby.error}`];
+  return ["warn", "This cluster is a standby. It rejects writes and linearizable reads until it is promoted."];
 }

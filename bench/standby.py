@@ -1,0 +1,161 @@
+"""Measures a standby of etcd over mutual TLS: lag under load, and the write pause when it is promoted.
+
+etcd's peak rate is that of the `update` workload without a standby. etcd's `benchmark` tool then overwrites objects at
+half that rate until the source is fenced. Both clusters share this machine, so compare the achieved and target rates.
+"""
+
+from __future__ import annotations
+
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from bench.clusters import cluster
+from bench.go_generator import GoGenerator
+from bench.lines import table
+from bench.measure import BenchError, Usage, status_bytes
+from bench.options import Options
+from bench.workloads import QUOTA_BYTES
+from tests.harness.calls import wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.programs import program
+from tests.harness.servers import REPOSITORY, Server, cluster_of, running
+from trioetcd.api.standby import StandbyRequest
+from trioetcd.client import EtcdError, blocking
+
+DATA_BYTES = 1_000_000_000
+VALUE_BYTES = 4608  # the mean size in the `update` workload
+STEP_SECONDS_MAX = 900
+TRIOETCD = (sys.executable, "-m", "trioetcd")
+QUOTA = (f"--quota-backend-bytes={QUOTA_BYTES}",)
+
+
+def measure(options: Options) -> dict[str, Any]:
+    members, keys = options.members or 3, max(100, int(DATA_BYTES * options.scale / VALUE_BYTES))
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-standby-")))
+        certificates = Certificates(folder)
+        tls = [f"--{name.lower()}={path}" for name, path in certificates.variables.items()]
+        rate = round(peak_update_rate(members, certificates, options) / 2)
+        _, source = stack.enter_context(cluster("etcd", members, extra=QUOTA, filled=False, certificates=certificates))
+        put = [program("benchmark"), "put", f"--endpoints={urls(source)}", *tls, "--conns=3", "--clients=32"]
+        put += [f"--val-size={VALUE_BYTES}", "--key-size=48", f"--key-space-size={keys}"]
+        run([*put, "--sequential-keys", f"--total={keys}"])
+
+        standby = cluster_of("trioetcd", folder, count=members, extra=QUOTA)
+        certificates.secure(standby)
+        run([*TRIOETCD, "snapshot", "save", folder / "snapshot", f"--endpoints={urls(source)}", *tls])
+        for member in standby:
+            flags = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
+            run([*TRIOETCD, "standby", "init", folder / "snapshot", *flags])
+        stack.enter_context(running(*standby))
+        old, new = (
+            stack.enter_context(blocking.connect(urls(servers).split(","), tls=certificates.context))
+            for servers in (source, standby)
+        )
+        both = [f"--endpoints={urls(standby)}", f"--source-endpoints={urls(source)}", *tls]
+        follower = stack.enter_context(started([*TRIOETCD, "standby", "follow", *both]))
+        wait_for(
+            lambda: new.call(StandbyRequest()).verified_revision or None,
+            "a hash check",
+            seconds_max=STEP_SECONDS_MAX,
+            every=0.5,
+        )
+
+        stack.enter_context(started([*put, f"--rate={rate}", f"--total={rate * STEP_SECONDS_MAX}"], quiet=True))
+        wait_for(lambda: revision(old) > keys + 1 or None, "the load to start", seconds_max=60, every=0.1)
+        figures = {"target updates/s": rate} | measure_lag(old, new, follower.pid, 5 * options.seconds)
+        promotion = stack.enter_context(started([*TRIOETCD, "standby", "promote", *both, "--fence-source"]))
+        figures["write pause, s"] = measure_pause(old, new, promotion)
+        figures["standby member peak RSS, MB"] = max(status_bytes(one.pid, "VmHWM") for one in standby) / 1e6
+        if promotion.wait(STEP_SECONDS_MAX):
+            raise BenchError("the promotion failed its final hash check")
+    return {"settings": {"members": members, "data MB": keys * VALUE_BYTES // 10**6}, "figures": figures}
+
+
+def peak_update_rate(members: int, certificates: Certificates, options: Options) -> float:
+    log_path = certificates.ca.with_name("generator.log")
+    with (
+        cluster("etcd", members, extra=QUOTA, filled=False, certificates=certificates) as (_, servers),
+        closing(
+            GoGenerator(servers, certificates, objects=options.objects, seconds=options.seconds, log_path=log_path)
+        ) as generator,
+    ):
+        generator.prepare("create")
+        generator.run()
+        generator.prepare("update")
+        return generator.run().rate
+
+
+def measure_lag(old: blocking.Client, new: blocking.Client, follower_pid: int, seconds: float) -> dict[str, float]:
+    """Sample the time from a write's acknowledgement by the source until the standby serves its revision."""
+    lags, began, first, cpu = [], time.monotonic(), revision(old), Usage.of(follower_pid).cpu_seconds
+    while time.monotonic() < began + seconds:
+        target, written_at = old.put("probe", "").header.revision, time.monotonic()
+        wait_for(lambda target=target: revision(new) >= target or None, "the standby", seconds_max=STEP_SECONDS_MAX)
+        lags.append(time.monotonic() - written_at)
+        time.sleep(0.1)
+    updates = revision(old) - first
+    return {
+        "achieved updates/s": updates / (time.monotonic() - began),
+        "median lag, s": statistics.median(lags),
+        "maximum lag, s": max(lags),
+        "follower CPU, µs/update": (Usage.of(follower_pid).cpu_seconds - cpu) / updates * 1e6,
+        "follower peak RSS, MB": status_bytes(follower_pid, "VmHWM") / 1e6,
+    }
+
+
+def measure_pause(old: blocking.Client, new: blocking.Client, promotion: subprocess.Popen[bytes]) -> float:
+    """Return the time between the source's last and the standby's first acknowledged write."""
+    client, last_revision, last_at = old, 0, time.monotonic()
+    deadline = last_at + STEP_SECONDS_MAX
+    while not promotion.poll() and time.monotonic() < deadline:
+        try:
+            response = client.put("probe", "", prev_kv=True)
+        except EtcdError as error:
+            if "corrupt" not in error.message and "is a standby" not in error.message:
+                raise
+            client = new
+        else:
+            if client is new:
+                if response.prev_kv.mod_revision != last_revision:
+                    raise BenchError(f"the standby lacks the write at revision {last_revision}")
+                return time.monotonic() - last_at
+            last_revision, last_at = response.header.revision, time.monotonic()
+        time.sleep(0.01)
+    raise BenchError("the promotion failed")
+
+
+def revision(client: blocking.Client) -> int:
+    return client.get("probe", serializable=True).header.revision
+
+
+def urls(servers: Sequence[Server]) -> str:
+    return ",".join(server.client_url for server in servers)
+
+
+def run(command: Sequence[str | Path]) -> None:
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, timeout=STEP_SECONDS_MAX, check=False)
+    if done.returncode:
+        raise BenchError(f"{command} failed: {done.stderr.decode(errors='replace')[-2000:]}")
+
+
+@contextmanager
+def started(command: Sequence[str | Path], *, quiet: bool = False) -> Iterator[subprocess.Popen[bytes]]:
+    output = subprocess.DEVNULL if quiet else None
+    with subprocess.Popen(command, cwd=REPOSITORY, stdout=output, stderr=output) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def page(results: dict[str, Any]) -> str:
+    rows = [(name, f"{value:,.0f}" if value >= 100 else f"{value:.3g}") for name, value in results["figures"].items()]
+    return table(("standby of etcd", ""), rows)

@@ -1,0 +1,155 @@
+"""A source and a standby cluster in memory, each on its own network."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client import Client, EtcdError, delete_op, put_op
+from trioetcd.client.blocks import background
+from trioetcd.log import null_logger
+from trioetcd.node.startup.restore import restore
+from trioetcd.standby.promotion import Promoted, Promotion
+from trioetcd.standby.replication import follow
+from trioetcd.standby.snapshots import make_standby
+from trioetcd.standby.source import Runtime, Source
+from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.storage.etcd_files.source import open_source
+from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.machine import StateMachine
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import START_OF_TIME, open_client
+
+WAL_SEGMENT_BYTES = 4_000_000
+
+
+def simulated_runtime(seed: int = 0) -> Runtime:
+    async def run_inline(work: Callable[[], Any]) -> Any:
+        await trio.lowlevel.checkpoint()
+        return work()
+
+    return Runtime(lambda: START_OF_TIME + trio.current_time(), run_inline, Random(seed), null_logger())
+
+
+def root_client(cluster: MemoryCluster) -> Any:
+    urls = [member.client_url for member in cluster.members]
+    return open_client(cluster.network, urls, Random(0), credentials=("root", "secret"), retry_seconds=5)
+
+
+def machine_of(cluster: MemoryCluster) -> StateMachine:
+    return max((member.parts.machine for member in cluster.running), key=lambda machine: machine.applied.index)
+
+
+def replicated_state(machine: StateMachine) -> object:
+    leases = {one.id: (one.ttl_seconds, list(machine.leases.keys_of(one))) for one in machine.leases.all.values()}
+    return machine.store.hash_kv(), leases, machine.auth.digest_parts()
+
+
+async def save_snapshot(client: Client, path: Path) -> Path:
+    with path.open("wb") as file:
+        await Source(client, simulated_runtime()).download(file)
+    return path
+
+
+async def start_from(
+    cluster: MemoryCluster,
+    snapshot: Path,
+    finish: Callable[[StateMachine], None],
+    wal_segment_bytes: int = WAL_SEGMENT_BYTES,
+) -> None:
+    """Replace every member's data with a snapshot, and start the cluster."""
+    for member in cluster.members:
+        if member.is_running:
+            await member.stop()
+        member.wipe()
+        with open_source(snapshot) as source:
+            restore(
+                write_pairs(engine_pairs(source.database)),
+                config=member.config,
+                filesystem=member.filesystem,
+                engine_folder=member.engines,
+                log=null_logger(),
+                wal_segment_bytes=wal_segment_bytes,
+                replay=finish,
+            )
+    await cluster.start_all()
+    await cluster.wait_leader()
+
+
+class Pair(NamedTuple):
+    source: MemoryCluster
+    standby: MemoryCluster
+    source_client: Client
+    standby_client: Client
+    snapshot: Path
+    runtime: Runtime
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        return {"source": self.source_client, "standby": self.standby_client, "runtime": self.runtime}
+
+    async def follow(self) -> None:
+        await follow(hash_seconds=5, **self.arguments)
+
+    @asynccontextmanager
+    async def following(self) -> AsyncIterator[None]:
+        """Replicate during the block, and then until the clusters are equal."""
+        async with background() as nursery:
+            nursery.start_soon(self.follow)
+            yield
+            await self.wait_equal()
+
+    async def wait_equal(self) -> None:
+        with trio.fail_after(30):
+            while True:
+                await trio.sleep(0.5)
+                if replicated_state(machine_of(self.source)) == replicated_state(machine_of(self.standby)):
+                    return
+
+    async def promote(self, **options: Any) -> Promoted:
+        return await Promotion(**self.arguments | options).run()
+
+
+@asynccontextmanager
+async def open_pair(folder: Path, size: int = 1, *, seed: int = 0, **settings: Any) -> AsyncIterator[Pair]:
+    async with (
+        MemoryCluster(size, seed=seed, bcrypt_cost=4, **settings) as source,
+        MemoryCluster(size, seed=seed + 1, start=False, initial_cluster_token="standby", **settings) as standby,
+        root_client(source) as source_client,
+        root_client(standby) as standby_client,
+    ):
+        await source_client.put("first", "1")
+        snapshot = await save_snapshot(source_client, folder / "source.snap")
+        await start_from(standby, snapshot, make_standby, settings.get("wal_segment_bytes", WAL_SEGMENT_BYTES))
+        yield Pair(source, standby, source_client, standby_client, snapshot, simulated_runtime(seed))
+
+
+async def enable_auth(client: Client) -> None:
+    await client.call(m.AuthUserAddRequest(name="root", password="secret"))
+    await client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+    await client.call(m.AuthEnableRequest())
+
+
+async def random_write(client: Client, random: Random) -> None:
+    """Change keys under `k/` in one of the ways that produce a revision. The request may fail."""
+    one, other = (f"k/{number}" for number in random.sample(range(12), 2))
+    with suppress(EtcdError):
+        match random.randrange(6):
+            case 0:
+                await client.delete(min(one, other), range_end=max(one, other))
+            case 1:
+                nested = m.RequestOp(request_txn=m.TxnRequest(success=[delete_op(other)]))
+                await client.txn(success=[put_op(one, "txn"), nested])
+            case 2:
+                lease = (await client.lease_grant(random.choice([2, 5, 500]))).ID
+                await client.txn(success=[put_op(one, "a", lease=lease), put_op(other, "b", lease=lease)])
+                if random.random() < 0.3:
+                    await client.lease_revoke(lease)
+            case _:
+                await client.put(one, random.randbytes(random.randrange(20)))

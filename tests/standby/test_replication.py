@@ -1,0 +1,216 @@
+"""A standby copies its source exactly, serves nothing that must be current, and notices a different history."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.standby.rig import Pair, enable_auth, machine_of, open_pair, random_write, save_snapshot, start_from
+from trioetcd.api import messages as m
+from trioetcd.api.standby import Action, StandbyRequest
+from trioetcd.client import EtcdError, InvalidArgument, Unavailable, delete_op, put_op
+from trioetcd.standby.replication import follow
+from trioetcd.standby.session import NotStandby, StandbySession, read_status
+from trioetcd.standby.snapshots import make_standby
+from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
+from trioetcd.storage.mvcc.slices import SliceSize
+
+NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
+
+
+async def test_revisions_leases_and_compactions_are_copied(autojump_clock: MockClock, pair: Pair) -> None:
+    random, client = Random(1), pair.source_client
+    async with pair.following():
+        await client.lease_grant(700, lease_id=-7)
+        for _ in range(100):
+            await random_write(client, random)
+            await trio.sleep(0.05)
+        await client.compact(40)
+        await pair.wait_equal()
+        assert -7 in machine_of(pair.standby).leases
+        await client.lease_revoke(-7)
+        await trio.sleep(12)
+    store = machine_of(pair.standby).store
+    assert store.compact_revision == 40
+    assert (await read_status(pair.standby_client)).verified_revision == store.revision > 80
+
+
+async def test_users_and_passwords_are_copied(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        await enable_auth(pair.source_client)
+        await pair.source_client.call(m.AuthUserAddRequest(name="alice", password="old"))
+        await pair.source_client.call(m.AuthRoleAddRequest(name="r"))
+        await pair.source_client.call(m.AuthRoleGrantPermissionRequest(name="r", perm=m.Permission(key=b"k")))
+        await pair.wait_equal()
+        await pair.source_client.call(m.AuthUserChangePasswordRequest(name="alice", password="new"))
+    assert (await pair.standby.client.call(m.AuthenticateRequest(name="alice", password="new"))).token
+    with pytest.raises(EtcdError, match="user name is empty"):
+        await read_status(pair.standby.client)
+
+
+async def test_writes_and_linearizable_reads_are_refused(autojump_clock: MockClock, pair: Pair) -> None:
+    client = pair.standby.client
+    for request in (
+        m.PutRequest(key=b"k"),
+        m.DeleteRangeRequest(key=b"first"),
+        m.TxnRequest(success=[put_op("k", "v")]),
+        m.RangeRequest(key=b"first"),
+        m.TxnRequest(success=[m.RequestOp(request_range=m.RangeRequest(key=b"first"))]),
+        m.TxnRequest(compare=[m.Compare(key=b"first")]),
+        m.CompactionRequest(revision=2),
+        m.LeaseGrantRequest(TTL=5),
+        m.LeaseRevokeRequest(ID=1),
+        m.LeaseTimeToLiveRequest(ID=1),
+        m.LockRequest(name=b"lock"),
+        m.LeaderRequest(name=b"election"),
+        m.AuthRoleAddRequest(name="r"),
+    ):
+        with pytest.raises(EtcdError, match="is a standby"):
+            await client.call(request)
+    with pytest.raises(Unavailable, match="is a standby"):
+        await client.lease_keep_alive(1)
+    assert (await client.get("first", serializable=True)).kvs[0].value == b"1"
+
+
+async def test_leases_do_not_expire_while_the_follower_is_down(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(5)).ID)
+    await trio.sleep(30)
+    assert machine_of(pair.standby).store.get(b"leased")
+    async with pair.following():
+        assert not machine_of(pair.source).store.get(b"leased")
+    assert not machine_of(pair.standby).leases
+
+
+async def test_large_deletions_stay_one_revision(autojump_clock: MockClock, tmp_path: Path) -> None:
+    """Long keys make a deletion exceed one request. Interleaved keys keep a lease from looking like a range."""
+    async with open_pair(tmp_path, max_txn_ops=1000, slice_size=SliceSize(deletions=100)) as pair, pair.following():
+        client = pair.source_client
+        await client.lease_grant(500, lease_id=1)
+        await client.txn(success=[put_op(f"a{number:03}", "", lease=number % 2) for number in range(700)])
+        await client.txn(success=[put_op(f"z{number:03}" + "x" * 2000, "") for number in range(600)])
+        await pair.wait_equal()
+        async with pair.standby.client.watch("", prefix=True) as watch:
+            await client.lease_revoke(1)
+            await client.txn(success=[delete_op("a", prefix=True), delete_op("z", prefix=True)])
+            await client.put("a001", "again")
+            assert [len(await watch.next_revision_events()) for _ in range(3)] == [350, 950, 1]
+
+
+@pytest.mark.parametrize("bump", [0, 1000])
+async def test_a_source_compacted_at_its_last_revision_can_be_followed(
+    autojump_clock: MockClock, pair: Pair, bump: int
+) -> None:
+    await pair.source_client.compact((await pair.source_client.delete("first")).header.revision, physical=True)
+    await save_snapshot(pair.source_client, pair.snapshot)
+    if bump:
+        await start_from(pair.source, pair.snapshot, lambda machine: machine.store.skip_revisions(bump))
+        await save_snapshot(pair.source_client, pair.snapshot)
+    await start_from(pair.standby, pair.snapshot, make_standby)
+    assert (await pair.promote()).verified_revision == 3 + bump
+
+
+async def test_compaction_past_the_standby_is_reported(autojump_clock: MockClock, pair: Pair) -> None:
+    await pair.source_client.compact((await pair.source_client.put("k", "v")).header.revision)
+    with pytest.raises(Diverged, match="compacted past revision 2"):
+        await pair.follow()
+    assert "compacted past" in (await read_status(pair.standby_client)).error
+
+
+@pytest.mark.parametrize(
+    ("token", "values", "message"),
+    [
+        ("", "", "went back from revision 4 to 2"),
+        ("", "xyz", "revision 4 has different content"),
+        ("", "xb", "the source has hash"),
+        ("other", "abc", "restored or replaced, or the endpoints are wrong"),
+    ],
+)
+async def test_a_restored_source_is_reported(
+    autojump_clock: MockClock, pair: Pair, token: str, values: str, message: str
+) -> None:
+    async with pair.following():
+        for value in "ab":
+            await pair.source_client.put("k", value)
+    if token:
+        pair.source.members[0].config = replace(pair.source.members[0].config, initial_cluster_token=token)
+    await start_from(pair.source, pair.snapshot, lambda _: None)
+    await pair.source_client.get("k")  # reconnects
+    for value in values:
+        await pair.source_client.put("k", value)
+    with pytest.raises(Diverged, match=message):
+        await pair.follow()
+    assert machine_of(pair.standby).store.revision == 4
+
+
+async def test_swapped_endpoints_add_nothing_to_a_normal_clusters_log(autojump_clock: MockClock, pair: Pair) -> None:
+    await trio.sleep(10)
+    before = machine_of(pair.source).applied
+    with pytest.raises(NotStandby):
+        await follow(source=pair.standby.client, standby=pair.source.client, hash_seconds=1, runtime=pair.runtime)
+    assert machine_of(pair.source).applied == before
+
+
+async def test_a_member_of_unknown_version_blocks_standby_entries(autojump_clock: MockClock, pair: Pair) -> None:
+    session = await StandbySession.claim(pair.standby_client)
+    added = await pair.standby.call_member_add(is_learner=True)
+    with pytest.raises(Unavailable, match=f"{added.member.ID:x}"):
+        await pair.standby_client.call(StandbyRequest(Action.CLAIM))
+    await pair.standby.new_member(added).start()
+    await session.write(NEXT)
+    await pair.standby.wait_converged()
+    assert pair.standby.members[1].parts.machine.standby.active
+
+
+async def test_resent_chunks_apply_once_across_a_restart(autojump_clock: MockClock, pair: Pair) -> None:
+    client, data = pair.standby_client, encode_changes(NEXT)
+    await StandbySession.claim(client)
+    for request in (StandbyRequest(Action.STAGE, 1, 1, data[:9]), StandbyRequest(Action.APPLY, 1, 2, data[9:])):
+        await client.call(request)
+        await pair.standby.members[0].stop()
+        await pair.standby.start_all()
+        await read_status(client)
+        await client.call(request)
+    assert machine_of(pair.standby).store.revision == 3
+
+
+async def test_a_superseded_session_can_neither_write_nor_open(autojump_clock: MockClock, pair: Pair) -> None:
+    old = await StandbySession.claim(pair.standby_client)
+    await StandbySession.claim(pair.standby_client)
+    with pytest.raises(EtcdError, match="taken over"):
+        await old.write(NEXT)
+    with pytest.raises(EtcdError, match="taken over"):
+        await old.open(2)
+
+
+async def test_invalid_changes_are_refused_whole(autojump_clock: MockClock, pair: Pair) -> None:
+    client, good = pair.standby_client, NEXT.revisions[0].ops[0]
+    await StandbySession.claim(client)
+    for data in (b"", b"\xc1", b"\x81\xa1x" + b"\x91" * 100_000, encode_changes(Changes(leases={1: 0}))):
+        with pytest.raises(InvalidArgument, match="invalid standby changes"):
+            await client.call(StandbyRequest(Action.APPLY, 1, 1, data))
+    for revision in (
+        Revision(4, [good]),
+        Revision(3, [good, Delete([b"x"])]),
+        Revision(3, [good, Put(b"first", b"", 0, 2, 3)]),
+    ):
+        with pytest.raises(Diverged):
+            await (await StandbySession.claim(client)).write(Changes(revisions=[revision]))
+    assert machine_of(pair.standby).store.get(b"next") is None
+
+
+async def test_a_spare_follower_waits_and_then_takes_over(autojump_clock: MockClock, pair: Pair) -> None:
+    async with trio.open_nursery() as nursery:
+        async with pair.following():
+            await trio.sleep(1)
+            nursery.start_soon(pair.follow)
+            await trio.sleep(12)
+            assert (await read_status(pair.standby_client)).session == 1
+        await pair.source_client.put("k", "v")
+        await pair.wait_equal()
+        await pair.promote()  # ends the spare follower

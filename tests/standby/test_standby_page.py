@@ -1,0 +1,197 @@
+"""Runs the commands in STANDBY.md against real etcd and trioetcd processes."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.clients.test_clients_kube_apiserver import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
+from tests.harness.calls import wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.kubernetes import KubeApiServer
+from tests.harness.programs import program
+from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
+from tests.harness.wire import Connection
+from tests.process.page import Page
+from trioetcd.api import messages as m
+from trioetcd.client import EtcdError, blocking
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[Page]:
+    page = Page("STANDBY.md", tmp_path)
+    page.environment["PATH"] = os.pathsep.join((str(tmp_path / ".venv" / "bin"), os.environ["PATH"]))
+    yield page
+    page.stop_all()
+
+
+def urls(members: list[Server]) -> str:
+    return ",".join(member.client_url for member in members)
+
+
+def create_members(page: Page, block: str, members: list[Server], suffix: str) -> None:
+    peers = {one.name: one.client_url.replace(str(one.client_port), str(one.peer_port)) for one in members}
+    page.environment["CLUSTER"] = ",".join(f"{name}={url}" for name, url in peers.items())
+    for member in members:
+        page.environment.update(NAME=member.name, PEER_URL=peers[member.name])
+        page.run(block)
+        member.command = [*member.command, f"--data-dir={page.folder / member.name}.{suffix}"]
+
+
+def create_standby(page: Page, source: list[Server], standby: list[Server]) -> subprocess.Popen[str]:
+    """Create the data directories and return the follower, which waits for the members to start."""
+    page.environment.update(SOURCE=urls(source), STANDBY=urls(standby))
+    save, init, follow = page.blocks("Creating a standby")
+    page.run(save)
+    create_members(page, init, standby, "trioetcd")
+    return page.talk(follow)
+
+
+def secure(page: Page, members: list[Server]) -> Certificates:
+    certificates = Certificates(page.folder)
+    certificates.secure(members)
+    page.environment.update({f"ETCDCTL_{name}": value for name, value in certificates.variables.items()})
+    return certificates
+
+
+def set_switch(page: Page, script: str) -> None:
+    (page.folder / "switch-clients").write_text(f"#!/bin/sh\n{script}\n")
+    (page.folder / "switch-clients").chmod(0o755)
+
+
+def wait_verified(page: Page) -> None:
+    (status,) = page.blocks("Monitoring")
+    wait_for(lambda: re.search(r"verified revision: \d", page.run(status)), "a hash check", seconds_max=90, every=0.5)
+
+
+def test_kube_apiserver_migrates_under_load_and_returns(page: Page) -> None:
+    source = cluster_of("newest-etcd", page.folder / "source", count=3)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=3)
+    (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
+    certificates, (port,) = secure(page, [*source, *standby]), free_ports(1)
+    start_gateway = f"trioetcd gateway start --listen-addr 127.0.0.1:{port} --retry-delay 200ms --endpoints "
+    api = KubeApiServer([replace(source[0], client_port=port)], certificates, page.folder)
+    gateway = page.talk(start_gateway + urls(source))
+    with running(*source), ThreadPoolExecutor(WRITERS + 1) as pool, api:
+        load = Load(api, pool)
+        load.wait_for_progress()
+        initializations = api.metric(CACHE_INITIALIZATIONS)
+        follower = create_standby(page, source, standby)
+        with running(*standby):
+            wait_verified(page)
+            set_switch(page, f"kill {gateway.pid}")  # the test restarts it, as a service manager would
+            promotion = page.talk(page.blocks("Promoting")[0])
+            gateway.wait(120)
+            page.talk(start_gateway + urls(standby))
+            assert (promotion.wait(120), follower.wait(60)) == (0, 0)
+            for member in source:
+                member.kill()
+            load.wait_for_progress()
+            assert api.metric(CACHE_INITIALIZATIONS) == initializations
+        export, restore = page.blocks("Back to etcd", of="MIGRATION.md")
+        page.run(export)
+        create_members(page, restore, standby, "etcd")
+        for member in standby:
+            member.use_program(command_of("newest-etcd"))
+        with running(*standby):
+            load.wait_for_progress()
+            load.finish()
+    assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
+
+
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
+def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str) -> None:
+    source = cluster_of(kind, page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    tls = secure(page, [*source, *standby]).context
+    page.environment["ETCDCTL_USER"] = "root:secret"
+    promote, unfence = page.blocks("Promoting")
+    with running(*source), blocking.connect([urls(source)], tls=tls, credentials=("root", "secret")) as old:
+        with blocking.connect([urls(source)], tls=tls) as setup:
+            setup.call(m.AuthUserAddRequest(name="root", password="secret"))
+            setup.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+            setup.call(m.AuthEnableRequest())
+        follower = create_standby(page, source, standby)
+        with running(*standby), blocking.connect([urls(standby)], tls=tls, credentials=("late", "pw")) as new:
+            wait_verified(page)
+            old.put("leased", "v", lease=old.lease_grant(900, lease_id=9).ID)
+            old.put("gone", "v")
+            deleted = old.delete("gone").header.revision
+            for script, code in (("exit 3", 1), ('kill "$(cat pid)"; sleep 5', 5), ('kill -9 "$(cat pid)"', -9)):
+                set_switch(page, script)
+                attempt = page.talk(promote)
+                (page.folder / "pid").write_text(str(attempt.pid))
+                assert attempt.wait(90) == code
+                assert len(old.call(m.AlarmRequest()).alarms) == (code == -9)
+            page.run(unfence)
+            old.compact(deleted, physical=True)
+            old.call(m.AuthUserAddRequest(name="late", password="pw"))
+            old.call(m.AuthUserGrantRoleRequest(user="late", role="root"))
+            set_switch(page, "true")
+            assert f"hashes matched at revision {deleted}" in page.run(promote)
+            assert follower.wait(60) == 0
+            assert new.put("k", "v").header.revision == deleted + 1
+            lease = new.lease_time_to_live(9, keys=True)
+            assert (lease.grantedTTL, lease.keys) == (900, [b"leased"])
+            source[0].kill()
+            source[0].spawn()
+            old.get("k")
+            with pytest.raises(EtcdError, match="corrupt"):
+                old.put("k", "the fence survives a crash")
+
+
+def test_lag_is_reported_and_a_lost_source_is_replaced(page: Page) -> None:
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1, extra=["--enable-ui"])
+    with running(*source):
+        page.run(f"trioetcd put k v --endpoints {urls(source)}")
+        create_standby(page, source, standby)
+        with running(*standby), Connection(standby[0].address) as http:
+            wait_verified(page)
+            source[0].kill()
+
+            def lag() -> float:
+                metrics = http.request("GET", "/metrics").body.decode()
+                return float(re.findall(r"^trioetcd_standby_lag_seconds (\S+)", metrics, re.MULTILINE)[0])
+
+            wait_for(lambda: 1 < lag() < 600 or None, "the lag to grow", seconds_max=30, every=0.2)
+            (member,) = json.loads(http.request("GET", "/ui/overview").body)["members"]
+            assert member["overview"]["standby"]["lag_seconds"] > 1
+            assert "revision 2. Writes to the source after 2" in page.run(*page.blocks("If the source is lost"))
+            status = json.loads(page.run('trioetcd standby status --endpoints "$STANDBY" -w json'))
+            assert status == {"state": "promoted", "revision": 1_000_000_002, "promoted_revision": 2}
+
+
+def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> None:
+    source = cluster_of("newest-etcd", page.folder / "source", count=1)
+    (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
+    page.environment["SOURCE"] = urls(source)
+    record, verify, restore = page.blocks("Continuous backup")
+    with running(*source), blocking.connect([urls(source)]) as client:
+        client.put("early", "v")
+        backup = page.talk(record)
+        page.wait_for((page.folder / "backups/generation-000001").exists, "the first snapshot")
+        for number in range(50):
+            client.put(f"k{number % 20}", "v", lease=client.lease_grant(900).ID)
+        before = client.call(m.HashKVRequest())
+        client.delete("", prefix=True)
+        page.wait_for(lambda: "largest deletion: 21 keys at revision 53" in page.run(verify), "the deletion")
+        backup.terminate()
+        assert backup.wait(30) == 0
+    page.environment["REVISION"] = "52"
+    page.run(f"{restore}mv restored.snap final.snap")
+    create_members(page, page.blocks("Back to etcd", of="MIGRATION.md")[1], source, "etcd")
+    with running(*source), blocking.connect([urls(source)]) as client:
+        after = client.call(m.HashKVRequest())
+        assert (after.hash, after.hash_revision) == (before.hash, 52)
+        assert len(client.leases().leases) == 50

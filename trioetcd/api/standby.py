@@ -1,0 +1,56 @@
+"""Messages of the Standby RPC, which etcd does not have. `storage/standby.py` describes the protocol."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from trioetcd.api.messages.common import ResponseHeader
+from trioetcd.api.schema import boolean, bytes_, enum, enumeration, int64, message, nested, string, uint32, uint64
+
+
+@enum("trioetcdpb.StandbyRequest.Action")
+class Action(IntEnum):
+    STATUS = 0
+    CLAIM = 1
+    """Start a new session, which ends the previous one."""
+    STAGE = 2
+    """Store `data` as the next chunk of a batch that is too large for one request."""
+    APPLY = 3
+    """Apply the batch made of the staged chunks and `data`. It deletes `deletions` keys."""
+    REPORT = 4
+    """Record an `error`, or else that the hashes matched at `revision`."""
+    OPEN = 5
+    """Become a normal cluster if the store is at `revision`, after skipping `bump` revisions."""
+
+
+@message("trioetcdpb.StandbyRequest")
+class StandbyRequest:
+    action: int = enumeration(1, Action)
+    session: int = int64(2)
+    sequence: int = int64(3)
+    data: bytes = bytes_(4)
+    deletions: int = int64(5)
+    revision: int = int64(6)
+    bump: int = int64(7)
+    error: str = string(8)
+
+
+@message("trioetcdpb.StandbyResponse")
+class StandbyResponse:
+    """The replicated state of a standby. `header.revision` is the last revision that it has."""
+
+    header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
+    active: bool = boolean(2)
+    session: int = int64(3)
+    sequence: int = int64(4)
+    source_id: int = uint64(5)
+    source_revision: int = int64(6)
+    synced_ms: int = int64(7)
+    """The standby has every revision that the source committed before this Unix time."""
+    checksum: int = uint32(8)
+    """Identifies the content of the last revision."""
+    verified_revision: int = int64(9)
+    promoted_revision: int = int64(10)
+    error: str = string(11)
+    membership: int = uint32(12)
+    """Identifies the last set of members that were all found to support standby entries."""

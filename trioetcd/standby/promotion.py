@@ -1,0 +1,242 @@
+"""Promotes a standby so that no acknowledged write is lost and the two clusters never both accept writes.
+
+    claim --> catch up, compare hashes --> fence --> drain, verify --> switch clients --> open
+
+The fence is a CORRUPT alarm in the source. It goes through the source's log, so every later write fails, including
+lease expiry. Its member ID is not a real member's: the high half identifies the standby, and the low half the attempt.
+
+Invariant: a fence is lifted only when the attempt that raised it can no longer open the standby. Either it never sent
+OPEN, or a later claim has ended its session. An attempt therefore claims before it fences, and never claims again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.standby import StandbyResponse
+from trioetcd.client import Client, EtcdError
+from trioetcd.client.blocks import background
+from trioetcd.standby.follower import Follower
+from trioetcd.standby.replication import compare_hashes, verify
+from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
+from trioetcd.standby.source import Runtime, Source, call, is_permanent
+from trioetcd.storage.changes import Diverged
+
+_LIFT_SECONDS: Final = 30.0
+_CAUGHT_UP_SECONDS: Final = 0.25
+_CATCH_UP_ROUNDS: Final = 20
+_RECOVERY: Final = "run `trioetcd standby promote` again, or `trioetcd standby unfence` to keep using the source"
+
+
+class PromotionFailed(Exception):
+    """The message gives the cause, and the state in which the source was left."""
+
+
+class Promoted(NamedTuple):
+    revision: int
+    verified_revision: int
+    pause_seconds: float
+
+
+class Promotion:
+    """One attempt to promote a standby.
+
+    Args:
+        switch: redirects clients while neither cluster accepts writes. It may stop the source.
+        pause_seconds_max: the time after fencing at which the attempt is abandoned.
+        fenced_hash_seconds_max: the final revision is hashed before opening if the first comparison took no longer
+            than this. Otherwise it is hashed after opening.
+    """
+
+    def __init__(
+        self,
+        *,
+        source: Client,
+        standby: Client,
+        runtime: Runtime,
+        switch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        pause_seconds_max: float = 30.0,
+        fenced_hash_seconds_max: float = 0.5,
+    ) -> None:
+        self._source = source
+        self._standby = standby
+        self._runtime = runtime
+        self._switch = switch
+        self._pause_seconds_max = pause_seconds_max
+        self._fenced_hash_seconds_max = fenced_hash_seconds_max
+        self._timeout = trio.CancelScope()
+        self._fence_id = 0  # set before the fence is requested
+        self._fenced_at = 0.0
+        self._may_open = False  # set before OPEN is sent
+
+    async def run(self) -> Promoted:
+        """Promote the standby, or raise `PromotionFailed`. Cancellation rolls back like a failure."""
+        try:
+            promoted = await self._promote()
+        except BaseException as error:
+            with trio.CancelScope(shield=True):
+                outcome = await self._roll_back()
+            if isinstance(error, EtcdError | Diverged | NotStandby | PromotionFailed | OSError):
+                raise PromotionFailed(f"{error}; {outcome}") from error
+            self._runtime.log.warning("the promotion was interrupted", outcome=outcome)
+            raise
+        self._runtime.log.info("the standby is open for writes", revision=promoted.revision)
+        return promoted if promoted.verified_revision == promoted.revision else await self._verify_late(promoted)
+
+    async def _promote(self) -> Promoted:
+        with self._timeout:
+            session = await StandbySession.claim(self._standby)
+            follower = await session.follower(self._source, self._runtime)
+            async with background() as nursery:
+                nursery.start_soon(_keep_claim, session)
+                async with follower.running():
+                    revision, verified = await self._fence_and_drain(follower, session)
+                await self._switch()
+            self._may_open = True
+            await session.open(revision)
+            return Promoted(revision, verified, trio.current_time() - self._fenced_at)
+        raise PromotionFailed(f"the promotion did not finish within {self._pause_seconds_max:g} s of fencing")
+
+    async def _fence_and_drain(self, follower: Follower, session: StandbySession) -> tuple[int, int]:
+        source, tag = follower.source, _tag_of(session.status)
+        await _own_fences(source, tag)
+        await _drain(follower)
+        started = trio.current_time()
+        verified = await verify(follower, session)
+        is_hash_quick = trio.current_time() - started <= self._fenced_hash_seconds_max
+        await _check_writable(self._standby)
+        for _ in range(_CATCH_UP_ROUNDS):  # hashing may have left a backlog, which would lengthen the pause
+            started = trio.current_time()
+            await follower.catch_up()
+            if trio.current_time() - started < _CAUGHT_UP_SECONDS:
+                break
+
+        self._runtime.log.info("fencing the source", verified_revision=verified)
+        self._fenced_at = trio.current_time()
+        self._timeout.deadline = self._fenced_at + self._pause_seconds_max
+        self._fence_id = tag << 32 | self._runtime.random.getrandbits(32) | 1
+        await source.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, self._fence_id, m.AlarmType.CORRUPT))
+        revision = (await source.head()).revision
+        if not await _drain(follower):
+            raise PromotionFailed("the source did not report the TTL of every lease")
+        if is_hash_quick and verified != revision:
+            verified = await verify(follower, session)
+        if await source.auth_version() != follower.position.auth_version:
+            raise PromotionFailed("users or roles changed during the promotion")
+        if self._fence_id not in await _own_fences(source, tag) or await follower.catch_up() != revision:
+            raise PromotionFailed("the source's alarm was disarmed during the promotion")
+        return revision, verified
+
+    async def _roll_back(self) -> str:
+        """Lift the fence if that is safe. Return a description of the resulting state."""
+        if not self._fence_id:
+            return "this attempt did not fence the source"
+        if self._may_open:
+            try:
+                await StandbySession.claim(self._standby)
+            except NotStandby:
+                return "the standby is open nevertheless, and the source stays fenced"
+            except EtcdError:
+                return f"the standby may have opened, so the source stays fenced: {_RECOVERY}"
+        try:
+            await _lift(Source(self._source, self._runtime), self._fence_id)
+        except EtcdError as error:
+            return f"the fence could not be lifted ({error}): {_RECOVERY}"
+        return "this attempt's fence was lifted, and it did not open the standby"
+
+    async def _verify_late(self, promoted: Promoted) -> Promoted:
+        try:
+            verified = await compare_hashes(
+                Source(self._source, self._runtime), self._standby, trio.lowlevel.checkpoint
+            )
+        except EtcdError as error:
+            self._runtime.log.warning("the final revision was not hashed", error=error.message)
+            return promoted
+        except Diverged as error:
+            raise PromotionFailed(f"the standby is open and the source stays fenced, but {error}") from error
+        return promoted._replace(verified_revision=verified)
+
+
+async def force_promotion(*, source: Client | None, standby: Client, bump: int, runtime: Runtime) -> StandbyResponse:
+    """Open a standby whose source is gone, and return its last status. Refuses if `source` can still commit writes."""
+    if source is not None:
+        try:
+            alarms = await _corrupt_alarms(Source(source, runtime))
+        except EtcdError as error:
+            if is_permanent(error):
+                raise
+            runtime.log.info("the source is unavailable", error=error.message)
+        else:
+            if not alarms:
+                raise PromotionFailed("the source is running and not fenced: stop it, or use --fence-source instead")
+    session = await StandbySession.claim(standby)
+    status, revision = session.status, header_of(session.status).revision
+    await session.open(revision, bump=bump + max(status.source_revision - revision, 0))
+    return status
+
+
+async def unfence(*, source: Client, standby: Client, runtime: Runtime) -> int:
+    """Lift the fences of interrupted promotions and return their number. Raises `NotStandby` if one has succeeded."""
+    status = await read_status(standby)
+    cluster = Source(source, runtime, status.source_id)
+    # List first: the claim then ends the session of every attempt whose fence is in the list.
+    fences = [one for one in await _corrupt_alarms(cluster) if one >> 32 == _tag_of(status)]
+    await StandbySession.claim(standby)
+    for fence_id in fences:
+        await _lift(cluster, fence_id)
+    return len(fences)
+
+
+async def _keep_claim(session: StandbySession) -> None:
+    """Keep the session busy, so that a waiting follower does not take over."""
+    while True:
+        await trio.sleep(1)
+        await session.report(error=session.status.error)
+
+
+async def _drain(follower: Follower) -> bool:
+    await follower.catch_up()
+    await follower.sync_compaction()
+    await follower.sync_auth()
+    return await follower.sync_leases()
+
+
+async def _check_writable(standby: Client) -> None:
+    status = await call(standby, m.StatusRequest())
+    if status.errors:
+        raise PromotionFailed(f"the standby is unhealthy: {', '.join(status.errors)}")
+    if 0 < status.dbSizeQuota <= status.dbSizeInUse:
+        raise PromotionFailed("the standby's data exceeds its --quota-backend-bytes, so it would reject writes")
+
+
+def _tag_of(status: StandbyResponse) -> int:
+    return header_of(status).cluster_id >> 32
+
+
+async def _corrupt_alarms(source: Source) -> list[int]:
+    response = await source.call(m.AlarmRequest(m.AlarmAction.GET))
+    return [one.memberID for one in response.alarms if one.alarm == m.AlarmType.CORRUPT]
+
+
+async def _own_fences(source: Source, tag: int) -> list[int]:
+    """List this standby's fences. Any other CORRUPT alarm rules out a promotion."""
+    alarms = await _corrupt_alarms(source)
+    if any(one >> 32 != tag for one in alarms):
+        raise PromotionFailed("the source has another CORRUPT alarm: it is corrupt, or another standby has fenced it")
+    return alarms
+
+
+async def _lift(source: Source, fence_id: int) -> None:
+    deadline = trio.current_time() + _LIFT_SECONDS
+    while True:
+        try:
+            await source.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, fence_id, m.AlarmType.CORRUPT))
+            return
+        except EtcdError as error:
+            if is_permanent(error) or trio.current_time() >= deadline:
+                raise
+        await trio.sleep(0.1)

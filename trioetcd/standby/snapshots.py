@@ -1,0 +1,75 @@
+"""Snapshot files as the starting point of a copy. These functions block, and raise the errors of `open_source`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NamedTuple
+
+import msgpack
+
+from trioetcd.api import messages as m
+from trioetcd.api.proto_codec import decode
+from trioetcd.storage.auth.records import decode_role, decode_user
+from trioetcd.storage.changes import Auth, Changes, revision_of
+from trioetcd.storage.etcd_files.bolt_reader import BoltReader
+from trioetcd.storage.etcd_files.source import open_source
+from trioetcd.storage.etcd_files.state import auth_pairs, main_revision
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX
+
+
+class Position(NamedTuple):
+    """How far a copy has come: its last revision, that revision's checksum, and its auth revision and state."""
+
+    revision: int
+    checksum: int
+    auth_version: tuple[int, bool]
+
+    def after(self, changes: Changes) -> Position:
+        revision, checksum, auth_version = self
+        if changes.revisions:
+            revision, checksum = changes.revisions[-1].number, changes.revisions[-1].checksum
+        if changes.auth is not None:
+            auth_version = max(auth_version, (changes.auth.revision, changes.auth.enabled))
+        return Position(revision, checksum, auth_version)
+
+
+def read_position(path: Path) -> Position:
+    with open_source(path) as source:
+        number = 1
+        records: list[bytes] = []
+        for key, record in source.database.items(b"key"):
+            if main_revision(key) != number:
+                number, records = main_revision(key), []
+            records.append(record)
+        checksum = revision_of(number, (decode(m.KeyValue, record) for record in records)).checksum
+        # A compaction may have removed every record of the newest revisions.
+        compacted = [main_revision(raw) for name, raw in source.database.items(b"meta") if name.endswith(b"CompactRev")]
+        auth = _auth_of(source.database)
+        return Position(max([number, *compacted]), checksum, (auth.revision, auth.enabled))
+
+
+def read_auth(path: Path) -> Auth:
+    with open_source(path) as source:
+        return _auth_of(source.database)
+
+
+def _auth_of(database: BoltReader) -> Auth:
+    pairs = dict(auth_pairs(database))
+    enabled, revision = msgpack.unpackb(pairs[AUTH_CONFIG]) if AUTH_CONFIG in pairs else (False, 1)
+    users = [decode_user(raw) for key, raw in pairs.items() if key.startswith(AUTH_USER_PREFIX)]
+    roles = [decode_role(raw) for key, raw in pairs.items() if key.startswith(AUTH_ROLE_PREFIX)]
+    return Auth(revision, enabled, users, roles)
+
+
+def drop_unfollowed(machine: StateMachine) -> None:
+    """Drop a snapshot's alarms and remaining lease times. They are not followed, so they would become wrong."""
+    for alarm in machine.alarms.get():
+        machine.alarms.deactivate(alarm.memberID, alarm.alarm)
+    leases = machine.leases
+    leases.checkpoint([m.LeaseCheckpoint(ID=one.id) for one in leases.all.values() if one.remaining_ttl_seconds])
+
+
+def make_standby(machine: StateMachine) -> None:
+    drop_unfollowed(machine)
+    machine.standby.activate(machine)
