@@ -128,3 +128,9 @@ def test_a_throttle_remembers_no_more_than_it_may() -> None:
     assert [throttle.admit(key) for key in "abc"] == [0, 0, 0]
     assert throttle.admit("c") is None
     assert throttle.admit("a") == 0
+
+
+@pytest.mark.parametrize(("value", "text"), [(1 << 70, str(1 << 70)), ({1: 2}, '{"1":2}')])
+def test_the_console_renders_every_value_that_json_does(lines: Lines, value: object, text: str) -> None:
+    lines.logger(format="console").info("event", value=value)
+    assert text in lines.take()

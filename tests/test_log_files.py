@@ -111,3 +111,12 @@ def test_lines_go_to_the_journal_with_their_priority(tmp_path: Path, monkeypatch
         log.error("x" * 500_000)
         assert len(journal.recv(1_000_000)) > 50_000
         opened[0].close()
+
+
+def test_a_short_write_does_not_truncate_the_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, write = LogFile(tmp_path / "log"), os.write
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:4]))
+        file.write(b"a complete line\n")
+    file.close()
+    assert file.path.read_bytes() == b"a complete line\n"

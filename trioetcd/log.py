@@ -102,7 +102,10 @@ class _JournalSink(LogSink):
         try:
             self._journal.send(line, priority)
         except OSError:
-            os.write(_STANDARD_OUTPUTS["stderr"], line)
+            try:
+                os.write(_STANDARD_OUTPUTS["stderr"], line)
+            except OSError:
+                self.lost_lines += 1
 
 
 def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> LogSink:
@@ -207,10 +210,14 @@ def _stamp(now: Callable[[], datetime]) -> _Processor:
 
 
 def _render_json(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> bytes:
+    return _json(event) + b"\n"
+
+
+def _json(value: Any) -> bytes:
     try:
-        return orjson.dumps(event, default=_plain, option=orjson.OPT_APPEND_NEWLINE | orjson.OPT_NON_STR_KEYS)
+        return orjson.dumps(value, default=_plain, option=orjson.OPT_NON_STR_KEYS)
     except TypeError:  # orjson rejects integers above 64 bits and strings with surrogates
-        return json.dumps(event, default=_plain, separators=(",", ":")).encode() + b"\n"
+        return json.dumps(value, default=_plain, separators=(",", ":")).encode()
 
 
 def _render_console(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> bytes:
@@ -226,7 +233,7 @@ def _render_console(_sink: Any, _method: str, event: MutableMapping[str, Any]) -
 
 
 def _console_value(value: Any) -> str:
-    text = value if isinstance(value, str) else orjson.dumps(value, default=_plain).decode()
+    text = value if isinstance(value, str) else _json(value).decode()
     return text if text and text.isprintable() and not set(text) & set(' "=') else repr(text)
 
 

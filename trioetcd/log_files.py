@@ -55,12 +55,15 @@ class LogFile:
         return self._rotation is not None
 
     def write(self, line: bytes) -> None:
-        """Append a line in one write. If this raises `OSError`, the current file stays open."""
+        """Append a line. If this raises `OSError`, the current file stays open."""
         if self._size_max is not None and self._size and self._size + len(line) > self._size_max:
             self._rotate()
         if self._follows and not self._is_in_place():
             self.reopen()
-        self._size += os.write(self._descriptor, line)
+        while line:  # after a short write, the next one reports the cause
+            written = os.write(self._descriptor, line)
+            self._size += written
+            line = line[written:]
 
     def _is_in_place(self) -> bool:
         try:

@@ -11,6 +11,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import RPCS
 from trioetcd.frontend import Cors, build_routes
 from trioetcd.frontend.heads import TEXT as TEXT_FIELDS
+from trioetcd.frontend.paths import location
 from trioetcd.frontend.routes import Fixed, Route, Routes
 from trioetcd.http11 import Request
 
@@ -184,3 +185,7 @@ def test_without_the_gateway_there_are_the_pages() -> None:
     paths = build_routes(member=FakeMember(), max_request_bytes=1000, has_gateway=False).paths
     assert {"/health", "/version", "/metrics"} <= set(paths)
     assert not any(path.startswith("/v3") for path in paths)
+
+
+def test_a_redirect_escapes_raw_bytes_in_the_query() -> None:
+    assert location("/v3/", "a=\xe4&b=%20") == "/v3/?a=%E4&b=%20"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import string
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
@@ -36,6 +37,7 @@ def clean_path(path: str) -> str:
 def location(path: str, query: str) -> str:
     """Build the value of a Location header."""
     encoded = quote(path.encode("utf-8", "surrogateescape"), safe=_UNESCAPED_IN_PATH)
+    query = quote(query, safe=string.punctuation, encoding="latin-1")
     return f"{encoded}?{query}" if query else encoded
 
 
