@@ -1,14 +1,14 @@
-"""THE TREE: one member, from its files to its listeners, as tasks of nested nurseries.
+"""Runs a member as a tree of tasks in nested nurseries.
 
     run_member
-    └─ with recover(...): data directory locked, log and engine open            (closed last, on every exit)
+    └─ with recover(...): data directory locked, WAL and engine open            (closed last, on every exit)
        └─ core nursery:        socket reader, driver, reads, commit notices, applier, write-behind, snapshotter, ticks
           └─ peers nursery:       peer listener, transport
              └─ upkeep nursery:      watches, compaction, versions, leases, publish, purge, ...
-                └─ clients nursery:     client listener, until the stop
+                └─ clients nursery:     client listeners
 
-Each level outlives what is inside it. A graceful stop first transfers leadership, then drains the clients, and then
-cancels the other levels from the inside out. An exception in any task stops the member.
+Each level outlives the levels inside it. A graceful shutdown transfers leadership, drains the clients, and then cancels
+the other levels from the inside out. An exception in any task stops the member.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ from trioetcd.peer.transport import Transport
 from trioetcd.sockets import BusyPoll, EpollReader
 
 GRACE_SECONDS: Final = 5.0
-"""The time that requests in flight have at a stop, before they are cancelled."""
+"""How long in-flight requests may continue during shutdown before they are cancelled."""
 
 REMOVED_SECONDS: Final = 1.0
-"""The time that a removed leader goes on (etcd's), to tell the others that its removal is committed."""
+"""How long a removed leader keeps running to announce that its removal is committed, as in etcd."""
 
 Listener = trio.abc.Listener[trio.abc.Stream]
 
@@ -68,13 +68,14 @@ async def run_member(
     stop: trio.Event,
     task_status: trio.TaskStatus[MemberView] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run one member until `stop` is set or it is removed from its cluster.
+    """Run a member until `stop` is set or the member is removed from its cluster.
 
-    `started(view)` when it runs and clients can connect. A new member answers them once it has a leader, and so a
-    cluster of several once most of them run.
+    Calls `task_status.started(view)` once clients can connect. A new member starts serving requests only when the
+    cluster has a leader, which requires a majority of members to be running.
 
-    Raises `StartRefused` and `OSError` for a start that an operator must put right, and whatever a task raises.
-    Cancelling it ends everything at once, without a handover; the files are closed all the same.
+    Raises `StartRefused` or `OSError` for startup problems that need an operator's attention. Exceptions from the
+    member's tasks propagate. Cancellation stops the member immediately, without transferring leadership, but still
+    closes its files.
     """
     await _check_environment(config, environment)
     joining = await look_at_cluster(config, environment)
@@ -92,10 +93,10 @@ async def run_member(
 
 
 async def _check_environment(config: MemberConfig, environment: Environment) -> None:
-    """Raise now what would end the start later: a key that cannot be read, an address that is taken.
+    """Fail early if a key is unreadable or an address is in use.
 
-    Nothing has been made yet, so that the next start is still the first. Addresses are let go again: other members that
-    start would wait for an answer of one that listens.
+    No files have been created yet, so the next attempt still counts as a first start. The listeners are closed again
+    because other starting members would otherwise connect and wait for a response.
     """
     make_tokens(
         config,
@@ -119,7 +120,7 @@ def _peer_network(environment: Environment) -> Network:
 
 @asynccontextmanager
 async def _listening(network: Network, urls: Sequence[Url]) -> AsyncIterator[Sequence[Listener]]:
-    """Listeners, which are closed at the end where nobody has served and closed them."""
+    """Open listeners and make sure that they are closed on exit."""
     async with AsyncExitStack() as stack:
         listeners = await network.listen(urls) if urls else ()
         for listener in listeners:
@@ -128,7 +129,7 @@ async def _listening(network: Network, urls: Sequence[Url]) -> AsyncIterator[Seq
 
 
 class _Tree:
-    """The parts of a member, and the order in which their tasks start and end."""
+    """Owns a member's components and controls their startup and shutdown order."""
 
     def __init__(self, config: MemberConfig, environment: Environment, recovered: Recovered) -> None:
         self._config = config
@@ -229,7 +230,7 @@ class _Tree:
         )
 
     def _own_peer_urls(self) -> tuple[str, ...]:
-        """Return the peer URLs that the cluster knows; the flag's until it knows some."""
+        """Return this member's registered peer URLs, or the configured URLs if it is not registered yet."""
         own = self._recovered.machine.members.get(self._recovered.member_id)
         return tuple(map(str, self._config.initial_advertise_peer_urls)) if own is None else own.peer_urls
 
@@ -244,7 +245,7 @@ class _Tree:
         )
 
     async def run(self, stop: trio.Event, task_status: trio.TaskStatus[MemberView]) -> None:
-        """Run all levels; the reader of connections is closed when no connection is left."""
+        """Run the task tree, then close the WAL thread and the socket reader."""
         open_wal_thread = self._environment.open_wal_thread
         with (
             closing(self._reader) if self._reader is not None else nullcontext(),
@@ -255,7 +256,7 @@ class _Tree:
     async def _run_levels(
         self, run_in_wal_thread: RunBlocking, stop: trio.Event, task_status: trio.TaskStatus[MemberView]
     ) -> None:
-        """Start level by level, each when the one around it is up; end them in the opposite order."""
+        """Start the nurseries from the outside in, and stop them in reverse order."""
         parts = self._parts
         async with (
             _listening(_peer_network(self._environment), self._config.listen_peer_urls) as peer_listeners,
@@ -311,7 +312,7 @@ class _Tree:
         )
 
     async def _start_peers(self, nursery: trio.Nursery, listeners: Sequence[Listener]) -> None:
-        """The listener first: a peer that is dialled may answer at once."""
+        """Start the listener before the transport, because a dialed peer may connect back immediately."""
         listener = PeerListener(
             listeners=listeners,
             transport=self._transport,
@@ -340,7 +341,7 @@ class _Tree:
         runs += [self._v2.keys.run, self._v2.expiry.run]
         tracer = self._observers.tracer
         if tracer is not None and self._config.tracing is not None:
-            from trioetcd.node.monitoring.collector import Collector  # noqa: PLC0415 # few members have it
+            from trioetcd.node.monitoring.collector import Collector  # noqa: PLC0415 # tracing is optional
 
             address, dialer = self._config.tracing.address, self._environment.dialer
             runs.append(Collector(tracer=tracer, address=address, dialer=dialer, log=self._log).run)
@@ -354,9 +355,9 @@ class _Tree:
         stop: trio.Event,
         task_status: trio.TaskStatus[MemberView],
     ) -> None:
-        """Serve until the stop, or until this member is removed; then give requests in flight a moment.
+        """Serve clients until the member is stopped or removed, then drain in-flight requests.
 
-        Connections are taken from the beginning. They are served once the member is published.
+        Clients can connect immediately, but are served only after the member has published its attributes.
         """
         task_status.started(self._view)
         is_servable = await self._wait_servable(stop)
@@ -374,7 +375,7 @@ class _Tree:
                 listener.stop(grace_seconds=GRACE_SECONDS)
 
     async def _wait_servable(self, stop: trio.Event) -> bool:
-        """Wait until clients can be served; False when the end comes first."""
+        """Wait until clients can be served. Return False if the member is stopped or removed first."""
         is_servable = False
         async with trio.open_nursery() as first:
             for event in (stop, self._parts.membership.removed):
@@ -385,7 +386,7 @@ class _Tree:
         return is_servable
 
     async def _serve_metrics(self, nursery: trio.Nursery) -> None:
-        """Serve metrics and health besides, to the end of the upkeep: a probe is answered while clients are let go."""
+        """Start the metrics and health listener. It runs in the upkeep nursery so that probes work while draining."""
         urls = self._config.listen_metrics_urls
         listener = self._front_end.make_metrics_listener(await self._environment.network.listen(urls))
         await nursery.start(listener.run)
@@ -396,10 +397,8 @@ class _Tree:
             for event in (stop, self._parts.membership.removed):
                 either.start_soon(cancel_at, event, either.cancel_scope)
         if self._parts.membership.removed.is_set():
-            self._log.warning("the member has been permanently removed from the cluster; it stops")
-            self._log.warning(
-                "its data does not start again: move the data directory aside, and run trioetcd join to come back"
-            )
+            self._log.warning("the member has been permanently removed from the cluster; stopping")
+            self._log.warning("this data directory cannot be reused: to rejoin, move it aside and run trioetcd join")
             if self._parts.leadership.is_leader:
                 with trio.move_on_after(REMOVED_SECONDS):
                     await stop.wait()

@@ -103,7 +103,7 @@ async def test_a_lease_with_many_keys(client: Client, monkeypatch: pytest.Monkey
         await client.put(key, "leased", lease=lease.ID)
     assert (await client.lease_time_to_live(lease.ID, keys=True)).keys == KEYS
     monkeypatch.setattr(lease_module, "KEYS_LISTED_MAX", 29)
-    with pytest.raises(EtcdError, match="listed up to 29, and this one has 30") as caught:
+    with pytest.raises(EtcdError, match="has 30 keys, but at most 29 can be listed") as caught:
         await client.lease_time_to_live(lease.ID, keys=True)
     assert caught.value.code == Code.RESOURCE_EXHAUSTED
     assert (await client.lease_time_to_live(lease.ID)).grantedTTL == 60

@@ -1,8 +1,8 @@
-"""Lease calls that only the leader can answer: keep-alives and remaining times.
+"""Leader-only lease operations: keep-alives and TTL queries.
 
-A leader answers when it is sure that it leads and has applied all that was acknowledged before it was asked
-(ReadIndex). One that was deposed without knowing would keep alive what its successor revokes (etcd issues 15247,
-14758). A leader that is not sure waits; a member that does not lead says so, and the asker tries the next leader.
+The leader first confirms its leadership with ReadIndex. Otherwise a deposed leader could renew a lease that its
+successor is revoking (etcd issues 15247 and 14758). Other members raise `NotPrimary`, and the caller retries with the
+next leader.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import READ_ONLY
 
 ASK_ALONE: Final = -1
-"""Stands in place of a TTL: ask for this lease by itself, as its answer must wait."""
+"""A placeholder TTL in a batch result: this renewal has to wait and must be retried individually."""
 
 
 class LeasePrimary:
-    """Answers for the leader, to this member's own clients and to other members."""
+    """Serves lease requests on the leader, for both local clients and peers."""
 
     def __init__(
         self, *, machine: StateMachine, lessor: Lessor, reads: LinearizableReads, proposals: Proposals
@@ -38,16 +38,16 @@ class LeasePrimary:
         self._proposals = proposals
 
     async def keep_alive(self, lease_id: int) -> int:
-        """Renew a lease; return its TTL in seconds, 0 when there is no such lease.
+        """Renew a lease and return its TTL in seconds, or 0 if it does not exist.
 
-        An expired lease cannot be renewed: waits until it is revoked. Raises `NotPrimary`, and `ApiError` when a
-        checkpoint of the lease could not be cleared.
+        If the lease has expired, wait for its revocation. May raise `NotPrimary`, or `ApiError` if the lease's
+        checkpoint cannot be cleared.
         """
         term = await self._confirmed_term()
         lessor = self._lessor
         while True:
             if lessor.term != term:
-                raise NotPrimary("leadership was lost meanwhile")
+                raise NotPrimary("leadership was lost during the request")
             lease = lessor.find(lease_id)
             if lease is None:
                 return 0
@@ -66,17 +66,14 @@ class LeasePrimary:
                 raise ApiError(*READ_ONLY)
 
     def keep_alive_now(self, lease_id: int) -> int | None:
-        """As `keep_alive`, when that would not wait; None when it would, or when this member does not lead."""
+        """Like `keep_alive`, but return None if it would block or this member is not the leader."""
         if self._lessor.term is None or not self._reads.may_read_now():
             return None
         ttl = self._renew_now(lease_id)
         return None if ttl == ASK_ALONE else ttl
 
     async def keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
-        """As `keep_alive` of each, but waits only to confirm the leadership: leases that need another wait get -1.
-
-        Raises `NotPrimary`.
-        """
+        """Renew leases and return their TTLs, with `ASK_ALONE` for any that would block. May raise `NotPrimary`."""
         await self._confirmed_term()
         return [self._renew_now(lease_id) for lease_id in lease_ids]
 
@@ -90,9 +87,9 @@ class LeasePrimary:
         return lessor.renew(lease)
 
     async def time_to_live(self, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:
-        """The remaining time of a lease, and its keys if asked for; TTL -1 when there is none. Without a header.
+        """Return a lease's remaining time and, if requested, its keys.
 
-        Raises `NotPrimary`.
+        The TTL is -1 if the lease does not exist. The response has no header. May raise `NotPrimary`.
         """
         await self._confirmed_term()
         lease = self._lessor.find(request.ID)
@@ -106,24 +103,23 @@ class LeasePrimary:
         )
 
     async def _confirmed_term(self) -> int:
-        """Confirm that this member leads and has applied everything that any leader acknowledged; return the term."""
+        """Confirm leadership, wait until all acknowledged writes are applied, and return the term."""
         term = self._lessor.term
         if term is None:
-            raise NotPrimary("another member leads, or none")
+            raise NotPrimary("this member is not the leader")
         try:
             await self._reads.wait_linearizable()
         except ApiError as error:
             raise NotPrimary(f"leadership was not confirmed: {error.message}") from error
-        # The read may have been answered by another leader; by now this member has heard of it.
+        # If a new leader confirmed the read, this member's term has changed by now.
         if self._lessor.term != term:
-            raise NotPrimary("leadership was lost meanwhile")
+            raise NotPrimary("leadership was lost during the request")
         return term
 
     async def _clear(self, lease: Lease, term: int) -> None:
-        """Clear a lease's checkpoint through the log, so that the next leader does not expire the lease by it.
+        """Clear a lease's checkpoint through Raft, so that the next leader does not expire the lease early.
 
-        The log keeps the order of proposals, so this comes after every checkpoint taken so far; none is taken
-        meanwhile.
+        Proposals are ordered, so this follows all earlier checkpoints. No new checkpoint is taken in the meantime.
         """
         cleared = m.LeaseCheckpoint(ID=lease.id, remaining_TTL=0)
         with self._lessor.clearing(lease):
@@ -131,5 +127,5 @@ class LeasePrimary:
                 await self._proposals.submit(RaftRequest(LeasesRemaining(term=term, checkpoints=[cleared])))
             except ApiError as error:
                 if error == ApiError.of(ErrorKind.NOT_LEADER):
-                    raise NotPrimary("leadership was lost meanwhile") from error
+                    raise NotPrimary("leadership was lost during the request") from error
                 raise

@@ -1,15 +1,11 @@
-"""The clock of leases on the leader: when each expires, and which revocations and checkpoints are due.
+"""Tracks lease deadlines on the leader and schedules revocations and checkpoints.
 
-    granted, or this member begins to lead --> a time at which it expires --> due --> a revocation, through the log
-    kept alive ---------------------------------^ moved forward
+Only the leader keeps deadlines. A new leader gives each lease its full or checkpointed TTL plus an election timeout,
+because keep-alives fail while there is no leader. A lease therefore never expires early, and expirations decided by a
+former leader are ignored (`LeaseExpired.term`).
 
-Only the leader has times. A new leader gives every lease its remaining TTL (all of it, unless a checkpoint says less)
-plus an election timeout, since no keep-alive is possible without a leader. So a lease never ends early, and the times
-of a former leader do not count (`LeaseExpired.term`).
-
-Each lease is on a schedule once. Keeping it alive moves `Lease.expires_at` and leaves the schedule alone; a lease that
-comes up too early is put back at its time. So a keep-alive costs the same however many leases there are, and each lease
-is looked at once a TTL.
+A keep-alive only updates `Lease.expires_at`. When the old deadline comes due, the lease is rescheduled. This makes
+keep-alives O(1), and each lease is checked about once per TTL.
 """
 
 from __future__ import annotations
@@ -30,57 +26,57 @@ from trioetcd.storage.leases import Lease, Leases
 from trioetcd.storage.machine import StateMachine
 
 REVOKE_RATE: Final = 1000
-"""Revocations a second, at most: that many leases may be lost at once without holding up everything else (etcd's)."""
+"""Maximum revocations per second, as in etcd, so that mass expiry does not starve other requests."""
 
 RETRY_SECONDS: Final = 3.0
-"""After this time an expired lease is returned again, in case its revocation has failed."""
+"""Delay before retrying the revocation of an expired lease."""
 
 _SPREAD_RATE: Final = 3 * REVOKE_RATE // 4
 _STALE_ENTRIES_MAX: Final = 1024
-_MOMENT_SECONDS: Final = 1 / 64
-_LOOKED_AT_MAX: Final = 10_000  # about 10 ms
+_BUCKET_SECONDS: Final = 1 / 64
+_SCAN_MAX: Final = 10_000  # about 10 ms
 
 
 class _Schedule:
-    """Leases by the moment in which they are to be looked at: 8 bytes for each, where a heap needs objects."""
+    """Leases grouped into time buckets. This costs 8 bytes per lease, whereas a heap would need an object for each."""
 
     def __init__(self) -> None:
-        self._moments: dict[int, list[Lease]] = {}
-        self._order: list[int] = []  # a heap of the keys of `_moments`
+        self._buckets: dict[int, list[Lease]] = {}
+        self._order: list[int] = []  # a heap of the keys of `_buckets`
         self._count = 0
 
     def __len__(self) -> int:
         return self._count
 
     def add(self, at: float, lease: Lease) -> None:
-        """Have `take` return a lease at a time, or up to a moment later."""
-        moment = ceil(at / _MOMENT_SECONDS)
-        leases = self._moments.get(moment)
+        """Schedule a lease for time `at`, rounded up to the next bucket."""
+        bucket = ceil(at / _BUCKET_SECONDS)
+        leases = self._buckets.get(bucket)
         if leases is None:
-            leases = self._moments[moment] = []
-            heapq.heappush(self._order, moment)
+            leases = self._buckets[bucket] = []
+            heapq.heappush(self._order, bucket)
         leases.append(lease)
         self._count += 1
 
     def take(self, now: float) -> Iterator[Lease]:
-        """Take what is due, up to a bound; the rest is left for the next call."""
-        for _ in range(_LOOKED_AT_MAX):
-            while self._order and not self._moments[self._order[0]]:
-                del self._moments[heapq.heappop(self._order)]
-            if not self._order or self._order[0] * _MOMENT_SECONDS > now:
+        """Yield a bounded number of due leases, leaving the rest for the next call."""
+        for _ in range(_SCAN_MAX):
+            while self._order and not self._buckets[self._order[0]]:
+                del self._buckets[heapq.heappop(self._order)]
+            if not self._order or self._order[0] * _BUCKET_SECONDS > now:
                 return
             self._count -= 1
-            yield self._moments[self._order[0]].pop()
+            yield self._buckets[self._order[0]].pop()
 
     def keep(self, wanted: Callable[[Lease], bool]) -> None:
-        """Drop what is not wanted any more."""
-        for moment, leases in self._moments.items():
-            self._moments[moment] = [lease for lease in leases if wanted(lease)]
-        self._count = sum(map(len, self._moments.values()))
+        """Remove the leases for which `wanted` returns False."""
+        for bucket, leases in self._buckets.items():
+            self._buckets[bucket] = [lease for lease in leases if wanted(lease)]
+        self._count = sum(map(len, self._buckets.values()))
 
 
 class LessorStatus(NamedTuple):
-    """The number of leases now, and counts of lease events since the start."""
+    """The current number of leases, and event totals since startup."""
 
     leases: int
     granted: int
@@ -90,9 +86,9 @@ class LessorStatus(NamedTuple):
 
 
 class Lessor:
-    """Measures leases while this member leads. Synchronous; times are Trio's, in seconds.
+    """Tracks lease deadlines, in seconds on Trio's clock, while this member is the leader.
 
-    Every call first checks whether leadership was gained or lost.
+    Leadership changes are detected lazily, whenever `term` is read.
     """
 
     def __init__(
@@ -109,7 +105,7 @@ class Lessor:
         self._clock = clock
         self._extension_seconds = extension_seconds
         self._checkpoint_interval_seconds = checkpoint_interval_seconds
-        self._term: int | None = None  # in which the timers were made; None while another member leads
+        self._term: int | None = None  # the term that the schedules belong to; None unless leader
         self._leases = machine.leases
         self._expiries = _Schedule()
         self._checkpoints = _Schedule()
@@ -122,11 +118,11 @@ class Lessor:
         machine.leases.on_revoked = self._on_revoked
         machine.leases.on_checkpointed = self._on_checkpointed
 
-    # -- who leads
+    # -- leadership
 
     @property
     def term(self) -> int | None:
-        """The term in which this member leads, as far as it knows; None when it does not."""
+        """The current term if this member believes it is the leader and the cluster is not a standby, otherwise None."""
         leadership = self._leadership
         if not leadership.is_leader or self._machine.standby.active:  # a standby starts its timers when promoted
             if self._term is not None:
@@ -147,10 +143,10 @@ class Lessor:
         self._gone.clear()
 
     def _promote(self, term: int) -> None:
-        """Begin to measure the leases as leader in `term`."""
+        """Start tracking deadlines as the leader of `term`."""
         self._demote()
         leases = self._machine.leases
-        with garbage.paused_if_settled():  # it took 400 of 500 ms while the schedule of 100,000 leases was made
+        with garbage.paused_if_settled():  # garbage collection would dominate the time to schedule many leases
             self._start_all(leases, self._clock())
         self._term, self._leases = term, leases
 
@@ -165,12 +161,12 @@ class Lessor:
             self._plan_checkpoint(lease, now)
         self._checkpointed = {lease.id for lease in leases.all.values() if lease.remaining_ttl_seconds > 0}
 
-    # -- what apply tells
+    # -- apply callbacks
 
     def _on_granted(self, lease: Lease) -> None:
         self._granted += 1
         self._machine.durations.lease_ttl.observe(lease.ttl_seconds)
-        if self.term is not None and not lease.expires_at:  # a promotion just now has set it already
+        if self.term is not None and not lease.expires_at:  # reading `term` may have just scheduled the lease
             now = self._clock()
             lease.expires_at = now + lease.ttl_seconds
             self._expiries.add(lease.expires_at, lease)
@@ -188,10 +184,10 @@ class Lessor:
                 schedule.keep(self._is_current)
 
     def _on_checkpointed(self, lease: Lease) -> None:
-        """A former leader recorded what is left, or took that back, and this member leads already.
+        """Handle a former leader's checkpoint that is applied after this member became leader.
 
-        Its times were made of what it had applied when it began to lead, and entries of earlier terms may still have
-        been on their way: a keep-alive that was answered would be forgotten.
+        Deadlines were computed from the state applied at promotion. Ignoring later entries from earlier terms could
+        lose an acknowledged keep-alive.
         """
         if self.term is None or self._machine.applied.term == self._term:
             return
@@ -202,13 +198,13 @@ class Lessor:
         lease.expires_at = max(lease.expires_at, self._clock() + self._extension_seconds + _left_seconds(lease))
 
     def _is_current(self, lease: Lease) -> bool:
-        """True unless it was revoked; there may be another one with its ID."""
+        """Return whether this lease still exists. Compares by identity, because IDs can be reused."""
         return self._leases.find(lease.id) is lease
 
     # -- keeping alive
 
     def find(self, lease_id: int) -> Lease | None:
-        """A lease with its time; None if it does not exist, and on a member that does not lead."""
+        """Return a lease, or None if it does not exist or this member is not the leader."""
         return self._leases.find(lease_id) if self.term is not None else None
 
     def is_expired(self, lease: Lease) -> bool:
@@ -221,8 +217,8 @@ class Lessor:
 
     @contextmanager
     def clearing(self, lease: Lease) -> Iterator[None]:
-        """Within the block the log's remaining time for a lease is cleared, and no checkpoint is taken."""
-        clearing, checkpointed = self._clearing, self._checkpointed  # of this term
+        """Suspend a lease's checkpoints while the caller clears its stored remaining TTL."""
+        clearing, checkpointed = self._clearing, self._checkpointed  # a term change replaces these
         clearing[lease.id] += 1
         try:
             yield
@@ -233,7 +229,7 @@ class Lessor:
         checkpointed.discard(lease.id)
 
     def renew(self, lease: Lease) -> int:
-        """Give a lease that has not expired its whole TTL again, from now on; return that."""
+        """Reset an unexpired lease to its full TTL, and return the TTL."""
         now = self._clock()
         lease.expires_at = now + lease.ttl_seconds
         self._plan_checkpoint(lease, now)
@@ -241,15 +237,15 @@ class Lessor:
         return lease.ttl_seconds
 
     def remaining_seconds(self, lease: Lease) -> float:
-        """The remaining time, from 0 to the granted TTL: the extension of a promotion is not shown."""
+        """Return the remaining time, capped at the granted TTL to hide a new leader's extension."""
         return max(0.0, min(lease.expires_at - self._clock(), float(lease.ttl_seconds)))
 
     async def wait_gone(self, lease: Lease) -> None:
-        """Return when the lease was revoked, or this member leads no more."""
+        """Wait until the lease is revoked or this member loses leadership."""
         await self._gone.setdefault(lease.id, trio.Event()).wait()
 
     def lease_ids(self) -> list[int]:
-        """List all leases: on the leader in the order of expiry, elsewhere in the order of grants."""
+        """Return all lease IDs, ordered by expiry on the leader and by grant on other members."""
         if self.term is None:
             return list(self._machine.leases.all)
         return [lease.id for lease in sorted(self._leases.all.values(), key=_expiry)]
@@ -259,10 +255,10 @@ class Lessor:
         lease = self._machine.leases.find(lease_id)
         return 0 if lease is None else len(lease.keys)
 
-    # -- what is due
+    # -- expiry and checkpoints
 
     def take_expired(self, limit: int) -> list[Lease]:
-        """Expired leases, to be revoked in `term`. One that still exists after 3 seconds is returned again."""
+        """Return expired leases to revoke. A lease that still exists after `RETRY_SECONDS` is returned again."""
         due: list[Lease] = []
         if self.term is None:
             return due
@@ -280,11 +276,10 @@ class Lessor:
         return due
 
     def count_expired(self) -> None:
-        """Count a lease that was revoked because its time was over."""
         self._expired += 1
 
     def take_checkpoints(self, limit: int) -> list[m.LeaseCheckpoint]:
-        """The checkpoints that are due, with the remaining time of each lease, to be proposed in `term`."""
+        """Return the checkpoints that are due to be proposed in the current term."""
         taken: list[m.LeaseCheckpoint] = []
         if self.term is None or self._checkpoint_interval_seconds is None:
             return taken
@@ -304,14 +299,13 @@ class Lessor:
         return taken
 
     def _plan_checkpoint(self, lease: Lease, now: float) -> None:
-        """A lease that ends before the next checkpoint would be needs none."""
+        """Schedule a checkpoint unless the lease expires first."""
         interval = self._checkpoint_interval_seconds
         if interval is not None and lease.id not in self._to_checkpoint and lease.expires_at - now > interval:
             self._to_checkpoint.add(lease.id)
-            self._checkpoints.add(now + interval - _MOMENT_SECONDS, lease)  # not too late for the look that comes then
+            self._checkpoints.add(now + interval - _BUCKET_SECONDS, lease)  # offsets the bucket rounding
 
     def status(self) -> LessorStatus:
-        """The number of leases, and counts since the start."""
         return LessorStatus(
             leases=len(self._machine.leases),
             granted=self._granted,
@@ -330,7 +324,7 @@ def _expiry(lease: Lease) -> float:
 
 
 def _spread(leases: list[Lease]) -> None:
-    """Let no more leases expire in a second than can be revoked, some of them later than they would have."""
+    """Postpone deadlines as needed so that leases do not expire faster than they can be revoked."""
     free_at = 0.0
     for lease in leases:
         lease.expires_at = free_at = max(lease.expires_at, free_at)

@@ -1,4 +1,4 @@
-"""All services of the member, by the names under which front ends find them."""
+"""Constructs the v3 API services and maps each RPC to its method."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at t
 
 @dataclass(frozen=True, kw_only=True)
 class Services:
-    """One attribute a service of the API."""
+    """The member's v3 API services."""
 
     kv: KvService
     watch: WatchService
@@ -48,12 +48,12 @@ class Services:
     admission: Admission
 
     def method(self, rpc: Rpc) -> Method | None:
-        """The method that serves an RPC, behind its admission; front ends use no other. None if not implemented."""
+        """Return an RPC's method wrapped in admission checks, or None if the RPC is not implemented."""
         served = SERVED.get(rpc.grpc_path)
         return None if served is None else self.admission.protect(rpc, served.method(self))
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
-        """The two steps of a unary RPC, likewise; None for one that is served as a coroutine function alone."""
+        """Return an RPC's inline steps wrapped in admission checks, or None if it cannot run inline."""
         served = SERVED.get(rpc.grpc_path)
         if served is None or served.two_steps is None:
             return None
@@ -151,7 +151,6 @@ def make_services(
     promotion_forwarder: PromotionForwarder,
     log: Logger,
 ) -> Services:
-    """The services over the parts of a member."""
     headers = Headers(
         cluster_id=recovered.cluster_id,
         member_id=recovered.member_id,
@@ -271,6 +270,6 @@ def _make_maintenance(config: MemberConfig, parts: Parts, headers: Headers) -> M
 
 
 def _lease_ttl_seconds_min(config: MemberConfig) -> int:
-    """Return 1.5 election timeouts, in whole seconds upwards: a lease must outlive a change of the leader."""
+    """Return 1.5 election timeouts, rounded up to seconds, so that a lease survives a leader change."""
     milliseconds = 3 * config.election_ticks * config.heartbeat_interval_ms // 2
     return -(-milliseconds // 1000)

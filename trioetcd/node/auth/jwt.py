@@ -163,5 +163,5 @@ def _load_public_key(data: bytes) -> Any:
 def _of_method(config: JwtTokens, algorithm: jwt.algorithms.Algorithm, key: Any) -> Any:
     """Prepare `key`, checking that its type and curve match the signing method."""
     if not isinstance(key, _KEY_TYPES[config.sign_method[:2]]):
-        raise TypeError(f"it holds a {type(key).__name__}")
+        raise TypeError(f"the key type is {type(key).__name__}")
     return algorithm.prepare_key(key)

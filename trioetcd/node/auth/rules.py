@@ -1,7 +1,7 @@
-"""THE TABLE: the permission that each RPC needs while auth is on. An RPC without a row is always refused.
+"""The authorization rule for each RPC. An RPC without a rule is always denied.
 
-The permissions for requests about keys, leases, users or roles are in `storage.auth.access`, with one row for each kind
-of request, because apply checks them too. The rules here say when an RPC is checked against them.
+These rules determine when a call is checked. The permissions required for keys, leases, users and roles are defined in
+`storage.auth.access`, because apply also checks them.
 """
 
 from __future__ import annotations
@@ -11,30 +11,30 @@ from typing import Final
 
 
 class Rule(Enum):
-    """The moment at which a call is decided. The permissions meant are those of `storage.auth.access`."""
+    """When and how a call is authorized."""
 
-    OPEN = "anybody may"
-    USER = "any user may; decided before the service sees the call"
-    ROOT = "users with the root role may; decided before the service sees the call"
+    OPEN = "no authentication required"
+    USER = "any authenticated user; checked before the service sees the call"
+    ROOT = "the root role; checked before the service sees the call"
     BEFORE = "the request's permissions, before the service sees the call"
-    READ = "the request's permissions, by the service before it reads; again if the answer leaves in a later turn"
-    APPLY = "the request's permissions, where all members decide alike: when it is applied"
-    WITHIN = "the permissions of the reads, writes and watches that the service is made of"
+    READ = "the request's permissions, checked before reading and again if the response is delayed"
+    APPLY = "the request's permissions, checked deterministically when it is applied"
+    WITHIN = "the permissions of the reads, writes and watches that the service performs"
 
 
-# etcd 3.5.1 asks nothing of many of these; the rules are those of the releases that closed the holes (CVE-2026-33413).
+# etcd 3.5.1 leaves many of these RPCs open. The rules follow the releases that fixed CVE-2026-33413.
 RULES: Final[dict[str, Rule]] = {
     "/etcdserverpb.KV/Range": Rule.READ,
     "/etcdserverpb.KV/RangeStream": Rule.READ,
     "/etcdserverpb.KV/Put": Rule.APPLY,
     "/etcdserverpb.KV/DeleteRange": Rule.APPLY,
-    "/etcdserverpb.KV/Txn": Rule.APPLY,  # one that only reads is checked by the service, as Range is
+    "/etcdserverpb.KV/Txn": Rule.APPLY,  # a read-only Txn is checked by the service, like Range
     "/etcdserverpb.KV/Compact": Rule.APPLY,
-    "/etcdserverpb.Watch/Watch": Rule.WITHIN,  # each watcher of a stream by itself
+    "/etcdserverpb.Watch/Watch": Rule.WITHIN,  # each watcher is checked individually
     "/etcdserverpb.Lease/LeaseGrant": Rule.BEFORE,
     "/etcdserverpb.Lease/LeaseRevoke": Rule.APPLY,
     "/etcdserverpb.Lease/LeaseKeepAlive": Rule.BEFORE,
-    "/etcdserverpb.Lease/LeaseTimeToLive": Rule.BEFORE,  # and the keys of the answer, which are the leader's
+    "/etcdserverpb.Lease/LeaseTimeToLive": Rule.BEFORE,  # the keys in the leader's response are also checked
     "/etcdserverpb.Lease/LeaseLeases": Rule.READ,
     "/etcdserverpb.Cluster/MemberAdd": Rule.ROOT,
     "/etcdserverpb.Cluster/MemberRemove": Rule.ROOT,

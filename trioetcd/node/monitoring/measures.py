@@ -1,4 +1,4 @@
-"""The member's values for metrics, and counters kept only for them. Implements `trioetcd.metrics.MetricsSource`."""
+"""Collects the member's metric values. Implements `trioetcd.metrics.MetricsSource`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trioetcd.node.upkeep.file_descriptors import DescriptorMonitor
 
 
 class MemberMeasures:
-    """Reads the parts at the moment of a scrape."""
+    """Reads current values from the member's components on each scrape."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class MemberMeasures:
         self._heartbeat_send_failures = 0
 
     def count_health(self, *, ok: bool) -> None:
-        """Somebody asked how healthy the member is, and was told."""
+        """Count the result of a health check."""
         self._health_successes += ok
         self._health_failures += not ok
 
@@ -53,12 +53,11 @@ class MemberMeasures:
         self._check_counts[page, name, "success" if ok else "error"] += 1
 
     def count_late_tick(self) -> None:
-        """A tick came so late that the heartbeats of a leader, one to each peer, were not sent in time."""
+        """Count a late tick on the leader as one failed heartbeat per peer."""
         if self._parts.leadership.is_leader:
             self._heartbeat_send_failures += len(self._peers())
 
     def server_metrics(self) -> ServerMetrics:
-        """The member's own."""
         parts = self._parts
         proposals, reads = parts.proposals.status(), parts.reads.status()
         local = f"{self._recovered.member_id:x}"
@@ -103,7 +102,6 @@ class MemberMeasures:
         )
 
     def store_metrics(self) -> StoreMetrics:
-        """The store's."""
         store, counts = self._parts.machine.store, self._parts.machine.counts
         size_bytes = self._parts.machine.size_bytes()
         leases = self._parts.lessor.status()
@@ -137,11 +135,9 @@ class MemberMeasures:
         )
 
     def network_metrics(self) -> NetworkMetrics:
-        """The network's."""
         return NetworkMetrics(peers=self._peers())
 
     def process_metrics(self) -> ProcessMetrics:
-        """The process's."""
         descriptors = self._descriptors.status()
         return ProcessMetrics(
             descriptors_used=descriptors.used,

@@ -1,8 +1,8 @@
-"""An overview of one member, and of all members as one of them sees them: what the status page shows.
+"""Member and cluster overviews for the status page.
 
-Each member tells its own overview to the others (`GET /members/overview` on the peer listener), so that a browser needs
-to reach only one of them. Counters come with the clock that they belong to, so that two overviews make a rate. IDs are
-text, since JSON's numbers are doubles to a browser.
+Members fetch each other's overviews from the peer endpoint `GET /members/overview`, so a browser needs to reach only
+one of them. Each overview includes a timestamp for computing rates. IDs are strings because JavaScript numbers cannot
+hold 64-bit integers.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ from trioetcd.node.parts import Parts
 from trioetcd.storage.members import Member
 
 FRESH_SECONDS: Final = 0.5
-"""The age up to which answers are shared by all who ask."""
+"""How long fetched overviews are cached."""
 
 ASK_SECONDS: Final = 1.0
-"""The time that another member has to answer; it is shown as not reached after that."""
+"""How long to wait for a member before showing it as unreachable."""
 
 Overview = Mapping[str, Any]
 
 
 class NotReached(Exception):
-    """Another member did not tell its overview; the text says why."""
+    """A member's overview could not be fetched."""
 
 
 class HasNoOverview(Exception):
-    """Another member is up, and of a version that tells no overview."""
+    """The member is reachable, but its version does not provide an overview."""
 
 
 class OverviewSource(Protocol):
-    """Asks other members for their overviews."""
+    """Fetches overviews from other members."""
 
     async def fetch(self, urls: Sequence[str]) -> Overview:
-        """The overview of the member behind these peer URLs. Raises `NotReached` and `HasNoOverview`."""
+        """Return the overview of the member at `urls`. May raise `NotReached` or `HasNoOverview`."""
         ...
 
 
 class MemberOverview:
-    """The overview of this member."""
+    """Builds the local member's overview."""
 
     def __init__(self, *, parts: Parts, measures: MemberMeasures, metrics: Metrics) -> None:
         self._parts = parts
@@ -56,7 +56,6 @@ class MemberOverview:
         self._started_at = trio.current_time()
 
     def get(self) -> Overview:
-        """The values of now."""
         server, store = self._measures.server_metrics(), self._measures.store_metrics()
         clock = trio.current_time()
         leadership = self._parts.leadership
@@ -97,7 +96,7 @@ class MemberOverview:
         }
 
     def _behind(self) -> Mapping[str, int]:
-        """Count the entries that each other member has not confirmed yet; only a leader knows."""
+        """Return each member's replication lag in entries. Empty unless this member is the leader."""
         progress = self._parts.raw_node.status().progress
         own = progress.get(self._parts.leadership.member_id)
         return {} if own is None else {f"{member:x}": max(own.match - one.match, 0) for member, one in progress.items()}
@@ -110,29 +109,29 @@ class MemberOverview:
 
 
 class ClusterOverview:
-    """The overviews of all members, asked for when somebody looks, and not otherwise."""
+    """Collects the overviews of all members on demand."""
 
     def __init__(self, *, parts: Parts, own: Callable[[], Overview], source: OverviewSource, cluster_id: int) -> None:
         self._parts = parts
         self._cluster_id = cluster_id
         self._own = own
         self._source = source
-        self._asking = trio.Lock()
-        self._asked_at = float("-inf")
+        self._fetch_lock = trio.Lock()
+        self._fetched_at = float("-inf")
         self._members: list[Mapping[str, Any]] = []
 
     async def get(self, context: CallContext) -> Mapping[str, Any]:
-        """Members, each with its overview or the reason why there is none; alarms, and who asks while auth is on.
+        """Return each member's overview or fetch error, the active alarms and the caller's name.
 
-        Raises `ApiError` for a caller that is no user while auth is on, as the Status call does.
+        Like the Status RPC, this raises `ApiError` for an unauthenticated caller when auth is enabled.
         """
         authenticator = self._parts.authenticator
         await authenticator.wait_known(context)
         authenticator.check_user(context)
-        async with self._asking:
-            if trio.current_time() - self._asked_at >= FRESH_SECONDS:
-                self._members = await self._ask_all()
-                self._asked_at = trio.current_time()
+        async with self._fetch_lock:
+            if trio.current_time() - self._fetched_at >= FRESH_SECONDS:
+                self._members = await self._fetch_all()
+                self._fetched_at = trio.current_time()
         machine = self._parts.machine
         return {
             "id": f"{self._parts.leadership.member_id:x}",
@@ -145,28 +144,28 @@ class ClusterOverview:
             "members": self._members,
         }
 
-    async def _ask_all(self) -> list[Mapping[str, Any]]:
+    async def _fetch_all(self) -> list[Mapping[str, Any]]:
         members = sorted(self._parts.machine.members.members(), key=lambda one: (one.name, one.id))
-        answers: dict[int, Mapping[str, Any]] = {}
+        results: dict[int, Mapping[str, Any]] = {}
 
-        async def ask(member: Member) -> None:
-            answers[member.id] = await self._ask(member)
+        async def fetch(member: Member) -> None:
+            results[member.id] = await self._fetch(member)
 
         async with trio.open_nursery() as nursery:
             for member in members:
-                nursery.start_soon(ask, member)
+                nursery.start_soon(fetch, member)
         return [
             {
                 "id": f"{member.id:x}",
                 "name": member.name,
                 "client_urls": member.client_urls,
                 "is_learner": member.is_learner,
-                **answers[member.id],
+                **results[member.id],
             }
             for member in members
         ]
 
-    async def _ask(self, member: Member) -> Mapping[str, Any]:
+    async def _fetch(self, member: Member) -> Mapping[str, Any]:
         if member.id == self._parts.leadership.member_id:
             return {"overview": self._own()}
         with trio.move_on_after(ASK_SECONDS):

@@ -38,11 +38,14 @@ from trioetcd.storage.standby import READ_ONLY
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
 
 _PROBED_KEY: Final = b"health"
-_MAY_BE_FULL: Final = "there may be no room, and to find out may take an alarm"
+_MAY_BE_FULL: Final = "the quota check may need to raise an alarm"
 
 
 class KvService:
-    """Reads use the local state once that is linearizable; writes go through the log. Frequent calls have two steps."""
+    """Serves reads from the local store and replicates writes through Raft.
+
+    The `begin_*` and `finish_*` methods are the inline forms of frequent calls (see `node.calls.TwoSteps`).
+    """
 
     def __init__(
         self,
@@ -70,12 +73,11 @@ class KvService:
     # -- range
 
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
-        """Read a range; linearizable unless the request says serializable."""
-        context = context._replace(encoding=None)  # callers may read the versions' fields
+        """Read a key range. The read is linearizable unless `serializable` is set."""
+        context = context._replace(encoding=None)  # callers may need decoded key-values
         return await whole(self.begin_range, self.finish_range, request, context)
 
     def begin_range(self, request: m.RangeRequest, _: CallContext, waiter: Waiter) -> bool:
-        """The first step of `range`."""
         check_range(request)
         if request.serializable or self._reads.may_read_now():
             return False
@@ -83,7 +85,6 @@ class KvService:
         return True
 
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
-        """The second step of `range`."""
         self._authenticator.check_read(context, request)
         if self._machine.standby.active and not request.serializable:
             raise ApiError(*READ_ONLY)
@@ -126,7 +127,7 @@ class KvService:
     async def range_stream(
         self, request: m.RangeRequest, context: CallContext
     ) -> AsyncGenerator[m.RangeStreamResponse, None]:
-        """Answer a range in parts: the versions in their order; header, `more` and `count` in the last one alone."""
+        """Stream a range in chunks. Only the last response has the header, `more` and `count`."""
         check_range(request)
         check_streamed(request)
         response = await self.range(request, context)
@@ -139,11 +140,11 @@ class KvService:
             while (part := await next_slice(slices)) is not None:
                 yield m.RangeStreamResponse(m.RangeResponse(kvs=part))
         except EngineClosed as error:
-            raise ApiError(Code.UNAVAILABLE, "etcdserver: the state was replaced meanwhile: ask again") from error
+            raise ApiError(Code.UNAVAILABLE, "etcdserver: a snapshot replaced the store; please retry") from error
         yield m.RangeStreamResponse(m.RangeResponse(response.header, [], response.more, response.count))
 
     async def probe(self, *, serializable: bool) -> None:
-        """Read one key, permissions apart: whether that works is how healthy the member is, also a learner."""
+        """Read one key as a health check, bypassing permissions and learner restrictions."""
         if not serializable:
             await self._reads.wait_linearizable()
         self._machine.store.range(m.RangeRequest(key=_PROBED_KEY, keys_only=True, limit=1))
@@ -151,12 +152,10 @@ class KvService:
     # -- put
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
-        """Write one key."""
-        await self._find_room(request)
+        await self._check_quota(request)
         return await whole(partial(self.begin_put, has_room=True), self.finish_put, request, context)
 
     def begin_put(self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False) -> bool:
-        """The first step of `put`."""
         if self._quota.is_tight and not has_room:
             raise WouldBlock(_MAY_BE_FULL)
         check_put(request)
@@ -166,7 +165,6 @@ class KvService:
     def finish_put(
         self, _: m.PutRequest, __: CallContext, applied: m.PutResponse | Unfinished[m.PutResponse]
     ) -> m.PutResponse | Later:
-        """The second step of `put`."""
         return self._finish_write(applied)
 
     def _finish_write(self, applied: Response | Unfinished[Response]) -> Response | Later:
@@ -193,7 +191,6 @@ class KvService:
         return await whole(self.begin_delete_range, self.finish_delete_range, request, context)
 
     def begin_delete_range(self, request: m.DeleteRangeRequest, context: CallContext, waiter: Waiter) -> bool:
-        """The first step of `delete_range`."""
         check_delete_range(request)
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
         return True
@@ -204,18 +201,16 @@ class KvService:
         __: CallContext,
         applied: m.DeleteRangeResponse | Unfinished[m.DeleteRangeResponse],
     ) -> m.DeleteRangeResponse | Later:
-        """The second step of `delete_range`."""
         return self._finish_write(applied)
 
     # -- transactions
 
     async def txn(self, request: m.TxnRequest, context: CallContext) -> m.TxnResponse:
-        """Compare and then do one of two branches, at one revision. One that only reads does not go through the log."""
-        await self._find_room(request)
+        """Execute a transaction atomically. Read-only transactions bypass the Raft log."""
+        await self._check_quota(request)
         return await whole(partial(self.begin_txn, has_room=True), self.finish_txn, request, context)
 
     def begin_txn(self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False) -> bool:
-        """The first step of `txn`."""
         if self._quota.is_tight and not has_room:
             raise WouldBlock(_MAY_BE_FULL)
         depends_on_data = check_txn(request, self._max_txn_ops)
@@ -233,7 +228,7 @@ class KvService:
     def finish_txn(
         self, request: m.TxnRequest, context: CallContext, applied: m.TxnResponse | Unfinished[m.TxnResponse] | None
     ) -> m.TxnResponse | Later:
-        """The second step of `txn`; one that only reads is answered here."""
+        """Complete an applied transaction's response, or execute a read-only transaction."""
         if applied is not None:
             return self._finish_write(applied)
         self._authenticator.check_read(context, request)
@@ -245,12 +240,12 @@ class KvService:
         self._headers.complete(response.header)
         return response
 
-    async def _find_room(self, request: m.PutRequest | m.TxnRequest) -> None:
+    async def _check_quota(self, request: m.PutRequest | m.TxnRequest) -> None:
         if self._quota.is_tight:
             await self._quota.admit(request)
 
     async def compact(self, request: m.CompactionRequest, context: CallContext) -> m.CompactionResponse:
-        """Forget what is older than a revision; with `physical`, return once it is gone from the engine as well."""
+        """Discard history before a revision. With `physical`, wait for the compaction to finish."""
         response = cast(
             "m.CompactionResponse", await self._proposals.submit(self._authenticator.request(request, context))
         )

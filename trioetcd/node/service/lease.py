@@ -1,4 +1,4 @@
-"""The Lease service: grants and revocations go through the log, the time of leases is asked of the leader."""
+"""The Lease service. Grants and revocations are replicated, and the leader serves keep-alives and TTL queries."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.upkeep.leaderless import LeaderlessStreams
 
-_KEYS_CHECKED_A_TURN: Final = 1_000
+_KEYS_PER_CHECKPOINT: Final = 1_000
 KEYS_LISTED_MAX: Final = 200_000
-"""Limit for the keys listed with a lease: they are encoded in one step, of 80 ms for so many."""
+"""Maximum keys listed for one lease. They are encoded without yielding, which takes about 80 ms at this limit."""
 
 
 class LeaseService:
@@ -60,7 +60,7 @@ class LeaseService:
         self._leaderless = leaderless
 
     async def lease_grant(self, request: m.LeaseGrantRequest, context: CallContext) -> m.LeaseGrantResponse:
-        """Grant a lease; ID 0 lets the member choose one. A time to live below the minimum is raised to it."""
+        """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""
         if self._quota.is_tight:
             await self._quota.admit(request)
         return await whole(partial(self.begin_grant, has_room=True), self.finish_grant, request, context)
@@ -68,9 +68,8 @@ class LeaseService:
     def begin_grant(
         self, request: m.LeaseGrantRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False
     ) -> bool:
-        """The first step of `lease_grant`."""
         if not has_room and self._quota.is_tight:
-            raise WouldBlock("whether there is room is asked of the disk")
+            raise WouldBlock("the quota check may need to raise an alarm")
         granted = m.LeaseGrantRequest(
             TTL=max(request.TTL, self._ttl_seconds_min), ID=request.ID or self._random.getrandbits(63) or 1
         )
@@ -80,7 +79,6 @@ class LeaseService:
     def finish_grant(
         self, _: m.LeaseGrantRequest, __: CallContext, response: m.LeaseGrantResponse
     ) -> m.LeaseGrantResponse:
-        """The second step of `lease_grant`."""
         self._headers.complete(response.header)
         return response
 
@@ -93,9 +91,9 @@ class LeaseService:
         return response
 
     async def lease_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext) -> m.LeaseKeepAliveResponse:
-        """Renew a lease and return its TTL; 0: there is no such lease (any more).
+        """Renew a lease and return its TTL, which is 0 if the lease does not exist.
 
-        Success means that the lease was there after the request had come, at the revision of the header or later.
+        A positive TTL guarantees that the lease existed after the request arrived, at the header's revision or later.
         """
         header = self._headers.current()
         ttl = self._primary.keep_alive_now(request.ID)
@@ -108,46 +106,45 @@ class LeaseService:
         return m.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl)
 
     def begin_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext, waiter: Waiter) -> bool:
-        """The first step of `lease_keep_alive`, which renews the lease if that needs no wait."""
+        """Renew the lease inline, or raise `WouldBlock` if that requires waiting."""
         ttl = self._primary.keep_alive_now(request.ID)
         if ttl is None:
-            raise WouldBlock("the lease, or the leadership of this member, has to be looked into")
+            raise WouldBlock("the lease cannot be renewed inline")
         waiter.wake(ttl)
         return True
 
     def finish_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext, ttl: int) -> m.LeaseKeepAliveResponse:
-        """The second step of `lease_keep_alive`."""
         return m.LeaseKeepAliveResponse(header=self._headers.current(), ID=request.ID, TTL=ttl)
 
     def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
-        """Have `end` called, within the block of a stream that asked for a leader, once it has to end."""
+        """Return a context manager that calls `end` on prolonged leader loss, if the stream requires a leader."""
         return self._leaderless.following(end) if context.require_leader else nullcontext()
 
     async def lease_time_to_live(
         self, request: m.LeaseTimeToLiveRequest, context: CallContext
     ) -> m.LeaseTimeToLiveResponse:
-        """Return the remaining time of a lease, and with `keys` the attached keys; TTL -1: there is no such lease."""
+        """Return a lease's remaining time and, optionally, its keys. The TTL is -1 if the lease does not exist."""
         if request.keys and (count := self._lessor.key_count(request.ID)) > KEYS_LISTED_MAX:
             raise ApiError(
                 Code.RESOURCE_EXHAUSTED,
-                f"etcdserver: the keys of a lease are listed up to {KEYS_LISTED_MAX}, and this one has {count}: "
-                "read them by their ranges, which say what lease each is on",
+                f"etcdserver: the lease has {count} keys, but at most {KEYS_LISTED_MAX} can be listed: "
+                "use range requests, which return each key's lease",
             )
         await self._primary.refuse_on_standby()
         response = await self._leader_calls.ask(
             lambda: self._primary.time_to_live(request),
             lambda leader: self._forwarder.time_to_live(leader, request),
         )
-        if self._authenticator.is_on():  # the leader may know of more than this member had when it let the call in
+        if self._authenticator.is_on():  # the leader may return keys that were unknown here at admission
             for count, key in enumerate(response.keys, start=1):
                 self._authenticator.check(context, m.RangeRequest(key=key))
-                if not count % _KEYS_CHECKED_A_TURN:
+                if not count % _KEYS_PER_CHECKPOINT:
                     await trio.lowlevel.checkpoint()
         response.header = self._headers.current()
         return response
 
     async def lease_leases(self, request: m.LeaseLeasesRequest, context: CallContext) -> m.LeaseLeasesResponse:
-        """List the leases of this member's state; on the leader, what expires first is first."""
+        """List the leases in the local state. The leader sorts them by expiry."""
         self._authenticator.check(context, request)
         leases = [m.LeaseStatus(ID=one) for one in self._lessor.lease_ids()]
         return m.LeaseLeasesResponse(header=self._headers.current(), leases=leases)

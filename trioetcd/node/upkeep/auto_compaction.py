@@ -1,10 +1,10 @@
 """Automatic compaction of old history, on etcd's schedule (server/etcdserver/api/v3compactor).
 
-periodic   The revision is noted each tenth of the period, or of an hour if the period is longer. Once a whole period
-           has passed, what was noted a period ago is compacted; and so on each period, or each hour if that is shorter.
-revision   Each five minutes the newest revision less the retention is compacted.
+    periodic   Once per period, or hourly if the period is longer, compact to the revision of one period ago.
+               The revision is sampled ten times between compactions.
+    revision   Every five minutes, compact to the current revision minus the retention.
 
-Every member notes revisions, so that a new leader can go on where the old one was; only the leader compacts.
+Only the leader compacts, but every member samples revisions so that a new leader can continue the schedule.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LOOKS_AN_INTERVAL: Final = 10
 
 
 class AutoCompactor:
-    """Compacts the store while this member leads, by time or by number."""
+    """Compacts history by age or revision count while this member is the leader."""
 
     def __init__(
         self,
@@ -40,32 +40,32 @@ class AutoCompactor:
         proposals: Proposals,
         log: Logger,
     ) -> None:
-        self._what = what
+        self._policy = what
         self._machine = machine
         self._leadership = leadership
         self._proposals = proposals
         self._log = log
-        self._compacted = 0  # the last revision that was asked for
+        self._compacted = 0  # the last revision compacted by this task
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look and compact until cancelled."""
+        """Compact on schedule until cancelled."""
         task_status.started()
-        if isinstance(self._what, PeriodicCompaction):
-            await self._run_periodic(self._what.period_seconds)
+        if isinstance(self._policy, PeriodicCompaction):
+            await self._run_periodic(self._policy.period_seconds)
         else:
-            await self._run_by_revision(self._what.revisions)
+            await self._run_by_revision(self._policy.revisions)
 
     async def _run_periodic(self, period_seconds: float) -> None:
         interval_seconds = min(period_seconds, INTERVAL_SECONDS_MAX)
-        look_seconds = interval_seconds / LOOKS_AN_INTERVAL
-        looks_a_period = round(period_seconds / look_seconds)
-        noted = deque([self._machine.store.revision], maxlen=looks_a_period + 1)
-        looks_until_due = looks_a_period
+        sample_seconds = interval_seconds / LOOKS_AN_INTERVAL
+        samples_per_period = round(period_seconds / sample_seconds)
+        noted = deque([self._machine.store.revision], maxlen=samples_per_period + 1)
+        samples_until_due = samples_per_period
         while True:
-            await trio.sleep(look_seconds)
-            looks_until_due -= 1
-            if looks_until_due <= 0 and self._leadership.is_leader and await self._compact(noted[0]):
-                looks_until_due = LOOKS_AN_INTERVAL
+            await trio.sleep(sample_seconds)
+            samples_until_due -= 1
+            if samples_until_due <= 0 and self._leadership.is_leader and await self._compact(noted[0]):
+                samples_until_due = LOOKS_AN_INTERVAL
             noted.append(self._machine.store.revision)
 
     async def _run_by_revision(self, revisions: int) -> None:
@@ -75,7 +75,7 @@ class AutoCompactor:
                 await self._compact(self._machine.store.revision - revisions)
 
     async def _compact(self, revision: int) -> bool:
-        """Compact the history before `revision`. Returns False if it failed, to be tried again with the next look."""
+        """Compact history before `revision`. Return False if the next check should try again."""
         if revision <= self._compacted or self._machine.standby.active:  # a standby copies the compactions
             return False
         try:

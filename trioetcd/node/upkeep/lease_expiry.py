@@ -1,4 +1,4 @@
-"""The leader revokes expired leases through the log, at a bounded rate, and records the remaining time of others."""
+"""The leader's task for revoking expired leases, at a limited rate, and checkpointing remaining TTLs."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.requests import RaftRequest
 
-# etcd's (server/lease/lessor.go, server/etcdserver/server.go).
+# These values match etcd's (server/lease/lessor.go, server/etcdserver/server.go).
 LOOK_SECONDS: Final = 0.5
-_REVOCATIONS_A_LOOK: Final = int(REVOKE_RATE * LOOK_SECONDS)
-_REVOCATIONS_AT_ONCE: Final = 16
-_CHECKPOINTS_A_LOOK: Final = 500
+_REVOCATIONS_PER_POLL: Final = int(REVOKE_RATE * LOOK_SECONDS)
+_CONCURRENT_REVOCATIONS: Final = 16
+_CHECKPOINTS_PER_POLL: Final = 500
 
 _NAMED_IN_LOG_MAX: Final = 4
 
 
 class LeaseExpiry:
-    """Proposes what the lessor finds due."""
+    """Proposes the revocations and checkpoints that the lessor reports as due."""
 
     def __init__(self, *, lessor: Lessor, leadership: Leadership, proposals: Proposals, log: Logger) -> None:
         self._lessor = lessor
@@ -36,7 +36,7 @@ class LeaseExpiry:
         self._log = log
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look twice a second while this member leads, until cancelled."""
+        """Poll the lessor while this member is the leader, until cancelled."""
         task_status.started()
         while True:
             changed = self._leadership.changed
@@ -46,7 +46,7 @@ class LeaseExpiry:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._lead)
                 await changed.wait()
-                nursery.cancel_scope.cancel()  # what still waits for the log was proposed in a term that is over
+                nursery.cancel_scope.cancel()  # pending proposals belong to the previous term
 
     async def _lead(self) -> None:
         while True:
@@ -57,10 +57,10 @@ class LeaseExpiry:
                 await self._revoke_expired(term)
 
     async def _revoke_expired(self, term: int) -> None:
-        due = self._lessor.take_expired(_REVOCATIONS_A_LOOK)
-        for start in range(0, len(due), _REVOCATIONS_AT_ONCE):
+        due = self._lessor.take_expired(_REVOCATIONS_PER_POLL)
+        for start in range(0, len(due), _CONCURRENT_REVOCATIONS):
             async with trio.open_nursery() as nursery:
-                for lease in due[start : start + _REVOCATIONS_AT_ONCE]:
+                for lease in due[start : start + _CONCURRENT_REVOCATIONS]:
                     nursery.start_soon(self._revoke, lease, term)
         if due:
             self._log.info("leases expired", count=len(due), leases=_names(due))
@@ -68,23 +68,23 @@ class LeaseExpiry:
     async def _revoke(self, lease: Lease, term: int) -> None:
         try:
             await self._proposals.submit(RaftRequest(LeaseExpired(term=term, lease_id=lease.id)), bounded=False)
-        except ApiError as error:  # it was revoked by a client meanwhile, or will be tried again
+        except ApiError as error:  # either a client already revoked it, or the lessor will retry
             self._log.debug("an expired lease was not revoked", lease_id=lease_text(lease.id), error=error.message)
         else:
             self._lessor.count_expired()
 
     async def _record_remaining(self, term: int) -> None:
-        checkpoints = self._lessor.take_checkpoints(_CHECKPOINTS_A_LOOK)
+        checkpoints = self._lessor.take_checkpoints(_CHECKPOINTS_PER_POLL)
         if not checkpoints:
             return
         try:
             await self._proposals.submit(
                 RaftRequest(LeasesRemaining(term=term, checkpoints=checkpoints)), bounded=False
             )
-        except ApiError as error:  # a lease that is not recorded lives longer, not shorter
-            self._log.warning("failed to record what is left of leases", count=len(checkpoints), error=error.message)
+        except ApiError as error:  # safe: a missed checkpoint can only extend a lease
+            self._log.warning("failed to checkpoint leases", count=len(checkpoints), error=error.message)
 
 
 def _names(leases: Sequence[Lease]) -> list[str]:
-    """The first of them, with the number of their keys, for a log line."""
+    """Format the first few leases and their key counts for logging."""
     return [f"{lease_text(lease.id)}: {len(lease.keys)} keys" for lease in leases[:_NAMED_IN_LOG_MAX]]
