@@ -43,6 +43,7 @@ AFTER_UNUSUAL_REQUESTS = {
     "etcd_debugging_store_watchers": {},
 }
 DURING_A_SNAPSHOT = (
+    "etcd_network_snapshot_send_inflights_total",
     "etcd_network_snapshot_receive_inflights_total",
     "etcd_server_snapshot_apply_in_progress_total",
 )

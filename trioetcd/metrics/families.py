@@ -232,7 +232,9 @@ def _counter(name: str, documentation: str, labels: tuple[str, ...], series: Ser
 
 
 def _snapshots_in_flight(peers: tuple[PeerMetrics, ...]) -> Iterator[Metric]:
+    sends: Series = {(f"{p.peer_id:x}",): p.snapshot_sends.in_progress for p in peers if p.snapshot_sends}
     receives: Series = {(f"{p.peer_id:x}",): p.snapshot_receives.in_progress for p in peers if p.snapshot_receives}
+    yield _gauge("etcd_network_snapshot_send_inflights_total", "Snapshots being sent.", ("To",), sends)
     yield _gauge("etcd_network_snapshot_receive_inflights_total", "Snapshots being received.", ("From",), receives)
 
 

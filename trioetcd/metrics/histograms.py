@@ -78,10 +78,12 @@ def _labeled(durations: Durations, peers: Sequence[PeerMetrics]) -> Iterator[str
         for op, histogram in durations.apply[ok].items()
     }
     ranges = {success: durations.range[ok] for ok, success in _SUCCESS.items()}
+    sends = {f'To="{peer.peer_id:x}"': peer.snapshot_sends for peer in peers if peer.snapshot_sends}
     receives = {f'From="{peer.peer_id:x}"': peer.snapshot_receives for peer in peers if peer.snapshot_receives}
     yield family_text("etcd_server_request_duration_seconds", "Latency of unary requests.", requests)
     yield family_text("etcd_server_apply_duration_seconds", "Time to apply a committed request.", applies)
     yield family_text("etcd_server_range_duration_seconds", "Time to run a Range request in the store.", ranges)
+    yield family_text("etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot.", sends)
     yield family_text("etcd_network_snapshot_receive_total_duration_seconds", "Time to receive a snapshot.", receives)
 
 
