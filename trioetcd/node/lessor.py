@@ -122,7 +122,7 @@ class Lessor:
 
     @property
     def term(self) -> int | None:
-        """The current term if this member believes it is the leader and the cluster is not a standby, otherwise None."""
+        """The current term if this member believes it is the leader, otherwise None. Always None on a standby."""
         leadership = self._leadership
         if not leadership.is_leader or self._machine.standby.active:  # a standby starts its timers when promoted
             if self._term is not None:
