@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from trioetcd.storage.etcd_files.bolt_format import BoltDamage
+from trioetcd.storage.etcd_files.bolt_format import BRANCH, BRANCH_KIND, PAGE, BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.bolt_writer import PAGE_BYTES, BoltWriter
 
@@ -74,3 +74,24 @@ def test_damage_is_named_with_its_place(damage: object, named: str, tmp_path: Pa
     path.write_bytes(damage(path.read_bytes()))  # type: ignore[operator]
     with pytest.raises(BoltDamage, match=named):
         read(path, [b"key"])
+
+
+def test_a_page_with_two_parents_is_damage(tmp_path: Path) -> None:
+    """Its keys would be read twice and its sibling's never. Nested, such pages would take exponential time."""
+    write(path := tmp_path / "db", {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
+    data = bytearray(path.read_bytes())
+    first = PAGE.size + next(
+        at for at in range(0, len(data), PAGE_BYTES) if PAGE.unpack_from(data, at)[1] == BRANCH_KIND
+    )
+    BRANCH.pack_into(data, first + BRANCH.size, *BRANCH.unpack_from(data, first))
+    path.write_bytes(data)
+    with pytest.raises(BoltDamage, match="more than once"):
+        read(path, [b"key"])
+
+
+def test_a_bucket_whose_root_page_was_zeroed_is_damage(tmp_path: Path) -> None:
+    write(path := tmp_path / "db", {b"bucket": [(b"a", bytes(PAGE_BYTES))]})
+    before, name, after = path.read_bytes().partition(b"bucket")
+    path.write_bytes(before + name + bytes(8) + after[8:])
+    with pytest.raises(BoltDamage, match="page header"):
+        read(path, [name])

@@ -122,10 +122,14 @@ class BoltReader:
     def _leaves(self, root: int) -> Iterator[tuple[str, bytes]]:
         """Yield a label for error messages and the data of each leaf page under `root`, in order."""
         ahead = [(root, 0)]
+        visited = bytearray(self._meta.pages)
         while ahead:
             number, depth = ahead.pop()
             kind, count, data = self._read(number)
             place = f"page {number}"
+            if visited[number]:
+                raise BoltDamage(self._path, f"{place} is referenced more than once")
+            visited[number] = True
             if kind == LEAF_KIND:
                 yield place, data
             elif kind == BRANCH_KIND and depth < _DEPTH_MAX and PAGE.size + count * BRANCH.size <= len(data):
@@ -151,6 +155,8 @@ class BoltReader:
 
     def _elements(self, place: str, data: bytes) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield (key, value, flags) for each element of a leaf page."""
+        if len(data) < PAGE.size:
+            raise BoltDamage(self._path, f"{place} is too short to hold a page header")
         (_, _, count, _) = PAGE.unpack_from(data)
         start, size = PAGE.size, len(data)
         if start + count * LEAF.size > size:
