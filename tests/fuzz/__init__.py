@@ -1,0 +1,1 @@
+"""Fuzzing of the parsers for network and disk input. See docs/TESTING.md."""

@@ -1,0 +1,38 @@
+"""Coverage-guided fuzzing: `python -m tests.fuzz TARGET [LIBFUZZER_OPTION | CRASH_FILE]...`. Requires atheris."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+
+def main() -> None:
+    try:
+        import atheris
+    except ImportError:
+        sys.exit("atheris is not installed: run `.venv/bin/pip install atheris`")
+    with atheris.instrument_imports(include=["trioetcd"]):
+        from tests.fuzz.targets import TARGETS
+
+    if len(sys.argv) < 2 or sys.argv[1] not in TARGETS:
+        sys.exit(f"{__doc__}\nTargets: {', '.join(TARGETS)}")
+    program, name, *options = sys.argv
+
+    def parse(data: bytes) -> None:
+        with suppress(*target.errors):
+            target.parse(data)
+
+    with TemporaryDirectory(prefix="fuzz-") as folder, TemporaryDirectory(prefix="fuzz-") as corpus:
+        target = TARGETS[name](Path(folder))
+        for number, sample in enumerate(target.samples):
+            Path(corpus, str(number)).write_bytes(sample)
+        if all(option.startswith("-") for option in options):
+            options.append(corpus)
+        atheris.Setup([program, "-max_total_time=60", "-timeout=10", "-rss_limit_mb=1024", *options], parse)
+        atheris.Fuzz()
+
+
+if __name__ == "__main__":
+    main()
