@@ -41,6 +41,8 @@ PROGRAMS = {
     "clientv3": Program("go", "./clientv3", test=True),
     "recipes": Program("go", "./recipes"),
     "workloads": Program("go", "./workloads"),
+    "history": Program("go", "./history"),
+    "porcupine": Program("porcupine", "."),
     "kubernetes": Program("kubernetes", ".", test=True),
 }
 
