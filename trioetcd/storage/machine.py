@@ -47,6 +47,9 @@ from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
+EMPTY_BYTES: Final = 16 << 10
+"""The size of an empty database, and the minimum of `used_bytes`. As in etcd, a smaller quota admits nothing."""
+
 _FLUSH_STEP_KEYS: Final = 5000  # about a millisecond
 
 _PACKER: Final = msgpack.Packer()
@@ -495,7 +498,7 @@ class StateMachine:
         """The size of live data and retained history, which the quota charges."""
         store = self.store
         records_bytes = store.record_bytes - store.compaction.dropped_bytes
-        return records_bytes + LEASE_BYTES * len(self.leases.all) + self.v2.tree.size_bytes
+        return max(EMPTY_BYTES, records_bytes + LEASE_BYTES * len(self.leases.all) + self.v2.tree.size_bytes)
 
     def size_bytes(self) -> int:
         """The size of the state on disk."""

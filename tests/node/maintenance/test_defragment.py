@@ -15,6 +15,7 @@ from tests.storage.applying import do
 from tests.storage.damage import member_on
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
+from trioetcd.metrics import Durations
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.maintenance import defragment
 from trioetcd.node.upkeep.compaction import Compactor
@@ -26,7 +27,7 @@ from trioetcd.storage.machine import StateMachine
 async def running_defragmenter(machine: StateMachine, durations: list[float]) -> AsyncIterator[defragment.Defragmenter]:
     clock, in_thread = trio.current_time, trio.to_thread.run_sync
     write_behind = WriteBehind(machine=machine, run_blocking=in_thread, clock=clock, observe=lambda _: None)
-    compactor = Compactor(machine=machine, clock=clock, observe=lambda _: None)
+    compactor = Compactor(machine=machine, durations=Durations(), wall_seconds=clock, log=null_logger())
     async with trio.open_nursery() as nursery:
         await nursery.start(write_behind.run)
         await nursery.start(compactor.run)

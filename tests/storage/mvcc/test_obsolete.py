@@ -9,7 +9,7 @@ import pytest
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.storage.engine import MemoryEngine, Reader
-from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.machine import EMPTY_BYTES, StateMachine
 from trioetcd.storage.mvcc.compaction import HELD_STEPS_MAX
 
 
@@ -21,6 +21,8 @@ def records(reader: Reader) -> list[tuple[bytes, bytes]]:
 def test_lazy_deletion_with_restarts_matches_immediate_deletion(seed: int) -> None:
     random, engine = Random(seed), MemoryEngine()
     lazy, eager = StateMachine.open(engine=engine), StateMachine.open(engine=MemoryEngine())
+    for machine in (lazy, eager):
+        do(machine, m.PutRequest(key=b"ballast", value=bytes(EMPTY_BYTES)))
     views = []
     for _ in range(40):
         for _ in range(random.randrange(1, 8)):

@@ -26,7 +26,7 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.parking import Signal
 from trioetcd.storage.growth import growth_bytes
 from trioetcd.storage.internal_ops import AlarmRaised
-from trioetcd.storage.machine import Committed, StateMachine
+from trioetcd.storage.machine import EMPTY_BYTES, Committed, StateMachine
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.schema import META_QUOTA_CREDIT
 
@@ -77,8 +77,8 @@ class Quota:
         engine, configured = self._machine.engine, self._configured_bytes
         stored = engine.get(META_QUOTA_CREDIT)
         credit = 0
-        if configured is not None:
-            used = self._machine.used_bytes
+        self.limit_bytes = configured
+        if configured is not None and (used := self._machine.used_bytes) > EMPTY_BYTES:
             if stored is None:
                 credit = max(0, used - (configured if self._is_raised else configured // 2))
             elif used > configured // 2:
