@@ -58,9 +58,9 @@ def draw_world(seed: int) -> World:
         "node.parts._INFLIGHT_MESSAGES_MAX": 8,
         "storage.machine._FLUSH_STEP_KEYS": 2,
         "storage.mvcc.compaction._STEP_BYTES": 100,
-        "storage.mvcc.watch_hub._TOLD_AT_ONCE_MAX": 1,
-        "storage.mvcc.watch_hub._CHANGES_A_STEP": 2,
-        "storage.mvcc.watch_hub._BYTES_A_SLICE": 500,
+        "storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
+        "storage.mvcc.watch_hub._CHANGES_PER_STEP": 2,
+        "storage.mvcc.watch_hub._BYTES_PER_SLICE": 500,
     }
     return World(
         seed=seed,

@@ -114,7 +114,7 @@ def test_requests_of_one_batch_see_each_other(machine: StateMachine) -> None:
 
 
 def test_entries_must_follow_each_other(machine: StateMachine) -> None:
-    with pytest.raises(AssertionError, match="entry 2 of term 1 was given to apply after entry 0"):
+    with pytest.raises(AssertionError, match="entry 2 of term 1 cannot be applied after entry 0"):
         machine.apply([Committed(2, 1, None)])
 
 

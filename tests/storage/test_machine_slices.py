@@ -257,7 +257,7 @@ def test_a_compaction_with_a_large_deletion_leaves_its_watchers_their_events() -
 
 
 def test_watchers_that_are_too_many_to_be_told_at_once_outlive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_hub, "_TOLD_AT_ONCE_MAX", 1)
+    monkeypatch.setattr(watch_hub, "_NOTIFIED_INLINE_MAX", 1)
     machine = machine_of(*PUTS)
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(3)]
     for stream in streams:
@@ -316,7 +316,7 @@ def test_who_watches_the_past_is_served_while_a_large_deletion_is_written() -> N
 
 
 def test_a_deletion_that_begins_while_watchers_catch_up_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_hub, "_WATCHERS_A_SLICE", 1)
+    monkeypatch.setattr(watch_hub, "_WATCHERS_PER_SLICE", 1)
     machine = machine_of(*PUTS)
     machine.apply([Committed(2, 1, Proposal(2, (RaftRequest(m.CompactionRequest(revision=40)),)))])
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(2)]

@@ -1,7 +1,7 @@
-"""Metric families from the values of a scrape: one row a family, with etcd's names, types and labels.
+"""Metric family definitions, with etcd's names, types and labels.
 
-Dashboards and alerts depend on the names, and on the types where etcd chose odd ones: its `_total` gauges are gauges
-here too, and its counters without `_total` keep their names (which Prometheus' client would otherwise change).
+Dashboards and alerts depend on these, so etcd's irregularities are preserved: some gauges end in `_total`, and some
+counters do not.
 
 Metrics without a counterpart here, such as those of Go and bbolt, are omitted instead of being exported as zero.
 """
@@ -31,7 +31,7 @@ Value = Callable[[Any], float]
 
 
 class Row(NamedTuple):
-    """A family without labels: its name, its help, and where its value is."""
+    """A metric's name, help text and value getter."""
 
     name: str
     help: str
@@ -43,7 +43,11 @@ SERVER_GAUGES: Final = (
     Row(
         "etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", lambda s: s.is_leader
     ),
-    Row("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is.", lambda s: s.is_learner),
+    Row(
+        "etcd_server_is_learner",
+        "Whether or not this member is a learner. 1 if is, 0 otherwise.",
+        lambda s: s.is_learner,
+    ),
     Row("etcd_server_proposals_committed_total", "Consensus proposals committed.", lambda s: s.commit_index),
     Row("etcd_server_proposals_applied_total", "Consensus proposals applied.", lambda s: s.applied_index),
     Row("etcd_server_proposals_pending", "Pending proposals to commit.", lambda s: s.proposals_pending),
@@ -57,7 +61,7 @@ SERVER_COUNTERS: Final = (
     Row("etcd_server_read_indexes_failed_total", "Failed read indexes seen.", lambda s: s.read_indexes_failed),
     Row("etcd_server_slow_read_indexes_total", "Slow read indexes seen.", lambda s: s.slow_read_indexes),
     Row("etcd_server_slow_apply_total", "Slow apply requests.", lambda s: s.slow_applies),
-    Row("etcd_server_heartbeat_send_failures_total", "Heartbeats late.", lambda s: s.heartbeat_send_failures),
+    Row("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", lambda s: s.heartbeat_send_failures),
     Row("etcd_server_learner_promote_successes", "Learners promoted.", lambda s: s.learners_promoted),
     Row("etcd_server_health_success", "Successful health checks.", lambda s: s.health_successes),
     Row("etcd_server_health_failures", "Failed health checks.", lambda s: s.health_failures),
@@ -83,7 +87,7 @@ STANDBY_GAUGES: Final = (
 STORE_GAUGES: Final = (
     Row("etcd_debugging_mvcc_current_revision", "The current revision of the store.", lambda s: s.current_revision),
     Row("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", lambda s: s.compact_revision),
-    Row("etcd_debugging_mvcc_keys_total", "Keys.", lambda s: s.keys),
+    Row("etcd_debugging_mvcc_keys_total", "Number of keys.", lambda s: s.keys),
     Row("etcd_debugging_mvcc_total_put_size_in_bytes", "Size of puts seen by this member.", lambda s: s.put_bytes),
     Row("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", lambda s: s.watch_streams),
     Row("etcd_debugging_mvcc_watcher_total", "Watchers.", lambda s: s.watchers),
@@ -97,7 +101,7 @@ STORE_GAUGES: Final = (
     Row("etcd_debugging_store_watchers", "Active v2 watchers.", lambda s: s.v2_watchers),
     Row("etcd_debugging_auth_revision", "The current revision of the auth store.", lambda s: s.auth_revision),
     Row("etcd_mvcc_db_total_size_in_bytes", "Size of the database in bytes.", lambda s: s.size_bytes),
-    Row("etcd_mvcc_db_total_size_in_use_in_bytes", "Of it, in use.", lambda s: s.size_in_use_bytes),
+    Row("etcd_mvcc_db_total_size_in_use_in_bytes", "Database bytes in use.", lambda s: s.size_in_use_bytes),
     Row(
         "etcd_disk_defrag_inflight", "1 if the database is being defragmented. 0 if not.", lambda s: s.defragmentations
     ),
@@ -122,19 +126,24 @@ STORE_COUNTERS: Final = (
 PROCESS_GAUGES: Final = (
     Row("os_fd_used", "Used file descriptors.", lambda p: p.descriptors_used),
     Row("os_fd_limit", "The file descriptor limit.", lambda p: p.descriptors_limit),
-    Row("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", lambda p: p.wal_written_bytes),
+    Row("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", lambda p: p.wal_written_bytes),
 )
 
-# Families with one label, the peer: the label's name and the rows.
+# Per-peer counters, as (label name, row) pairs.
 PEER_COUNTERS: Final = (
     ("To", Row("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", lambda p: p.sent_bytes)),
     ("From", Row("etcd_network_peer_received_bytes_total", "Bytes from a peer.", lambda p: p.received_bytes)),
     ("To", Row("etcd_network_peer_sent_failures_total", "Send failures to a peer.", lambda p: p.sent_failures)),
     ("From", Row("etcd_network_peer_received_failures_total", "Receive failures.", lambda p: p.received_failures)),
     ("To", Row("etcd_network_snapshot_send_success", "Snapshots sent.", lambda p: p.snapshots_sent)),
-    ("To", Row("etcd_network_snapshot_send_failures", "Snapshots not sent.", lambda p: p.snapshots_send_failed)),
+    ("To", Row("etcd_network_snapshot_send_failures", "Failed snapshot sends.", lambda p: p.snapshots_send_failed)),
     ("From", Row("etcd_network_snapshot_receive_success", "Snapshots received.", lambda p: p.snapshots_received)),
-    ("From", Row("etcd_network_snapshot_receive_failures", "Not received.", lambda p: p.snapshots_receive_failed)),
+    (
+        "From",
+        Row(
+            "etcd_network_snapshot_receive_failures", "Failed snapshot receives.", lambda p: p.snapshots_receive_failed
+        ),
+    ),
 )
 
 _V2_ACTIONS: Final = {
@@ -146,7 +155,7 @@ _V2_ACTIONS: Final = {
 
 
 def member_families(source: MetricsSource) -> Iterator[Metric]:
-    """Every family that is read from the member, with its values of now."""
+    """Yield the member's metric families with their current values."""
     server, network = source.server_metrics(), source.network_metrics()
     yield from _server(server)
     yield from _store(source.store_metrics())
@@ -155,7 +164,7 @@ def member_families(source: MetricsSource) -> Iterator[Metric]:
 
 
 def counter(name: str, documentation: str, labels: tuple[str, ...] = ()) -> Metric:
-    """An empty counter family. Prometheus' client ends every counter's name in `_total`; etcd's not all do."""
+    """Create an empty counter family, without letting prometheus_client append `_total` to its name."""
     if name.endswith("_total"):
         return CounterMetricFamily(name.removesuffix("_total"), documentation, labels=labels)
     return Metric(name, documentation, "unknown")

@@ -1,6 +1,6 @@
-"""The values that metrics read from a member at each scrape: plain and frozen, filled in by the member.
+"""The immutable values that a member provides on each scrape.
 
-Units are in the names. "Since the start" means of the process: counters begin at 0 and only grow.
+Field names include their units. Counters start at 0 when the process starts and never decrease.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Series = Mapping[tuple[str, ...], float]
 """A family's values by their label values. `families.py` has the label names."""
 
 ROUND_TRIP_BOUNDS_SECONDS: Final = tuple(0.0001 * 2**power for power in range(16))
-"""Upper bounds of the histogram of a peer's round trips."""
+"""Bucket upper bounds for the peer round-trip time histogram."""
 
 
 class StandbyMetrics(NamedTuple):
@@ -29,7 +29,7 @@ class StandbyMetrics(NamedTuple):
 
 
 class ServerMetrics(NamedTuple):
-    """The member: who it is, whom it follows, how far its log has come."""
+    """The member's identity, Raft state and proposal counters."""
 
     member_id: int
     cluster_version: str | None = None
@@ -57,11 +57,11 @@ class ServerMetrics(NamedTuple):
     promotion_failures: Series = _EMPTY
     standby: StandbyMetrics | None = None
     quota_bytes: int = 0
-    """The limit for the database; 0 where there is no quota."""
+    """The database size quota, or 0 if there is none."""
 
 
 class StoreMetrics(NamedTuple):
-    """The key space, its watchers, its leases and the engine below it."""
+    """Metrics for the keyspace, watchers, leases and storage engine."""
 
     current_revision: int = 1
     compact_revision: int = -1
@@ -92,7 +92,7 @@ class StoreMetrics(NamedTuple):
 
 
 class PeerMetrics(NamedTuple):
-    """The traffic with one other member since the start."""
+    """Traffic to and from one peer since startup."""
 
     peer_id: int
     is_active: bool = False
@@ -108,18 +108,16 @@ class PeerMetrics(NamedTuple):
     snapshot_sends: Histogram | None = None
     snapshot_receives: Histogram | None = None
     round_trip_counts: tuple[int, ...] = (0,) * (len(ROUND_TRIP_BOUNDS_SECONDS) + 1)
-    """Round trips by bucket of `ROUND_TRIP_BOUNDS_SECONDS`; the last count is of those above all bounds."""
+    """Counts for each bucket in `ROUND_TRIP_BOUNDS_SECONDS`, followed by the overflow count."""
     round_trip_sum_seconds: float = 0.0
 
 
 class NetworkMetrics(NamedTuple):
-    """The other members."""
-
     peers: tuple[PeerMetrics, ...] = ()
 
 
 class ProcessMetrics(NamedTuple):
-    """Values of the process for which etcd has metric names of its own."""
+    """Process metrics that have etcd-specific names."""
 
     descriptors_used: int = 0
     descriptors_limit: int = 0
@@ -127,20 +125,12 @@ class ProcessMetrics(NamedTuple):
 
 
 class MetricsSource(Protocol):
-    """The member, as metrics see it. Each method is called once per scrape, in the event loop, and must be quick."""
+    """Provides a member's metrics. Each method runs on the event loop once per scrape and must not block."""
 
-    def server_metrics(self) -> ServerMetrics:
-        """The member's own."""
-        ...
+    def server_metrics(self) -> ServerMetrics: ...
 
-    def store_metrics(self) -> StoreMetrics:
-        """The store's."""
-        ...
+    def store_metrics(self) -> StoreMetrics: ...
 
-    def network_metrics(self) -> NetworkMetrics:
-        """The network's."""
-        ...
+    def network_metrics(self) -> NetworkMetrics: ...
 
-    def process_metrics(self) -> ProcessMetrics:
-        """The process's."""
-        ...
+    def process_metrics(self) -> ProcessMetrics: ...

@@ -1,10 +1,10 @@
-"""The state machine: all replicated state changes here.
+"""The state machine, through which all replicated state is modified.
 
-    committed entries --> apply --> results, memory changed --> ONE engine batch with the applied index --> watchers
+    committed entries --> apply in memory --> results --> one engine batch with the applied index --> watchers
 
-`apply` is a function of the state and the entries alone: no clock, no network, no randomness. So all members that apply
-the same log have the same state and the same results. A refused request changes nothing; its refusal is its result. Any
-other error is raised, and must stop the member: the state in memory is then ahead of the disk.
+`apply` is deterministic: it uses no clock, network or randomness, so members that apply the same log reach the same
+state and results. A rejected request changes nothing, and its error is returned as its result. Any other error
+propagates and must stop the member, because memory may then be ahead of the disk.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ EMPTY_BYTES: Final = 16 << 10
 _FLUSH_STEP_KEYS: Final = 5000  # about a millisecond
 
 _PACKER: Final = msgpack.Packer()
-"""Packs the position, once a batch: its buffer is made once, where `packb` makes one a call."""
+"""Encodes the position for every batch. Unlike `packb`, it reuses its buffer."""
 
 
 class AppliedPosition(NamedTuple):
-    """The last entry that the state stands for, and the configuration as of that entry."""
+    """The last applied entry, and the Raft configuration as of that entry."""
 
     index: int = 0  # type: ignore[assignment]  # hides tuple.index, which has no use here
     term: int = 0
@@ -65,7 +65,7 @@ class AppliedPosition(NamedTuple):
 
 
 class Committed(NamedTuple):
-    """A committed entry; `proposal` None is one without data, by which a leader begins its term."""
+    """A committed entry. `proposal` is None for the empty entry that starts a leader's term."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     term: int
@@ -73,7 +73,7 @@ class Committed(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The outcome of a change of the members: for each request, of which there is one, a response or an `ApiError`."""
+    """The outcome of a configuration change. `results` holds a single response or `ApiError`."""
 
     proposal_id: int
     results: tuple[object, ...]
@@ -90,7 +90,7 @@ _RESPONSE_SLICES: Final = 4
 
 
 def _ignore_results(_: int, __: Sequence[object]) -> None:
-    """No task waits for an outcome."""
+    """Discard results when no client is waiting."""
 
 
 class StateMachine:
@@ -99,11 +99,11 @@ class StateMachine:
     Between calls, memory and the engine (including its write buffer) agree, except during a large deletion.
     """
 
-    applied: AppliedPosition  # moved only here, in the batch that has the state up to it
-    written: AppliedPosition  # that of the engine; before `applied` while a large deletion is written behind
+    applied: AppliedPosition  # stored in the same engine batch as the changes that it covers
+    written: AppliedPosition  # the engine's position; lags `applied` while a large deletion is being written
     store: MvccStore
     leases: Leases
-    # Those of the table PARTS:
+    # Components listed in PARTS:
     members: Membership
     alarms: Alarms
     auth: AuthStore
@@ -116,7 +116,7 @@ class StateMachine:
     ) -> None:
         self._slice_size = slice_size
         self._cache_bytes = cache_bytes
-        self._is_within_entry = False  # of which a part is applied
+        self._is_within_entry = False  # true while an entry is partially applied
         self._response_size = SliceSize(*(_RESPONSE_SLICES * size for size in slice_size))
         self._allowance: Allowance | None = None  # for the responses of the current entry; None if nobody waits
         self._handlers: Final[dict[type, Callable[[Any], object]]] = {
@@ -131,7 +131,7 @@ class StateMachine:
             HistoryExpired: self._compact,
             TokenGranted: self._grant_token,
             StandbyUpdated: lambda op: self.standby.update(op, self, self._skip_revisions),
-        }  # and those of the parts
+        }  # `_load` adds the handlers of each `Part`
         self.counts: Final = OpCounts()
         self.durations = Durations()  # replaced by a running member's; the state never depends on its clock
         self._load(engine)
@@ -141,7 +141,7 @@ class StateMachine:
     def open(
         cls, *, engine: Engine, slice_size: SliceSize = SLICE_SIZE, cache_bytes: int = CACHE_BYTES_DEFAULT
     ) -> StateMachine:
-        """The state in an engine; index, leases, alarms, auth and members are rebuilt from it."""
+        """Load the state machine from an engine, rebuilding its in-memory state."""
         return cls(engine=engine, slice_size=slice_size, cache_bytes=cache_bytes)
 
     def _load(self, base: Engine, scanned: Scanned | None = None) -> None:
@@ -223,11 +223,10 @@ class StateMachine:
         return 0 if lease is None else len(lease.keys)
 
     def apply_in_slices(self, entry: Committed, *, tell: Tell = _ignore_results) -> Iterator[None]:
-        """Apply one entry that is durable, and deletes very many keys. Between two steps others may read, not write.
+        """Apply a durable entry that deletes many keys. Reads, but not writes, may run between steps.
 
-        What many small requests change is there after each step, and told to watchers. The entry is applied when the
-        iteration ends: then reads see all of it, and the next entry may be applied, whatever that is. What is left of
-        the work is for `write_behind`.
+        Each step publishes the changes of the requests that it completes. When iteration ends, the entire entry is
+        visible and the next entry may be applied. `write_behind` finishes updating the index and the engine.
         """
         store, slice_size = self.store, self._slice_size.deletions
         assert entry.proposal is not None, "an entry without data deletes nothing"
@@ -302,9 +301,9 @@ class StateMachine:
         conf_state: ConfState,
         refusal: ApiError | None = None,
     ) -> Outcome:
-        """Apply a change of the configuration, or note its refusal; `conf_state` is what the core made of it.
+        """Apply a configuration change or record its rejection. `conf_state` is the resulting Raft configuration.
 
-        The result is the members as they are now (a tuple of `Member`), or the refusal.
+        The result is the new tuple of members, or `refusal` if it is given.
         """
         self._advance(index, term)
         self.applied = self.applied._replace(conf_state=conf_state)
@@ -320,12 +319,12 @@ class StateMachine:
         before = self.applied
         if index != before.index + 1 or term < before.term:
             raise AssertionError(
-                f"entry {index} of term {term} was given to apply after entry {before.index} of term {before.term}"
+                f"entry {index} of term {term} cannot be applied after entry {before.index} of term {before.term}"
             )
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:
-        """The result of one request. One that is refused has changed nothing."""
+        """Apply one request and return its response or `ApiError`. A rejected request changes nothing."""
         op, clock = request.op, self.durations.clock
         started, succeeded = clock(), True
         try:
@@ -343,7 +342,7 @@ class StateMachine:
             self.durations.apply[succeeded][type(op)].observe(clock() - started)
 
     def _end_batch(self) -> None:
-        """Write what was changed, and tell watchers; while a large entry is written behind, that writes all."""
+        """Flush changes and notify watchers. During a large deletion, `write_behind` does the flushing."""
         if self.store.unwritten_from is None:
             self._flush()
         else:
@@ -362,7 +361,7 @@ class StateMachine:
     # -- requests
 
     def _refuse_for_alarms(self, op: object) -> None:
-        """While an alarm stands: nothing changes a corrupt cluster, nothing grows a full one."""
+        """Reject KV and lease writes during a CORRUPT alarm, and requests that add data during a NOSPACE alarm."""
         if self.alarms.corrupt and isinstance(op, _REFUSED_WHEN_CORRUPT):
             raise ApiError.of(ErrorKind.CORRUPT)
         if self.alarms.no_space and is_refused_when_full(op):
@@ -414,16 +413,16 @@ class StateMachine:
         return m.LeaseCheckpointResponse(header=self._header())
 
     def _refuse_former_leader(self, term: int) -> None:
-        """Refuse what a leader of another term says of time.
+        """Reject a lease expiry or checkpoint that was committed outside the term in which it was decided.
 
-        An entry that a deposed leader wrote into its own log is of that term still; if it is committed, it is before
-        all that the next leader answered. One that it passed on, or proposed when it led again, is of another term.
+        An entry committed with its original term precedes every renewal by the next leader, so it is safe. A request
+        that was forwarded, or proposed after reelection, has a different term and may be stale.
         """
         if term != self.applied.term:
             raise ApiError.of(ErrorKind.NOT_LEADER)
 
     def _change(self, change: Callable[[Any], Any], request: object) -> object:
-        """Let a part change; its response gets the header here."""
+        """Run a `Part`'s handler and add the response header."""
         response = change(request)
         if hasattr(response, "header"):
             response.header = self._header()
@@ -437,22 +436,21 @@ class StateMachine:
     def _header(self) -> m.ResponseHeader:
         return m.ResponseHeader(revision=self.store.revision)
 
-    # -- beside apply
+    # -- snapshots and maintenance
 
     def durable_barrier(self) -> None:
-        """Make everything applied so far durable, with its position: log up to there may then be released."""
-        assert not self.is_behind, "an entry that is applied in slices is in the engine as a whole or not at all"
+        """Make all applied entries durable in the engine, so that the WAL up to that point can be released."""
+        assert not self.is_behind, "cannot sync while a large deletion is being written"
         self._put_position()
         self._writes.flush_durably()
         self.written = self.applied
 
     def regroup(self, members: Sequence[Member]) -> AppliedPosition:
-        """Give the state to the members of a new cluster, durably; return the position that it stands for.
+        """Durably replace the membership to form a new cluster, and return the applied position.
 
-        What clients know of stays: keys with their revisions, leases, alarms, users. The position stays as well, under
-        the new configuration: so a new member without this state, or with an older one, is sent what it lacks instead
-        of being taken for one that has it. (Such a one's own log begins with an entry for each member, so it must be
-        behind those.)
+        Keys, revisions, leases, alarms and users are preserved. So is the applied index, which ensures that a member
+        with missing or older state receives a snapshot. If necessary, the index is raised above the bootstrap entries
+        (one per member) that start an empty member's log.
         """
         self.members.replace(members)
         self.downgrade.end()
@@ -470,20 +468,18 @@ class StateMachine:
 
     @property
     def is_written(self) -> bool:
-        """True if the engine has all that is applied. While a large entry is written behind it has not."""
+        """Whether the engine has all applied entries. False while a large deletion is being written."""
         return self.written is self.applied
 
     def scan(self, engine: Engine) -> Steps[Scanned]:
-        """Look through an engine's records, in slices, for `reload`. The engine may be closed then."""
+        """Scan an engine in slices to prepare for `reload`. The engine may be closed afterward."""
         return scan_in_slices(engine, self._slice_size.keys)
 
     def reload(self, engine: Engine, scanned: Scanned | None = None) -> None:
-        """Go on with the state of another engine, installed from a snapshot. The old one is closed by the caller.
+        """Switch to an engine installed from a snapshot. The caller closes the old engine.
 
-        `scanned` is what `scan` has found in its records.
-
-        What is replicated (`store`, `leases`, ...) are new objects afterwards. Watch streams live on: their watchers
-        are told from the new store what they have not heard of.
+        `scanned` is the result of calling `scan` on the new engine. `store`, `leases` and the other components are
+        replaced with new objects. Watch streams stay open and catch up from the new store.
         """
         leases, parts, on_write = self.leases, self._parts, self._engine.on_write
         self._load(engine, scanned)
@@ -501,7 +497,7 @@ class StateMachine:
         return max(EMPTY_BYTES, records_bytes + LEASE_BYTES * len(self.leases.all) + self.v2.tree.size_bytes)
 
     def size_bytes(self) -> int:
-        """The size of the state on disk."""
+        """Return the size of the state on disk."""
         return self._engine.size_bytes()
 
     @property
@@ -510,22 +506,22 @@ class StateMachine:
         return self._engine
 
     def close(self) -> None:
-        """Close the engine. What is applied and was not made durable is redone from the log."""
+        """Close the engine. Entries that are not yet durable in it are replayed from the WAL on restart."""
         self._engine.close()
 
     def digest(self) -> str:
-        """A hash of everything replicated, for tests to compare members by."""
+        """Return a hash of all replicated state, which tests use to compare members."""
         attached = [[one.id, sorted(one.keys)] for one in self.leases.all.values() if one.keys]
         parts = msgpack.packb([sorted(attached), self.store.hash_kv()])
         return sha256(self.pack_without_keys() + parts).hexdigest()
 
     def pack_without_keys(self) -> bytes:
-        """Everything replicated but the keys (members, leases, alarms, auth, downgrade), alike on all members.
+        """Serialize all replicated state except keys, identically on every member.
 
-        The keys of leases are not here: each record names its lease, and there may be millions.
+        Lease attachments are omitted because there may be millions, and each key's record already names its lease.
         """
         members, *others = [part.digest_parts() for part in self._parts.values()]
-        while not others[-1]:  # a part that came later, and is not used: earlier versions hash the same without it
+        while not others[-1]:  # omit unused newer components, so that the hash matches older releases
             others.pop()
         packed: bytes = msgpack.packb([members, self.leases.digest_parts(), *others])
         return packed
@@ -537,7 +533,7 @@ _MAY_TOUCH_MANY: Final = frozenset(
 
 
 def _lease_ended_by(op: object) -> int:
-    """The ID of the lease that a request ends; 0, which is none, if it ends none."""
+    """Return the ID of the lease that a request revokes, or `NO_LEASE`."""
     if isinstance(op, m.LeaseRevokeRequest):
         return op.ID
     return op.lease_id if isinstance(op, LeaseExpired) else NO_LEASE

@@ -1,10 +1,9 @@
-"""etcd's database as the records of this program's engine, and the other way round.
+"""Converts an etcd database to engine records.
 
-etcd keeps its state in buckets: `key` (versions of keys by revision), `meta`, `lease`, `alarm`, `auth`, `authUsers`,
-`authRoles`; and in `cluster`, `members`, `members_removed` what a new cluster does not take over.
+The buckets `key` (MVCC records), `meta`, `lease`, `alarm`, `auth`, `authUsers` and `authRoles` are imported. `cluster`,
+`members` and `members_removed` are skipped, because they do not apply to a new cluster.
 
-A database that this program wrote has one bucket more, which etcd keeps and does not read: `trioetcd`, with the
-engine's pairs of the v2 API, whose keys etcd has in other files.
+Databases written by trioetcd store v2 data in an extra `trioetcd` bucket, which etcd preserves but ignores.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from trioetcd.storage.schema import (
 )
 
 RECORD_KEY: Final = Struct(">QcQ")
-"""etcd's key of a version: main and sub revision with an underscore between them; `t` follows for a deletion."""
+"""etcd's revision key: the main revision, an underscore and the sub revision. A tombstone has a `t` suffix."""
 REVISION_BYTES: Final = RECORD_KEY.size
 _NUMBER: Final = Struct(">Q")
 
@@ -44,23 +43,23 @@ OWN_BUCKET: Final = b"trioetcd"
 
 
 class StateDamage(Exception):
-    """A record of the database cannot be read; the message says which."""
+    """A record in etcd's database cannot be decoded."""
 
 
 class Position(NamedTuple):
-    """The last entry of etcd's log that the database stands for."""
+    """The last log entry applied to etcd's database."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     term: int
 
 
 def main_revision(key: bytes) -> int:
-    """The main revision in the key of a version."""
+    """Return the main revision from an etcd revision key."""
     return int(RECORD_KEY.unpack_from(key)[0])
 
 
 def position(database: BoltReader) -> Position:
-    """The last entry of the log that is applied. Its term is 0 before etcd 3.5."""
+    """Return the last applied entry. Its term is 0 in databases from before etcd 3.5."""
     meta = dict(database.items(b"meta"))
     return Position(_number(meta, b"consistent_index"), _number(meta, b"term"))
 
@@ -75,7 +74,7 @@ def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     yield from (pair for pair in others if pair[0] < REVISION_PREFIX)
     yield from _versions(database)
     yield from (pair for pair in others if pair[0] > REVISION_PREFIX)
-    yield from database.items(OWN_BUCKET)  # all behind the others
+    yield from database.items(OWN_BUCKET)  # v2 keys sort last
 
 
 def _versions(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:

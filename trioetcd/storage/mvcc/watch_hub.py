@@ -1,20 +1,17 @@
-"""Watching: each watcher gets every change of its keys once, in order, and whole revisions at a time.
+"""Routes changes to watchers. Each matching change is delivered once, in order, and in complete revisions.
 
-    publish --> queue of the stream --> take       a synced watcher hears of changes as they are applied
-      |
-      +-- queue full: the watcher is unsynced from that revision on; `catch_up` reads the store for it, in slices,
-          whenever its stream has room, until there is nothing it has not seen; then it is synced again;
-          so are those that keep up, but could not be told at once without holding up everybody: beyond some thousand
-          that a change is for, and all that a large deletion is for
+A *synced* watcher has events pushed to its stream's queue as they are applied. An *unsynced* watcher is served from the
+store by `catch_up_steps` whenever its queue has capacity, until it is synced again. A watcher is unsynced if
 
-So a slow reader costs a bounded queue, not memory without end, and misses nothing; unless compaction passes the place
-where it is: then it is canceled, and told the compact revision. Those that keep up are never canceled: history stays
-until they have it. A watcher that starts in the past begins unsynced, one that starts in the future waits among the
-synced ones, and hears of nothing before its start.
+- it starts at a past revision, or its queue is full, or
+- notifying it immediately would block the event loop, as with a large deletion or a change with thousands of watchers.
 
-Everything here is synchronous, and called between batches. etcd's rules are those of its mvcc watchable store and watch
-server; where 3.5.1 has bugs that later releases fixed, the fix is followed (progress before a future start, deletions
-at the compact revision).
+A slow reader therefore uses bounded memory and misses no events, unless compaction passes its position. It is then
+canceled with the compact revision. Compaction waits for *punctual* watchers, which are unsynced even though their
+clients keep up. A watcher with a future start revision is synced but ignores earlier changes.
+
+All methods are synchronous and run between apply batches. Behavior follows etcd's watchable store and watch server,
+including fixes made after 3.5.1 (progress before a future start revision, and deletions at the compact revision).
 """
 
 from __future__ import annotations
@@ -32,20 +29,20 @@ from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 from trioetcd.storage.mvcc.watcher import Receiver, Watcher, WatcherSet
 
 INVALID_ID: Final = -1
-"""The watch ID of answers that are about no watcher, or about all of the stream's."""
+"""The watch ID in responses that are not specific to one watcher."""
 
-_WATCHERS_A_SLICE: Final = 512
-_TOLD_AT_ONCE_MAX: Final = 1_000
-"""Watchers that are told of changes in the turn in which these are applied, at some 10 microseconds each."""
-_CHANGES_A_SLICE: Final = 1_000
-"""As many revisions as etcd tells in one response."""
-_BYTES_A_SLICE: Final = 10 << 20
+_WATCHERS_PER_SLICE: Final = 512
+_NOTIFIED_INLINE_MAX: Final = 1_000
+"""The maximum number of watchers notified in the event loop iteration that applies a change."""
+_CHANGES_PER_SLICE: Final = 1_000
+"""Matches etcd's limit on revisions per response."""
+_BYTES_PER_SLICE: Final = 10 << 20
 _PREFERRED_BYTES: Final = 1 << 20
 _FEW_EVENTS: Final = 32
 """A slice of history ends early once its events reach both this size and this number, because sending makes several
 copies of it. A few large values are still delivered together, as they are by etcd."""
-_CHANGES_A_STEP: Final = 500
-_BYTES_A_STEP: Final = 4 << 20
+_CHANGES_PER_STEP: Final = 500
+_BYTES_PER_STEP: Final = 4 << 20
 
 PREVIOUS_BYTES_MAX: Final = 256 << 20
 """Limit on the previous values of one revision, which is delivered as a whole. One small deletion could otherwise load
@@ -70,11 +67,11 @@ class WatchHub:
         self._streams: dict[Receiver, None] = {}
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}  # in the order in which they are served
-        self._punctual: dict[Watcher, None] = {}  # of those, the ones that keep up with reading: served first
+        self._punctual: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up; served first
         self._progress_requested: dict[Receiver, None] = {}
-        self.events_sent = 0  # handed to those who send, since the start
+        self.events_sent = 0  # total dequeued for sending since startup
         self.wake: Callable[[], None] = _ignore
-        """Called when `catch_up` has something to do that it did not have before."""
+        """Called when `catch_up_steps` has new work."""
 
     def _follow(self, store: Versions) -> None:
         self._store = store
@@ -87,40 +84,36 @@ class WatchHub:
 
     @property
     def has_synced(self) -> bool:
-        """True if any watcher is told of changes as they are applied."""
         return self._synced.has_any
 
     @property
     def has_unsynced(self) -> bool:
-        """True if any watcher is behind (its stream may have no room for it yet)."""
+        """Whether any watcher is unsynced, including watchers whose queues are full."""
         return bool(self._unsynced)
 
     def status(self) -> WatchStatus:
-        """Count the watchers and streams."""
         watchers = sum(stream.watcher_count for stream in self._streams)
         pending = sum(stream.events_pending for stream in self._streams)
         return WatchStatus(len(self._streams), watchers, len(self._unsynced), pending, self.events_sent)
 
-    # -- streams come and go
+    # -- registration
 
     def add_stream(self, stream: Receiver) -> None:
-        """Add a stream."""
         self._streams[stream] = None
 
     def remove_stream(self, stream: Receiver) -> None:
-        """Remove a closed stream, which has no watchers any more."""
+        """Remove a closed stream after its watchers have been removed."""
         self._streams.pop(stream, None)
         self._progress_requested.pop(stream, None)
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher, which gets the changes from its `next_revision` on."""
+        """Add a watcher that receives changes starting at its `next_revision`."""
         if watcher.next_revision > self._store.revision:
             self._synced.add(watcher)
         else:
             self._unsync(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher."""
         self._punctual.pop(watcher, None)
         if watcher in self._unsynced:
             del self._unsynced[watcher]
@@ -128,7 +121,7 @@ class WatchHub:
             self._synced.remove(watcher)
 
     def is_synced(self, watcher: Watcher) -> bool:
-        """True if the watcher's stream has, or holds in its queue, all that it wants up to now."""
+        """Return whether all of the watcher's events so far have been queued or sent."""
         return watcher not in self._unsynced
 
     def _unsync(self, watcher: Watcher) -> None:
@@ -136,15 +129,15 @@ class WatchHub:
         if watcher.stream.has_room:
             self.wake()
 
-    # -- the present
+    # -- synced watchers
 
     def publish(self, changes: Sequence[Change]) -> None:
-        """Tell the synced watchers of changes that have just been written; several revisions may come at once."""
+        """Notify synced watchers of newly applied changes, which may span several revisions."""
         if self._synced:
             matched, has_all_previous = self._match(changes)
             for number, (watcher, events) in enumerate(matched.items()):
                 admits = watcher.stream.admits(events)
-                if admits and number < _TOLD_AT_ONCE_MAX and (has_all_previous or not watcher.prev_kv):
+                if admits and number < _NOTIFIED_INLINE_MAX and (has_all_previous or not watcher.prev_kv):
                     watcher.stream.push_events(watcher, events, self._store.revision)
                 else:
                     self._synced.remove(watcher)
@@ -153,12 +146,12 @@ class WatchHub:
                         self._punctual[watcher] = None
                     self._unsync(watcher)
         if self._progress_requested:
-            self._answer_progress()
+            self._send_progress()
 
     def leave_to_store(self, revision: int, deletions: Sequence[PendingDeletion]) -> None:
-        """From this revision on, serve watchers of any of these keys from the store, once the deletions are finished.
+        """Mark watchers affected by large deletions as unsynced from `revision`.
 
-        So nobody needs a change object for each of a million keys.
+        They catch up from the store once the deletions are written, so apply need not create an event for every key.
         """
         for stream in self._streams:
             for watcher in stream.watchers():
@@ -171,9 +164,9 @@ class WatchHub:
                     self._unsynced[watcher] = self._punctual[watcher] = None
 
     def _awaits_history(self) -> bool:
-        """True if a compaction has to wait for watchers that keep up with reading, and have yet to hear of changes.
+        """Return whether compaction must wait for punctual watchers to catch up.
 
-        Once it need not, those that are left are behind as any others, and it may cancel them.
+        If all their queues are full, they become ordinary unsynced watchers that compaction may cancel.
         """
         if any(watcher.stream.has_room for watcher in self._punctual):
             return True
@@ -181,7 +174,7 @@ class WatchHub:
         return False
 
     def written(self) -> None:
-        """The engine has more of the store's revisions than before, if not all."""
+        """Resume catch-up after more revisions have reached the engine."""
         if self._unsynced:
             self.wake()
 
@@ -189,7 +182,7 @@ class WatchHub:
         """Return each watcher's events, and whether the previous values that they need fit into one step."""
         matched: dict[Watcher, list[SharedEvent]] = {}
         watchers_of = self._synced.of
-        bytes_left = _BYTES_A_SLICE
+        bytes_left = _BYTES_PER_SLICE
         for kv, previous in changes:
             shared: SharedEvent | None = None
             for watcher in watchers_of(kv.key):
@@ -203,7 +196,7 @@ class WatchHub:
         return matched, bytes_left > 0
 
     def _previous(self, kv: m.KeyValue, previous: int) -> m.KeyValue | None:
-        """The version before the revision of the change: not before the change, if its request made another."""
+        """Return the key's version at the preceding main revision, ignoring earlier changes in the same request."""
         if kv.create_revision == kv.mod_revision:
             return None
         if main_of(previous) < kv.mod_revision:
@@ -217,13 +210,13 @@ class WatchHub:
             return None
         return self._store.get_at(kv.key, before)
 
-    # -- the past
+    # -- unsynced watchers
 
-    def catch_up_steps(self, limit: int = _CHANGES_A_SLICE) -> Generator[None, None, bool]:
-        """Serve some unsynced watchers some `limit` changes from the store; return whether more can be done at once.
+    def catch_up_steps(self, limit: int = _CHANGES_PER_SLICE) -> Generator[None, None, bool]:
+        """Replay about `limit` changes to a batch of unsynced watchers. Return whether more work is ready.
 
-        What a watcher wants of them is one response. Those of one revision are always delivered together, however many
-        they are. Watchers whose streams have no room wait; `wake` is called when one has.
+        Each watcher receives its events in one delivery, and a revision is never split. Watchers with full queues are
+        skipped; `wake` is called when a queue has capacity again.
         """
         yield from self._cancel_compacted()
         ready = self._ready(self._punctual) or self._ready(self._unsynced)
@@ -235,7 +228,7 @@ class WatchHub:
         self._deliver(replay)
         for watcher in ready:
             if watcher not in self._unsynced:
-                continue  # it ended between two steps
+                continue  # canceled between steps
             reached = replay.stops.get(watcher.stream, last + 1)
             watcher.next_revision = max(watcher.next_revision, reached)
             del self._unsynced[watcher]
@@ -243,27 +236,27 @@ class WatchHub:
                 self._punctual.pop(watcher, None)
                 self._synced.add(watcher)
             else:
-                self._unsynced[watcher] = None  # at the end: everyone has a turn
+                self._unsynced[watcher] = None  # move to the back, for round-robin fairness
         if self._progress_requested:
-            self._answer_progress()
+            self._send_progress()
         return any(map(self._is_ready, self._unsynced))
 
     def _is_ready(self, watcher: Watcher) -> bool:
-        """True if there is something for a watcher, and room. Of a large deletion, `written` will tell."""
+        """Return whether the watcher's queue has capacity and its next revision is in the engine."""
         return watcher.stream.has_room and watcher.next_revision <= self._store.written_revision
 
     def _ready(self, watchers: Iterable[Watcher]) -> list[Watcher]:
-        return list(islice(filter(self._is_ready, watchers), _WATCHERS_A_SLICE))
+        return list(islice(filter(self._is_ready, watchers), _WATCHERS_PER_SLICE))
 
     def _cancel_compacted(self) -> Generator[None, None, None]:
         """Cancel the watchers whose next revision is compacted."""
         while True:
             compacted = self._store.compact_revision
             late = (one for one in self._unsynced if one.next_revision < compacted and one not in self._punctual)
-            behind = list(islice(late, _WATCHERS_A_SLICE))
+            behind = list(islice(late, _WATCHERS_PER_SLICE))
             for watcher in behind:
                 watcher.stream.cancel_compacted(watcher, compacted)
-            if len(behind) < _WATCHERS_A_SLICE:
+            if len(behind) < _WATCHERS_PER_SLICE:
                 return
             yield
 
@@ -279,36 +272,36 @@ class WatchHub:
     # -- progress
 
     def request_progress(self, stream: Receiver) -> None:
-        """Tell the stream how far its watchers are, as soon as all of them are there."""
+        """Queue a progress notification as soon as all of the stream's watchers are synced."""
         self._progress_requested[stream] = None
-        self._answer_progress()
+        self._send_progress()
 
     def notify_progress(self) -> Generator[None, None, None]:
-        """Let every stream tell the watchers that asked for it, and were idle, how far they are."""
+        """Send periodic progress notifications to idle watchers that requested them."""
         watchers = 0
         for stream in tuple(self._streams):
-            if stream in self._streams:  # else it ended between two steps
+            if stream in self._streams:  # it may have closed between steps
                 stream.notify_progress()
                 watchers += stream.watcher_count
-            if watchers >= _WATCHERS_A_SLICE:
+            if watchers >= _WATCHERS_PER_SLICE:
                 watchers = 0
                 yield
 
-    def _answer_progress(self) -> None:
+    def _send_progress(self) -> None:
         for stream in [one for one in self._progress_requested if one.is_up_to_date]:
             del self._progress_requested[stream]
             stream.push(WatchDelivery(INVALID_ID, self._store.revision))
 
-    # -- another store
+    # -- snapshots
 
     def rebind(self, store: Versions, former_revision: int = 0) -> None:
-        """Go on with a store installed from a snapshot, which is not older than the one before.
+        """Switch to a store installed from a snapshot, which must be at least as recent as the current store.
 
-        Everyone who was synced has heard of everything up to the old store's revision, and is unsynced from there on.
+        Previously synced watchers catch up from the old store's revision.
         """
         former_revision = former_revision or self._store.revision  # given if the same store has skipped revisions
         self._follow(store)
-        self._punctual.clear()  # the new store may be compacted further than they have come
+        self._punctual.clear()  # the new store may be compacted past their positions
         self._synced = WatcherSet()
         for stream in self._streams:
             for watcher in stream.watchers():
@@ -340,7 +333,7 @@ class _Replay:
             revision = revision_of_record(engine_key) >> MAIN_SHIFT
             if revision != self._revision:
                 has_enough = self._event_bytes >= _PREFERRED_BYTES and self._event_count >= _FEW_EVENTS
-                if has_enough or number > limit or read_bytes >= _BYTES_A_SLICE:
+                if has_enough or number > limit or read_bytes >= _BYTES_PER_SLICE:
                     return self._revision
                 self._revision, self._previous_bytes = revision, 0
             if watchers := self._watchers.of(key_of(record)):
@@ -349,7 +342,7 @@ class _Replay:
                 step_bytes += loaded_bytes
             read_bytes += len(record)
             step_bytes += len(record)
-            if not number % _CHANGES_A_STEP or step_bytes >= _BYTES_A_STEP:
+            if not number % _CHANGES_PER_STEP or step_bytes >= _BYTES_PER_STEP:
                 step_bytes = 0
                 yield
         return None
@@ -384,4 +377,4 @@ class _Replay:
 
 
 def _ignore() -> None:
-    """No task catches up yet."""
+    """Do nothing. This is the default until the catch-up task sets `wake`."""
