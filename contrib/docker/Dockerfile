@@ -1,7 +1,8 @@
-# An image of one member. From the root of the repository: docker build --file contrib/docker/Dockerfile --tag trioetcd .
-# One member on this machine, its data in a volume:
+# Build the image from the repository root:
+#   docker build --file contrib/docker/Dockerfile --tag trioetcd .
+# Run a single member with its data in a volume:
 #   docker run --publish 2379:2379 --volume trioetcd:/var/lib/trioetcd trioetcd
-# Flags follow the image's name, settings may also come with --env or --env-file:
+# Pass flags after the image name, or set variables with --env or --env-file:
 #   docker run --env ETCD_QUOTA_BACKEND_BYTES=8589934592 trioetcd serve --name m1
 FROM python:3.12-slim AS build
 COPY . /source

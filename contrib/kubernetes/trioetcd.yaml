@@ -1,7 +1,7 @@
-# Three members that know each other by name. `kubectl apply --filename trioetcd.yaml`, after the image is where the
-# cluster finds it (contrib/docker/Dockerfile). Clients connect to http://trioetcd:2379.
+# A three-member cluster. Build contrib/docker/Dockerfile, make the image available to your nodes, and run
+# `kubectl apply --filename trioetcd.yaml`. Clients connect to http://trioetcd:2379.
 #
-# A pod that has lost its volume is refused until it is replaced, and then starts by itself:
+# If a Pod loses its volume, it fails to start until you replace its member:
 #   kubectl exec trioetcd-0 -- trioetcd member replace trioetcd-1 http://trioetcd-1.trioetcd-members:2380
 apiVersion: v1
 kind: Service
@@ -13,7 +13,8 @@ spec:
   ports:
     - {name: client, port: 2379}
 ---
-# The members' own names: trioetcd-0.trioetcd-members and so on, known before they are ready, or none would ever be.
+# Gives each member a DNS name, such as trioetcd-0.trioetcd-members. The names must resolve before the Pods are ready,
+# because readiness requires quorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,7 +28,7 @@ spec:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
 ---
-# One member may be away at a time: two of three are a quorum.
+# Quorum requires two of the three members.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -45,7 +46,7 @@ metadata:
 spec:
   serviceName: trioetcd-members
   replicas: 3
-  podManagementPolicy: Parallel  # a first member alone is not ready
+  podManagementPolicy: Parallel  # the first Pod cannot become ready without a second
   selector:
     matchLabels: {app: trioetcd}
   template:
@@ -72,7 +73,7 @@ spec:
             - --advertise-client-urls=http://$(POD_NAME).trioetcd-members:2379
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD_NAME).trioetcd-members:2380
-            - --listen-metrics-urls=http://0.0.0.0:2381  # answers probes while there is no quorum yet
+            - --listen-metrics-urls=http://0.0.0.0:2381  # serves probes before the cluster has quorum
             - --initial-cluster=trioetcd-0=http://trioetcd-0.trioetcd-members:2380,trioetcd-1=http://trioetcd-1.trioetcd-members:2380,trioetcd-2=http://trioetcd-2.trioetcd-members:2380
           env:
             - name: POD_NAME
