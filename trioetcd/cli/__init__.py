@@ -1,4 +1,4 @@
-"""The command line. `main` is the command `trioetcd`."""
+"""The command-line interface. `main` is the `trioetcd` entry point."""
 
 from __future__ import annotations
 

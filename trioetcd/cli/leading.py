@@ -1,4 +1,4 @@
-"""Options of a command that stand before its name, as etcdctl takes them: `trioetcd --endpoints URL lease grant 10`."""
+"""Support for options before the command name, as in etcdctl: `trioetcd --endpoints URL lease grant 10`."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ _OWN: Final = ("-h", "--help", "--version")
 
 
 class LeadingOption(click.Option):
-    """An option that may also stand before the command's name. If it is given twice, the value after the name wins."""
+    """An option that may also precede the command name. A value after the name takes precedence."""
 
     def consume_value(self, ctx: click.Context, opts: Any) -> tuple[Any, click.core.ParameterSource]:
-        """Take the value that was given."""
         value, source = super().consume_value(ctx, opts)
         given = ctx.meta.get(_META, {})
         if source is not click.core.ParameterSource.COMMANDLINE and self.name in given:
@@ -27,7 +26,7 @@ class LeadingOption(click.Option):
 
 
 def take_leading(ctx: click.Context, args: list[str], options: tuple[LeadingOption, ...]) -> list[str]:
-    """Keep the options before a command for it; return the rest. Raises UsageError for an unknown option."""
+    """Save the leading options in `ctx` and return the remaining arguments. Raises UsageError for unknown options."""
     given = ctx.meta.setdefault(_META, {})
     end = 0
     for token in scan(options, args):
@@ -43,10 +42,10 @@ def take_leading(ctx: click.Context, args: list[str], options: tuple[LeadingOpti
 
 
 class FlagsAnywhere(click.Group):
-    """A group whose commands' options may also stand before their name, as with etcd's programs."""
+    """A group that accepts a subcommand's options before its name, as etcd's programs do."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put the command's name first."""
+        """Move the subcommand's name in front of its options."""
         known = takewhile(lambda token: token.option is not None, scan(_options_below(self), args))
         end = max((token.end for token in known), default=0)
         leading, rest = args[:end], args[end:]

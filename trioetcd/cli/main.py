@@ -1,7 +1,7 @@
-"""The command `trioetcd`.
+"""The `trioetcd` command.
 
-Exit codes are etcd's: 0 for an orderly end, 1 for a configuration or a start that failed, 2 for a command line that
-could not be read (with the usage). Those of commands that talk to a cluster are etcdctl's (`ctl/exits.py`).
+Server commands use etcd's exit codes: 0 for a clean shutdown, 1 for a configuration or startup error, and 2 for a usage
+error. Client commands use etcdctl's exit codes (`ctl/exits.py`).
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from trioetcd import __version__
 from trioetcd.cli.commands import Commands, product_name
 from trioetcd.cli.ctl.shells import Bash, Fish
 
-atexit.register(gc.freeze)  # the last collection looks for garbage in all modules, which takes 20 ms of each command
+atexit.register(gc.freeze)  # skips the final garbage collection, which would slow down every command
 add_completion_class(Bash)
 add_completion_class(Fish)
 
 
 def version_lines() -> str:
-    """The output of `--version`: trioetcd's version, the etcd version whose behaviour it follows, and the platform."""
+    """Return the output of `--version`: trioetcd's version, the compatible etcd version, and the platform."""
     import platform  # noqa: PLC0415 # as below
 
-    from trioetcd.config.version import API_VERSION, SERVER_VERSION  # noqa: PLC0415 # no command waits for them
+    from trioetcd.config.version import API_VERSION, SERVER_VERSION  # noqa: PLC0415 # keeps startup fast
 
     own, etcd = f"trioetcd Version: {__version__}", f"etcd Version: {SERVER_VERSION}"
     return "\n".join(
@@ -40,14 +40,14 @@ def version_lines() -> str:
 
 
 def print_versions(program: str) -> None:
-    """Print the version as a program of etcd's does, and then all that `version_lines` has."""
-    from trioetcd.config.version import API_VERSION, SERVER_VERSION  # noqa: PLC0415 # no command waits for them
+    """Print the version in the format of etcdctl or etcdutl, followed by `version_lines`."""
+    from trioetcd.config.version import API_VERSION, SERVER_VERSION  # noqa: PLC0415 # keeps startup fast
 
     click.echo(f"{program} version: {SERVER_VERSION}\nAPI version: {API_VERSION}\n{version_lines()}")
 
 
 def print_version(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:  # noqa: FBT001 # click's signature
-    """End the command with the version, as the callback of an option."""
+    """Print the version and exit. This is the callback for `--version`."""
     if wanted:
         click.echo(version_lines())
         context.exit()
@@ -56,24 +56,24 @@ def print_version(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.group(cls=Commands, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=print_version, help="Its version.")
 def main() -> None:
-    """Run members of an etcd-compatible cluster, and talk to any etcd v3 server.
+    """An etcd-compatible server, and a client for any etcd v3 cluster.
 
-    Commands for keys, the cluster and users take etcdctl's options, before or behind their name, and its variables
-    ETCDCTL_*: `trioetcd options` lists them.
+    Client commands accept etcdctl's global options, before or after the command name, and its ETCDCTL_* environment
+    variables. Run `trioetcd options` to list them.
     """
 
 
 @main.command(context_settings={"ignore_unknown_options": True})
 @click.argument("ignored", nargs=-1, metavar="")
-def version(ignored: tuple[str, ...]) -> None:  # noqa: ARG001 # etcdctl's takes the options of all commands
-    """Print the version, and what it runs on."""
+def version(ignored: tuple[str, ...]) -> None:  # noqa: ARG001 # etcdctl accepts global options here
+    """Print version and platform information."""
     print_versions("etcdctl")
 
 
 @main.command()
 @click.pass_context
 def options(context: click.Context) -> None:
-    """The options of commands for a cluster."""
+    """List the global options of client commands."""
     from trioetcd.cli.ctl.settings import OPTIONS  # noqa: PLC0415 # no other command here needs it
 
     formatter = context.make_formatter()
@@ -85,9 +85,9 @@ def options(context: click.Context) -> None:
 @main.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Have a shell complete commands and keys.
+    """Print a shell completion script.
 
-    It prints the script for SHELL. For bash, in ~/.bashrc: eval "$(trioetcd completion bash)"
+    It completes commands, options and keys. For bash, add this to ~/.bashrc: eval "$(trioetcd completion bash)"
     """
     kind = get_completion_class(shell)
     assert kind is not None, "click has these shells"

@@ -1,4 +1,4 @@
-"""The flags of the table as click options, read as Go reads flags: one dash or two, `--flag value`, `--flag=value`."""
+"""Exposes the server flags as click options with Go's syntax: one or two dashes, `--flag value` or `--flag=value`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _HELP: Final = ("-h", "-help", "--help")
 
 
 class FlagOption(click.Option):
-    """The option of a flag, by one of its names. `config.sources` adds defaults, and checks the values together."""
+    """The click option for one name of a flag. Defaults and validation are left to `config.sources`."""
 
     def __init__(self, flag: Flag, name: str) -> None:
         bare: dict[str, Any] = {"flag_value": "true"} if flag.kind is Kind.BOOLEAN else {}
@@ -43,9 +43,9 @@ class FlagOption(click.Option):
 
 
 class ServeCommand(click.Command):
-    """A command that takes all flags of the table besides its own options, and whose help shows them in sections.
+    """A command that accepts all server flags in addition to its own options, and groups them in its help.
 
-    Flags that are not served are options as well: they are refused by name later.
+    Unsupported flags are parsed too, so that they can be rejected later with a specific reason.
     """
 
     def __init__(self, *, params: Sequence[click.Parameter], **settings: Any) -> None:
@@ -53,9 +53,9 @@ class ServeCommand(click.Command):
         super().__init__(params=[*params, *flags], context_settings={"help_option_names": _HELP}, **settings)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """As click does it, but all flags that there are not are told at once, with the values that are wrong.
+        """Parse the arguments, reporting all unknown flags and invalid values together.
 
-        Every refusal shows the usage; click leaves it out for a value that is missing.
+        Every error includes the usage line, which click would omit for a missing value.
         """
         if unknown := list(_unknown_flags(self.params, args)):
             raise click.UsageError("\n".join(unknown), ctx)
@@ -66,7 +66,7 @@ class ServeCommand(click.Command):
             raise
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The served flags by section; what else it takes, below."""
+        """List the supported flags by section."""
         for title, flags in SECTIONS.items():
             names = {flag.name for flag in flags}
             options = [option for option in self.params if isinstance(option, FlagOption) and option.flag.name in names]
@@ -120,7 +120,7 @@ def _attribute(name: str) -> str:
 def write_section(
     title: str, options: Iterable[click.Parameter], ctx: click.Context, formatter: click.HelpFormatter
 ) -> None:
-    """Write the help of options under a title; hidden ones are left out."""
+    """Write a help section that lists the visible options."""
     records = [record for option in options if (record := option.get_help_record(ctx)) is not None]
     with formatter.section(title):
         formatter.write_dl(records)

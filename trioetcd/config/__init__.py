@@ -1,7 +1,7 @@
-"""Configuration: flags and environment in, one checked `MemberConfig` out. Of ours it imports `go_values` alone.
+"""Builds a validated `MemberConfig` from flags, environment variables or a configuration file.
 
-`flags` is the table of every flag; `sources` settles who gave each its value, `file` reads a file of them; `build`
-turns the text into a `MemberConfig`; `member` holds that and its rules; `url` and `values` read single values.
+`flags` defines the flags, `sources` resolves their precedence, and `file` reads YAML. `build` converts the resulting
+strings to a `MemberConfig`, which `member` defines and validates. `url` and `values` parse individual values.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""`--auth-token`: how tokens are made and checked, read as etcd reads it.
+"""Parses `--auth-token`, using etcd's syntax.
 
-simple                                     kept in memory; each member expires them by their use there
-jwt,sign-method=RS256,priv-key=FILE,...    signed; also pub-key=FILE (to check alone) and ttl=10m
-(empty)                                    no tokens: with auth on, no user can log in
+simple                                     in-memory tokens; each member expires those it has not seen used
+jwt,sign-method=RS256,priv-key=FILE,...    signed tokens; also accepts pub-key=FILE and ttl=10m
+(empty)                                    no tokens, so no user can log in with a password
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ _JWT_OPTIONS: Final = ("pub-key", "priv-key", "sign-method", "ttl")
 
 
 class SimpleTokens(NamedTuple):
-    """Tokens that the members keep; how long they live is `--auth-token-ttl`."""
+    """Tokens stored in the members' memory, which expire after `--auth-token-ttl`."""
 
 
 class NoTokens(NamedTuple):
-    """No tokens at all."""
+    """Token authentication is disabled."""
 
 
 class JwtTokens(NamedTuple):
-    """Signed tokens. With a private key alone it is the public one too; with a public one alone nothing is signed."""
+    """Signed tokens. A missing public key is derived from the private key; a public key by itself only verifies."""
 
     sign_method: str
     private_key: Path | None

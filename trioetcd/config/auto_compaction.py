@@ -1,10 +1,10 @@
-"""`--auto-compaction-mode` and `--auto-compaction-retention`, read as etcd reads them.
+"""Parses `--auto-compaction-mode` and `--auto-compaction-retention`, using etcd's syntax.
 
-mode       retention     what is kept
+mode       retention     history kept
 periodic   10            the last 10 hours
 periodic   5m            the last 5 minutes
 revision   1000          the last 1000 revisions
-either     0             everything: no compaction but those that clients ask for
+either     0             everything; automatic compaction is disabled
 """
 
 from __future__ import annotations
@@ -15,20 +15,19 @@ from trioetcd.config.errors import ConfigError
 from trioetcd.config.values import duration_seconds
 
 PERIOD_SECONDS_MIN: Final = 0.01
-"""The shortest retention: a periodic compactor checks every tenth of it. etcd accepts shorter ones, and is then always
-busy."""
+"""The minimum retention. The compactor runs ten times per period, so shorter periods would keep it busy."""
 
 _HOUR_SECONDS: Final = 3600.0
 
 
 class PeriodicCompaction(NamedTuple):
-    """Keep what is younger than this."""
+    """Keep the history of the last `period_seconds`."""
 
     period_seconds: float
 
 
 class RevisionCompaction(NamedTuple):
-    """Keep so many revisions."""
+    """Keep a fixed number of recent revisions."""
 
     revisions: int
 
@@ -37,7 +36,7 @@ AutoCompaction = PeriodicCompaction | RevisionCompaction
 
 
 def parse_auto_compaction(mode: str, retention: str) -> AutoCompaction | None:
-    """The retention that the two flags set; None is no automatic compaction. Raises `ConfigError` for others."""
+    """Return the retention policy, or None if automatic compaction is disabled. Raises `ConfigError` if invalid."""
     number = _number(retention)
     if mode == "revision":
         revisions = number if number is not None else int(_duration_seconds(retention) * 1_000_000_000)

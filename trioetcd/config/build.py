@@ -1,4 +1,4 @@
-"""Builds the configuration of a member from settings, which are text."""
+"""Converts string settings to a typed `MemberConfig`."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ from trioetcd.config.values import boolean, duration_seconds, expanded, integer
 def member_config(
     settings: Settings, *, has_log: Callable[[Path], bool] = lambda _: False, data_dir_suffix: str = "trioetcd"
 ) -> MemberConfig:
-    """The configuration that the settings describe. Raises `ConfigError` with all that a member cannot start with.
+    """Build a member's configuration. Raises `ConfigError` listing every problem found.
 
-    `has_log` tells whether a write-ahead log is in a directory: its member has started before, so that it does not
-    matter any more what `--initial-cluster` says, be it unreadable.
+    `has_log` reports whether a directory contains a WAL. If it does, the member is already initialized, and errors in
+    `--initial-cluster` are ignored.
     """
     problems = Problems()
     parts: dict[str, Any] = {}
@@ -112,7 +112,7 @@ def member_config(
             **parts,
         )
     except ConfigError as error:
-        unsure = settings.misread | missing  # the defaults that stand there may be what is wrong
+        unsure = settings.misread | missing  # these fell back to defaults, which can cause spurious errors
         problems.found += [one for one in error.args if not unsure.intersection(_FLAG.findall(one))]
     problems.found = [*settings.problems, *(_with_origins(one, settings) for one in problems.found)]
     problems.raise_all()
@@ -161,7 +161,7 @@ def _host_whitelist(settings: Settings) -> frozenset[str]:
 
 
 def log_config(settings: Settings) -> LogConfig:
-    """The log's configuration. It is read first, so that errors in the other settings can be logged."""
+    """Build the logging configuration."""
     outputs = tuple(part.strip() for part in settings.text("log-outputs").split(",") if part.strip())
     names = tuple("stderr" if output == "default" else _output(output) for output in outputs) or ("stderr",)
     return LogConfig(
@@ -177,7 +177,7 @@ def _output(text: str) -> str:
 
 
 def _rotation(settings: Settings, outputs: tuple[str, ...]) -> Rotation | None:
-    """The rule is etcd's: one file is rotated, and nothing else can be."""
+    """Return the rotation settings. As in etcd, rotation requires a single file as the log output."""
     if not boolean(settings.text("enable-log-rotation")):
         return None
     if len(outputs) != 1 or outputs[0] in ("stderr", "stdout", "systemd/journal"):
@@ -188,10 +188,7 @@ def _rotation(settings: Settings, outputs: tuple[str, ...]) -> Rotation | None:
 
 
 def _require_lease_checkpoints(settings: Settings) -> None:
-    """Checkpoints are part of the replicated state, so they are always persisted: that flag only must not stand alone.
-
-    The rule is etcd's.
-    """
+    """Reject the persist flag without the checkpoint flag, as etcd does. Checkpoints are always persisted."""
     enabled = boolean(settings.text("experimental-enable-lease-checkpoint"))
     if boolean(settings.text("experimental-enable-lease-checkpoint-persist")) and not enabled:
         raise ConfigError(
@@ -200,7 +197,7 @@ def _require_lease_checkpoints(settings: Settings) -> None:
 
 
 def _cors_origins(settings: Settings) -> frozenset[str]:
-    """An origin is what a browser sends: scheme, host, and a port that is not the scheme's own. etcd wants the port."""
+    """Parse `--cors`. Unlike etcd, accept origins without a port, because browsers omit the default port."""
     text = settings.text("cors")
     origins = frozenset(part.strip() for part in text.split(","))
     for origin in origins - ANY:
@@ -218,7 +215,7 @@ def _urls(settings: Settings, name: str) -> tuple[Url, ...]:
 
 
 def _require_advertised_client_urls(settings: Settings) -> None:
-    """The rule is etcd's: `--listen-client-urls` needs `--advertise-client-urls` beside it."""
+    """Require `--advertise-client-urls` if `--listen-client-urls` is set, as etcd does."""
     if settings.is_given("listen-client-urls") and not settings.is_given("advertise-client-urls"):
         listening = _urls(settings, "listen-client-urls")
         example = settings.text("listen-client-urls")
@@ -265,7 +262,7 @@ _PARTS: Final[dict[str, Callable[[Settings], Any]]] = {
     "log": log_config,
     "tracing": _tracing,
 }
-"""Builders of the fields that depend on more than one flag. Each may fail without the others."""
+"""Builders of the fields that need further parsing. Errors are collected from each independently."""
 
 _NAMED_BY: Final = {"client_tls": "cert-file", "peer_tls": "peer-cert-file"}
-"""The flag that problems with a part name, where it is not that of the field."""
+"""The flag that error messages use for a field, if it differs from the field's name."""

@@ -1,4 +1,4 @@
-"""Finds the members of a cluster without `--initial-cluster`: by DNS, or by another cluster's keys."""
+"""Configuration for discovering the initial cluster through DNS or another cluster."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ class SrvDiscovery(NamedTuple):
     domain: str
     service_suffix: str = ""
     nameserver: Nameserver | None = None
-    """None is the nameserver of the machine."""
+    """The DNS server to query; None uses the system resolver."""
 
 
 class KeyDiscovery(NamedTuple):
-    """`--discovery-endpoints`: the keys below `/_etcd/registry/TOKEN` of another cluster."""
+    """`--discovery-endpoints`: members register under `/_etcd/registry/TOKEN` in another cluster."""
 
     endpoints: tuple[str, ...]
     token: str
@@ -38,7 +38,7 @@ class KeyDiscovery(NamedTuple):
     request_seconds: float = 5.0
     credentials: tuple[str, str] | None = None
     authorities: Path | None = None
-    """The CAs that its certificates are verified with; None is those of the machine."""
+    """The CA bundle for verifying the discovery cluster; None uses the system CAs."""
     certificate: Path | None = None
     key: Path | None = None
     verifies: bool = True
@@ -48,7 +48,7 @@ Discovery = SrvDiscovery | KeyDiscovery
 
 
 def discovery_of(settings: Settings) -> Discovery | None:
-    """The discovery that the settings ask for. Raises `ConfigError`; the rules are etcd's."""
+    """Return the configured discovery method, if any. Raises `ConfigError` for combinations that etcd rejects."""
     domain, endpoints = settings.text("discovery-srv"), settings.text("discovery-endpoints")
     ways = {name: settings.text(name) for name in ("initial-cluster", "discovery-srv", "discovery-endpoints")}
     if sum(map(bool, ways.values())) > 1:
@@ -96,7 +96,7 @@ def _path(text: str) -> Path | None:
 
 
 def _nameserver(text: str) -> Nameserver | None:
-    """`IP`, `IP:PORT`, or an IPv6 address with a port as `[IP]:PORT`."""
+    """Parse `IP`, `IP:PORT` or `[IPv6]:PORT`."""
     if not text:
         return None
     host, port = text, str(_DNS_PORT)

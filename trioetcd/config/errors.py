@@ -1,4 +1,4 @@
-"""Reasons for which a member does not start."""
+"""Errors that prevent a member from starting."""
 
 from __future__ import annotations
 
@@ -7,21 +7,18 @@ from contextlib import contextmanager
 
 
 class ConfigError(Exception):
-    """The member cannot start as configured.
-
-    Each argument is one problem, in one line: what was wrong, what was expected, what to do.
-    """
+    """The configuration is invalid. Each argument is a one-line description of a problem and how to fix it."""
 
     def __str__(self) -> str:
         return "\n".join(map(str, self.args))
 
 
-class StartRefused(Exception):  # a refusal for the operator to handle, no error of the program
-    """The member cannot start on what it found: a foreign directory, damage, a taken port. One line, as above."""
+class StartRefused(Exception):
+    """Startup failed for a reason that the operator can fix, such as damaged data or a port in use."""
 
 
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
-    """Advise on replacing a member whose data is lost or wrong while others have theirs. Nothing is deleted by it."""
+    """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
     return (
         f"if other members have the data: move its data directory aside, run `trioetcd member replace {member} "
         f"{','.join(peer_urls)} --endpoints URL-OF-ANOTHER`, and start it as that says"
@@ -29,20 +26,20 @@ def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str
 
 
 class Problems:
-    """Gathers what is wrong with a configuration, so that all of it is told at once."""
+    """Collects configuration errors so that they can be reported together."""
 
     def __init__(self, found: Iterable[str] = ()) -> None:
         self.found = [*found]
 
     @contextmanager
     def gather(self, origin: str = "") -> Iterator[None]:
-        """Keep the problems of a `ConfigError` that is raised inside, with who gave the value before them."""
+        """Catch a `ConfigError` and collect its problems, prefixed with `origin`."""
         try:
             yield
         except ConfigError as error:
             self.found += [f"{origin}: {problem}" if origin else problem for problem in error.args]
 
     def raise_all(self) -> None:
-        """Raise `ConfigError` if anything is wrong."""
+        """Raise `ConfigError` if any problems were collected."""
         if self.found:
             raise ConfigError(*dict.fromkeys(self.found))

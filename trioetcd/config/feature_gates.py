@@ -1,4 +1,4 @@
-"""`--feature-gates=Name=true,...`: what etcd 3.6 made of switches that had been experimental flags."""
+"""Parses `--feature-gates=Name=true,...`, which replaced several experimental flags in etcd 3.6."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ GATES: Final = {
     "TxnModeWriteWithSharedBuffer": "experimental-txn-mode-write-with-shared-buffer",
 }
 WITHOUT_EFFECT: Final = frozenset({"FastLeaseKeepAlive", "PriorityRequest"})
-"""Gates that change nothing here: they are about the order in which etcd serves requests under load."""
+"""Gates that are accepted and ignored, because they tune etcd's internal request scheduling."""
 NEVER: Final = {"SetMemberLocalAddr": "the system chooses the address that a member connects from"}
 
 
 def flags_of_gates(text: str, origin: str) -> list[tuple[str, str, str]]:
-    """The flags that gates stand for: name, text and origin. Raises `ConfigError` with every gate that is wrong."""
+    """Translate gates to (flag name, value, origin) tuples. Raises `ConfigError` listing every invalid gate."""
     found, problems = [], Problems()
     for part in filter(None, (part.strip() for part in text.split(","))):
         name, separator, value = (piece.strip() for piece in part.partition("="))

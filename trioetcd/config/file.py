@@ -1,19 +1,18 @@
-"""`--config-file`: every setting from one YAML file, with the keys of etcd (server/embed/config.go, `configYAML`).
+"""Reads `--config-file`, in etcd's YAML format (`configYAML` in server/embed/config.go).
 
-Keys are the names of flags, values what the flag takes on a command line. Whole numbers without quotes are those of
-YAML: `0x1F`, `3_000`, and `010` for 8. A duration may also be a whole number of nanoseconds, which is the one form that
-etcd reads here, and a list stands for its parts with commas between. Some flags are in groups of their own, or spelled
-otherwise:
+Keys are flag names, and values use the command-line syntax. Unquoted integers follow YAML: `0x1F`, `3_000`, and `010`
+for 8. A duration may also be an integer number of nanoseconds, the only form that etcd accepts in a file. A list is
+equivalent to a comma-separated value. Some flags are nested or spelled differently:
 
     client-transport-security: {cert-file, key-file, client-cert-file, client-key-file, client-cert-auth,
                                 trusted-ca-file, auto-tls, allowed-cn, allowed-hostname}
-    peer-transport-security:   the same, for the flags that begin with `peer-`
+    peer-transport-security:   the same keys, for the `peer-` flags
     socket-options:            {reuse-port, reuse-address}
     discovery-config:          {token, client: {endpoints, ..., secure: {cert, ...}, auth: {username, password}}}
     experimental-snapshot-catch-up-entries
 
-`<<: *anchor` merges the keys of another group. With a file every flag and variable has no effect, as there. A key that
-is none of these is a warning; etcd is silent. An empty text counts as none.
+Merge keys (`<<: *anchor`) are supported, and empty values count as unset. As in etcd, flags and environment variables
+are ignored when a file is used. Unlike in etcd, unknown keys cause a warning.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ _KEYS: Final = {
     "discovery-config.client.auth.password": "discovery-password",
     "experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries",
 }
-"""Keys of the file that differ from their flag's name; the keys of a group stand behind its name and a dot."""
+"""Maps file keys to flag names where they differ. Nested keys are written as dotted paths."""
 
 _SERVED: Final = [
     *_KEYS,
@@ -66,7 +65,7 @@ _SERVED: Final = [
 _GROUPS: Final = frozenset(key.rpartition(".")[0] for key in _KEYS if "." in key) | {"discovery-config"}
 _BYTE_ORDER_MARKS: Final = {
     codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark it begins with
+    codecs.BOM_UTF32_LE: "utf-32",  # must come first, because it starts with the UTF-16 BOM
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
@@ -81,7 +80,7 @@ _FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?
 
 
 def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Iterator[tuple[Flag, str, str]]:
-    """The flag, text and origin of each setting. Raises `ConfigError` for what is no YAML, or says nothing."""
+    """Yield the flag, value and origin of each setting. Raises `ConfigError` for an invalid or empty file."""
     text = _decoded(content, path)
     try:
         document = yaml.compose(text, Loader=yaml.SafeLoader)
@@ -110,11 +109,11 @@ def _decoded(content: bytes, path: str) -> str:
         raise ConfigError(f"--config-file={path} is not in UTF-8 (line {line}); save it as UTF-8") from error
     if "\0" in text:
         raise ConfigError(f"--config-file={path} is not in UTF-8 (it has zero bytes); save it as UTF-8")
-    return text.replace("\N{NO-BREAK SPACE}", " ")  # of text that was copied from a page
+    return text.replace("\N{NO-BREAK SPACE}", " ")  # common in text copied from web pages
 
 
 def _entries(node: yaml.Node, group: str, path: str, warnings: list[str]) -> Iterator[tuple[str, yaml.Node]]:
-    """Keys and values, those of groups as `group.key`."""
+    """Yield a mapping's keys and values, flattening nested keys to `group.key`."""
     if node.tag == _NULL:
         return
     if not isinstance(node, yaml.MappingNode):
@@ -128,9 +127,9 @@ def _entries(node: yaml.Node, group: str, path: str, warnings: list[str]) -> Ite
 
 
 def _merged(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str]) -> dict[str, yaml.Node]:
-    """Keys and values of a group, with those that `<<` merges into it.
+    """Return a mapping's entries with `<<` merges applied.
 
-    As with etcd the last one counts, so `<<` replaces keys that stand before it. By YAML's own rule they would stay.
+    As in etcd, and contrary to the YAML specification, a merge overrides the keys that precede it.
     """
     lines: dict[str, int] = {}
     entries: dict[str, yaml.Node] = {}
@@ -138,7 +137,7 @@ def _merged(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str])
         line = key_node.start_mark.line + 1
         if key_node.tag == _MERGE:
             merged: dict[str, yaml.Node] = {}
-            for source in reversed(_merge_sources(key_node, value, path)):  # the first counts most
+            for source in reversed(_merge_sources(key_node, value, path)):  # earlier sources take precedence
                 merged |= _merged(source, prefix, path, warnings)
             warnings += [
                 f"{key} in {path}, line {lines[key]}, has no effect: `<<` in line {line} replaces it; put `<<` first"
@@ -155,7 +154,7 @@ def _merged(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str])
 
 
 def _merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.MappingNode]:
-    """The groups that a `<<` names."""
+    """Return the mappings that a `<<` key refers to."""
     sources: list[yaml.MappingNode] = []
     where = f"`<<` in {path}, line {key.start_mark.line + 1},"
     for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
@@ -168,7 +167,7 @@ def _merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.Map
 
 
 def _text(flag: Flag, node: yaml.Node, origin: str, warnings: list[str]) -> str:
-    """The value as the flag of the command line would have it; empty for none."""
+    """Convert a YAML value to command-line syntax. Null becomes an empty string."""
     if isinstance(node, yaml.SequenceNode) and all(isinstance(one, yaml.ScalarNode) for one in node.value):
         return ",".join(one.value for one in node.value)
     if isinstance(node, yaml.MappingNode) and flag.name == "feature-gates":
@@ -189,7 +188,7 @@ def _text(flag: Flag, node: yaml.Node, origin: str, warnings: list[str]) -> str:
 
 
 def _whole_number(text: str) -> int | None:
-    """The number that sigs.k8s.io/yaml reads for etcd; None for other texts."""
+    """Parse an integer like etcd's YAML library (sigs.k8s.io/yaml), or return None."""
     digits = text.replace("_", "")
     if text.startswith("_"):
         return None

@@ -1,4 +1,4 @@
-"""A flag of `trioetcd serve`: its name, its type, and how far it is served."""
+"""The definition of a `trioetcd serve` flag: its name, type and support status."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _EXPERIMENTAL: Final = "experimental-"
 
 
 class Standing(Enum):
-    """The extent to which a flag is served."""
+    """Whether a flag is supported, rejected, or ignored with a warning."""
 
     SERVED = "served"
     REFUSED = "refused"
@@ -17,10 +17,10 @@ class Standing(Enum):
 
 
 class Kind(Enum):
-    """The type of a flag's value. Each member's own value is the text that help prints for it."""
+    """The type of a flag's value. The enum values are the placeholders shown in `--help`."""
 
     TEXT = "TEXT"
-    SECRET = "SECRET"  # noqa: S105 # a word of the help
+    SECRET = "SECRET"  # noqa: S105 # a placeholder, not a password
     PATH = "PATH"
     INTEGER = "NUMBER"
     BOOLEAN = "true|false"
@@ -29,20 +29,20 @@ class Kind(Enum):
 
 
 class Flag(NamedTuple):
-    """One flag. `default` is the text of its value when it is not given."""
+    """A server flag. `default` uses command-line syntax."""
 
     name: str
     default: str
     help: str = ""
-    """For a flag that is served its meaning, else the reason why it is not."""
+    """The help text or, for an unsupported flag, the reason it is unsupported."""
     kind: Kind = Kind.TEXT
     choices: tuple[str, ...] = ()
     standing: Standing = Standing.SERVED
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Its name, and the one that etcd 3.6 gave to what was experimental before."""
-        if self.standing is Standing.REFUSED:  # those were gone before
+        """The flag's name and, for an experimental flag, the unprefixed name that etcd 3.6 introduced."""
+        if self.standing is Standing.REFUSED:  # removed before etcd 3.6
             return (self.name,)
         stable = self.name.removeprefix(_EXPERIMENTAL)
         return (self.name,) if stable == self.name else (self.name, stable)

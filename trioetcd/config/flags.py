@@ -1,7 +1,7 @@
-"""The flags of `trioetcd serve`, one row each: etcd's names, defaults and meanings (release 3.7, and 3.5's names).
+"""The flags of `trioetcd serve`, with the names, defaults and meanings of etcd 3.7. The 3.5 names also work.
 
-Those of etcd that are not served are in `unserved`, with the reasons. Every flag has an environment form, `ETCD_` or
-`TRIOETCD_` and its name in capitals with `_` for `-`.
+Unsupported etcd flags are listed in `unserved`. Every flag has environment variables: `--data-dir` can be set as
+`ETCD_DATA_DIR` or `TRIOETCD_DATA_DIR`.
 """
 
 from __future__ import annotations
@@ -281,8 +281,8 @@ SECTIONS: Final = {
     "Auth": AUTH,
     "Operation": OPERATION,
 }
-"""The served flags, in the sections of the help and of the docs."""
+"""The supported flags, grouped as in `--help` and the documentation."""
 
 FLAGS: Final = {flag.name: flag for rows in (*SECTIONS.values(), REFUSED, IGNORED) for flag in rows}
 BY_NAME: Final = {name: flag for flag in FLAGS.values() for name in flag.names}
-"""The served flags by every name that they have."""
+"""All flags, by each of their names."""

@@ -1,4 +1,4 @@
-"""The settings by which log files are rotated."""
+"""Log rotation settings."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ _SIZE_DEFAULT_MB: Final = 100
 
 
 class Rotation(NamedTuple):
-    """The rules for replacing log files and keeping old ones: etcd's `--log-rotation-config-json`."""
+    """The fields of etcd's `--log-rotation-config-json`."""
 
     maxsize: int = _SIZE_DEFAULT_MB
-    """Size in MB at which a file is replaced; 0 stands for 100."""
+    """The size in MB at which a file is rotated; 0 means 100."""
     maxage: int = 0
-    """Days that old files are kept; 0 is for ever."""
+    """The number of days to keep rotated files; 0 means no limit."""
     maxbackups: int = 0
-    """Number of old files that are kept; 0 is all."""
+    """The number of rotated files to keep; 0 means no limit."""
     localtime: bool = False
-    """True if the time in their names is local, not UTC."""
+    """Whether file names use local time instead of UTC."""
     compress: bool = False
 
     @property
     def size_mb(self) -> int:
-        """The size at which a file is replaced."""
+        """`maxsize` with the default applied."""
         return self.maxsize or _SIZE_DEFAULT_MB
 
 
 def parse_rotation(text: str) -> Rotation:
-    """Read the JSON of the flag. Raises `ConfigError`, which names the key."""
+    """Parse `--log-rotation-config-json`. Raises `ConfigError` if it is invalid."""
     try:
         settings: Any = orjson.loads(text or "{}")
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""The configuration of one member: typed, frozen, checked when it is made."""
+"""A member's immutable configuration and its validation."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ QUOTA_BYTES_DEFAULT: Final = 2 << 30
 CONCURRENT_STREAMS_MAX: Final = 2**32 - 1
 
 REQUEST_BYTES_MAX: Final = 30_000_000
-"""A record of the write-ahead log, which holds 32 MB, has to hold a request; etcd warns from 10 MiB on."""
+"""The upper bound for --max-request-bytes: a request must fit in a 32 MB WAL record. etcd warns above 10 MiB."""
 
 ANY: Final = frozenset({"*"})
 
@@ -62,10 +62,10 @@ class LogConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberConfig:
-    """The configuration of one member. The defaults are etcd's; `trioetcd serve` without a flag runs with them.
+    """The configuration of one member. Fields correspond to `trioetcd serve` flags and have etcd's defaults.
 
-    Creating one raises `ConfigError` for contradictory settings, by etcd's rules (server/embed/config.go). So a member
-    can try to start with any `MemberConfig` that exists.
+    The constructor raises `ConfigError` for invalid or conflicting settings, following etcd's rules
+    (server/embed/config.go).
     """
 
     name: str = "default"
@@ -76,24 +76,24 @@ class MemberConfig:
     listen_peer_urls: tuple[Url, ...] = (_PEER_URL,)
     initial_advertise_peer_urls: tuple[Url, ...] = (_PEER_URL,)
     listen_client_http_urls: tuple[Url, ...] = ()
-    """URLs for JSON and pages; where there are none, `listen_client_urls` serve them too."""
+    """Separate URLs for non-gRPC requests. If empty, `listen_client_urls` serve them."""
     listen_metrics_urls: tuple[Url, ...] = ()
-    """More URLs for metrics and health, besides the client URLs."""
+    """Additional URLs that serve only metrics and health checks."""
     client_tls: TlsConfig = CLEAR_TEXT
-    """TLS of https client and metrics URLs."""
+    """The TLS settings for https client and metrics URLs."""
     peer_tls: TlsConfig = CLEAR_TEXT_PEERS
-    """TLS of https peer URLs, this member's and the others'."""
+    """The TLS settings for incoming and outgoing peer connections."""
     cors_origins: frozenset[str] = ANY
-    """Origins whose pages may call; `*` is all."""
+    """The allowed CORS origins; `*` allows all."""
     host_whitelist: frozenset[str] = ANY
-    """Hosts, without ports, that requests may be addressed to; `*` is all."""
+    """The allowed host names in the Host header, without ports; `*` allows all."""
     initial_cluster: tuple[InitialMember, ...] = ()
-    """All members at the first start, which checks it; empty stands for this one alone, see `initial_members`."""
+    """The members at bootstrap. If empty, this member forms a single-member cluster."""
     initial_name: str = ""
-    """This member's name in `initial_cluster`, where that is not `name`."""
+    """This member's name in `initial_cluster`, if it differs from `name`."""
     discovery: Discovery | None = None
-    """The way to find `initial_cluster` before a first start; None where it is given."""
-    initial_cluster_token: str = "etcd-cluster"  # noqa: S105 # it names a cluster, it opens nothing
+    """How to discover `initial_cluster` at bootstrap; None disables discovery."""
+    initial_cluster_token: str = "etcd-cluster"  # noqa: S105 # an identifier, not a secret
     initial_cluster_state: ClusterState = "new"
     strict_reconfig_check: bool = True
     max_learners: int = 1
@@ -108,49 +108,49 @@ class MemberConfig:
     max_request_bytes: int = 1_572_864
     max_txn_ops: int = 128
     quota_backend_bytes: int = 0
-    """As the flag has it; see `quota_bytes`."""
+    """The database size quota; 0 means 2 GiB, and a negative value disables it."""
     memory_budget_bytes: int = 64 << 20
     """Divided into `cache_bytes` and `raft_log_bytes`."""
     quota_alarm_auto_disarm: bool = True
     auto_compaction: AutoCompaction | None = None
-    """The history that the leader keeps when it compacts automatically; None is no automatic compaction."""
+    """The history retention policy; None disables automatic compaction."""
     max_concurrent_streams: int = CONCURRENT_STREAMS_MAX
-    """As the flag has it; see `concurrent_streams`."""
+    """The limit on concurrent calls per connection; 0 means no limit."""
     grpc_keepalive_min_seconds: float = 5.0
-    """The shortest interval between two pings of a gRPC client; 0 stands for gRPC's own 5 minutes."""
+    """The minimum interval between client pings; 0 means gRPC's default of 5 minutes."""
     grpc_keepalive_interval_seconds: float = 7200.0
-    """The silence after which a gRPC client is pinged; 0, here or for the time-out, stands for the defaults."""
+    """The idle time before a gRPC client is pinged. If this or the timeout is 0, both use their defaults."""
     grpc_keepalive_timeout_seconds: float = 20.0
     initial_corrupt_check: bool = False
     corrupt_check_interval_seconds: float | None = None
-    """The interval at which the leader compares the members' keys; None is never."""
+    """The interval at which the leader compares the members' hashes; None disables the check."""
     compact_hash_check_interval_seconds: float | None = None
-    """As `corrupt_check_interval_seconds`, but only after a compaction."""
+    """The interval at which the leader compares compaction hashes; None disables the check."""
     watch_progress_notify_interval_seconds: float = PROGRESS_INTERVAL_SECONDS_DEFAULT
     lease_checkpoint_interval_seconds: float | None = None
-    """The interval at which the leader records the remaining time of long leases; None is never."""
+    """The interval at which the leader records the remaining TTL of long leases; None disables checkpoints."""
     auth_token: TokenConfig = SIMPLE
     auth_token_ttl_seconds: int = 300
-    """Time to live of simple tokens since their last use; 0 stands for etcd's default too."""
+    """The idle time after which a simple token expires; 0 means the default."""
     bcrypt_cost: int = 10
     socket_reuse_port: bool = False
     enable_grpc_gateway: bool = True
     enable_pprof: bool = False
     memory_mlock: bool = False
     force_new_cluster: bool = False
-    """True if a member that has a log removes all others from its cluster, once."""
+    """Whether to remove all other members from an existing cluster at startup."""
     unsafe_no_fsync: bool = False
-    """True if writes count before the disk has them."""
+    """Whether to acknowledge writes without fsync."""
     metrics: Metrics = "basic"
     slow_request_seconds: float = 0.3
-    """A unary call that takes longer is logged; 0 logs none."""
+    """The latency above which a unary request is logged; 0 disables the warning."""
     slow_apply_seconds: float = 0.1
-    """An entry that takes longer to apply is logged; 0 logs none."""
+    """The apply time above which an entry is logged; 0 disables the warning."""
     audit_log: Path | None = None
-    """The destination of the audit log: writes and changes of users and members, call by call."""
+    """The file that records each write, login, and auth or membership change."""
     tracing: TracingConfig | None = None
     enable_ui: bool = False
-    """True if clients' browsers find a page at /ui."""
+    """Whether to serve the dashboard at /ui."""
     http_engine: HttpEngine = "auto"
     enable_v2: bool = False
     busy_poll: bool = True
@@ -162,7 +162,7 @@ class MemberConfig:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Contradictory settings with which the member starts all the same."""
+        """Warnings about conflicting settings that do not prevent startup."""
         asks = self.client_tls.own is not None or self.client_tls.client_cert_auth
         clear = [str(url) for url in self.listen_client_urls if not url.is_secure]
         peers = [str(url) for url in self.listen_peer_urls if not url.is_secure]
@@ -177,7 +177,7 @@ class MemberConfig:
 
     @property
     def urls_with_client_tls(self) -> tuple[Url, ...]:
-        """The URLs whose https uses the certificate for clients."""
+        """The listen URLs to which `client_tls` applies."""
         return (*self.listen_client_urls, *self.listen_client_http_urls, *self.listen_metrics_urls)
 
     @property
@@ -197,7 +197,7 @@ class MemberConfig:
 
     @property
     def initial_members(self) -> tuple[InitialMember, ...]:
-        """The members of the cluster when it is new, this one among them."""
+        """The members at bootstrap, including this one."""
         return self.initial_cluster or (InitialMember(self.name, self.initial_advertise_peer_urls),)
 
     @property
@@ -212,19 +212,19 @@ class MemberConfig:
 
     @property
     def quota_bytes(self) -> int | None:
-        """The size that the database may have; None is any."""
+        """The effective database quota, or None if it is disabled."""
         if self.quota_backend_bytes < 0:
             return None
         return self.quota_backend_bytes or QUOTA_BYTES_DEFAULT
 
     @property
     def concurrent_streams(self) -> int | None:
-        """Limit of calls that run at once on a connection; None is no limit."""
+        """The effective limit on concurrent calls per connection, or None if there is none."""
         return self.max_concurrent_streams if 0 < self.max_concurrent_streams < CONCURRENT_STREAMS_MAX else None
 
     @property
     def election_ticks(self) -> int:
-        """The election timeout in Raft ticks, one tick being one heartbeat interval."""
+        """The election timeout in Raft ticks. A tick is one heartbeat interval."""
         return self.election_timeout_ms // self.heartbeat_interval_ms
 
     @property
@@ -234,7 +234,7 @@ class MemberConfig:
 
     @property
     def request_timeout_seconds(self) -> float:
-        """Limit of a request's wait for the cluster: 5 s for the disk and a leader lost and elected, twice."""
+        """The request timeout: 5 s for disk I/O, plus two election timeouts for a leader change."""
         return 5 + 2 * self.election_timeout_ms / 1000
 
 
@@ -244,7 +244,7 @@ def wal_directory(data_dir: Path, wal_dir: Path | None) -> Path:
 
 
 def parse_initial_cluster(text: str) -> tuple[InitialMember, ...]:
-    """The members that `NAME=URL,NAME=URL` names, in order of first mention; a name may come once for each URL."""
+    """Parse `NAME=URL,NAME=URL`, preserving order. Repeating a name gives that member several URLs."""
     members: dict[str, tuple[Url, ...]] = {}
     problems = Problems()
     for part in filter(None, (part.strip() for part in text.split(","))):
@@ -259,7 +259,7 @@ def parse_initial_cluster(text: str) -> tuple[InitialMember, ...]:
 
 
 def contradictions(own_name: str, members: Sequence[InitialMember]) -> Iterator[str]:
-    """The reasons why a new member cannot be one of these: it is not there, or two have one URL."""
+    """Yield an error if the initial cluster omits `own_name`, and for each URL that two members share."""
     if members and own_name not in dict(members):
         yield (
             f"couldn't find local name {own_name!r} in the initial cluster configuration "
@@ -348,7 +348,7 @@ def _check_urls(config: MemberConfig) -> Iterator[str]:
 
 
 def _check_tls(config: MemberConfig) -> Iterator[str]:
-    """A secure URL needs a certificate (the rule and the first text are etcd's)."""
+    """Require a certificate for every TLS listener. The first message matches etcd's."""
     for url in config.urls_with_client_tls:
         if url.is_secure and not config.client_tls.has_certificate:
             kind = "metrics" if url in config.listen_metrics_urls else "client"

@@ -1,4 +1,4 @@
-"""The settings of TLS, from text to `TlsConfig`: for clients, and between members."""
+"""Builds the client and peer `TlsConfig` from settings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trioetcd.config.values import boolean, integer
 
 
 def client_tls(settings: Settings) -> TlsConfig:
-    """TLS at the client and metrics URLs. Raises `ConfigError`."""
+    """Build the TLS configuration for client and metrics URLs. Raises `ConfigError` if invalid."""
     return TlsConfig(
         own=_pair(settings, "cert-file", "key-file"),
         dialling=_pair(settings, "client-cert-file", "client-key-file"),
@@ -29,7 +29,7 @@ def client_tls(settings: Settings) -> TlsConfig:
 
 
 def peer_tls(settings: Settings) -> TlsConfig:
-    """TLS at the peer URLs, and of connections to them. Raises `ConfigError`."""
+    """Build the TLS configuration for peer connections. Raises `ConfigError` if invalid."""
     skips_address = settings.text("experimental-peer-skip-client-san-verification")
     return TlsConfig(
         own=_pair(settings, "peer-cert-file", "peer-key-file"),
@@ -49,7 +49,7 @@ def peer_tls(settings: Settings) -> TlsConfig:
 
 
 def _pair(settings: Settings, certificate: str, key: str) -> KeyPair | None:
-    """Return both files, or none; one alone is what etcd ignores at http URLs, and refuses at https ones."""
+    """Return a certificate and its key, or None. Setting only one is an error; etcd only rejects that for https."""
     files = _file(settings, certificate), _file(settings, key)
     if files[0] is None or files[1] is None:
         for file, missing in zip(files, (key, certificate), strict=True):

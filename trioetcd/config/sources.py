@@ -1,7 +1,7 @@
-"""Sources of settings: the command line over `TRIOETCD_*` over `ETCD_*` over the defaults; or a file alone.
+"""Resolves settings by precedence: flags, `TRIOETCD_*`, `ETCD_*`, defaults. A file replaces the first three.
 
-One difference from etcd: etcd exits when a flag and a variable give the same setting. Here the flag wins, with a
-warning. An empty variable counts as not set, as in etcd.
+etcd exits if a flag and an environment variable set the same option; trioetcd uses the flag and logs a warning. As in
+etcd, an empty variable counts as unset.
 """
 
 from __future__ import annotations
@@ -24,44 +24,43 @@ PROGRESS_INTERVAL_SECONDS_MIN: Final = 0.1
 _DEFAULT: Final = "default"
 
 _OF_KUBERNETES: Final = re.compile(r"(SERVICE_HOST|SERVICE_PORT|PORT)(_[A-Z0-9_]+)?")
-"""Variables that Kubernetes gives every pod beside a service named `etcd` or `trioetcd`, after the prefix."""
+"""Matches the suffixes of variables that Kubernetes injects for a service named `etcd` or `trioetcd`."""
 
 
 class Setting(NamedTuple):
-    """The text of one setting and who gave it: `--name`, `ETCD_NAME`, `name in FILE`, or `default`."""
+    """A setting's value and its origin: `--name`, `ETCD_NAME`, `name in FILE` or `default`."""
 
     text: str
     origin: str
 
     @property
     def is_given(self) -> bool:
-        """True if it was given explicitly, even if with the default value."""
+        """True if the value was set explicitly, even if it equals the default."""
         return self.origin != _DEFAULT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The setting of every served flag, and what the operator should hear about how they came to be."""
+    """The resolved value of every supported flag, with any warnings and errors."""
 
     values: Mapping[str, Setting]
     warnings: tuple[str, ...]
     problems: tuple[str, ...] = ()
-    """The errors so far; the flags concerned have their defaults in `values`."""
+    """The errors found. The affected flags have their defaults in `values`."""
     misread: frozenset[str] = frozenset()
-    """The flags that the problems concern."""
+    """The flags whose values could not be parsed."""
     is_command_line_misread: bool = False
-    """True if one of the problems is a value of the command line that is not of its flag's type."""
+    """True if an unparsable value came from the command line."""
 
     def text(self, name: str) -> str:
-        """The text of one flag's setting."""
         return self.values[name].text
 
     def is_given(self, name: str) -> bool:
-        """True if this flag was given explicitly."""
+        """Return True if the flag was set explicitly."""
         return self.values[name].is_given
 
     def given(self) -> dict[str, str]:
-        """The settings that were given explicitly, by flag name: "the flags in force". Passwords are left out."""
+        """Return the explicitly set values by flag name, with secrets redacted."""
         return {
             name: "(secret)" if FLAGS[name].kind is Kind.SECRET else setting.text
             for name, setting in self.values.items()
@@ -72,7 +71,7 @@ class Settings:
 def gather(
     flags: Mapping[str, str], environment: Mapping[str, str], *, read: Callable[[Path], bytes] = Path.read_bytes
 ) -> Settings:
-    """`look_up`, which raises `ConfigError` with all problems that it finds."""
+    """Like `look_up`, but raise `ConfigError` if there are problems."""
     settings = look_up(flags, environment, read=read)
     Problems(settings.problems).raise_all()
     return settings
@@ -81,11 +80,10 @@ def gather(
 def look_up(
     flags: Mapping[str, str], environment: Mapping[str, str], *, read: Callable[[Path], bytes] = Path.read_bytes
 ) -> Settings:
-    """Settle every flag from what the command line gave (by any name of the flag) and from the environment.
+    """Resolve every setting from the command line and the environment.
 
-    When one of them names a `--config-file`, all comes from that, as with etcd; `read` gives its content. Raises
-    nothing: a value that its flag does not take, a flag that is not served and a file that cannot be read are
-    `problems`, so that the rest can be looked at as well.
+    If either sets `--config-file`, only that file is used, as in etcd. Invalid values, unsupported flags and unreadable
+    files are recorded in `problems` instead of raised, so that all errors can be reported together.
     """
     warnings: list[str] = []
     candidates = [*_of_environment(environment, warnings), *_of_command_line(flags)]
@@ -123,7 +121,7 @@ def _of_command_line(flags: Mapping[str, str]) -> Iterable[tuple[Flag, Setting]]
 
 
 def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iterable[tuple[Flag, Setting]]:
-    """The settings of the environment, the prefix with precedence last."""
+    """Return the settings from environment variables, lowest precedence first."""
     by_variable = {name.upper().replace("-", "_"): flag for name, flag in BY_NAME.items()}
     found = []
     for prefix in reversed(PREFIXES):
@@ -149,7 +147,7 @@ def _of_file(
     ignored = sorted({setting.origin for flag, setting in others if flag.name != "config-file"})
     if ignored:
         warnings.append(f"{file.origin}={file.text} is given, so these have no effect: {', '.join(ignored)}")
-    from trioetcd.config.file import read_config_file  # noqa: PLC0415 # few use a file, and a parser of YAML loads slowly
+    from trioetcd.config.file import read_config_file  # noqa: PLC0415 # PyYAML is slow to import
 
     settings = read_config_file(content, path=file.text, warnings=warnings)
     return [(flag, Setting(text, origin)) for flag, text, origin in settings]
@@ -162,7 +160,7 @@ def _checked(flag: Flag, text: str) -> str:
 
 
 def _of_feature_gates(settings: Iterable[tuple[Flag, Setting]]) -> list[tuple[Flag, Setting]]:
-    """The flags that `--feature-gates` stands for."""
+    """Expand `--feature-gates` into the equivalent flags."""
     given = [setting for flag, setting in settings if flag.name == "feature-gates"]
     if not given:
         return []

@@ -1,4 +1,4 @@
-"""The collector that traces are sent to, and the share of calls that is traced."""
+"""Distributed tracing settings."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ _MILLION: Final = 1_000_000
 
 
 class TracingConfig(NamedTuple):
-    """etcd's `--distributed-tracing-*`. `address` is the host and port of a collector that takes OTLP over gRPC."""
+    """The `--distributed-tracing-*` flags. `address` is the HOST:PORT of an OTLP/gRPC collector."""
 
     address: str
     service_name: str
     instance_id: str
     samples_per_million: int
-    """The sampled share of the calls whose client does not trace them; a client that traces decides by itself."""
+    """The sampling rate for requests without a trace context. Other requests follow the client's decision."""
 
 
 def check_tracing(config: TracingConfig) -> TracingConfig:
-    """The same. Raises `ConfigError`."""
+    """Validate and return `config`. Raises `ConfigError` if it is invalid."""
     host, colon, port = config.address.rpartition(":")
     if not (host and colon and port.isdigit()):
         raise ConfigError(f"--distributed-tracing-address={config.address} is not HOST:PORT, such as localhost:4317")

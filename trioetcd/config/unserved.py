@@ -1,8 +1,7 @@
-"""The flags of etcd that are not served, each with the reason.
+"""The etcd flags that trioetcd does not support, each with the reason.
 
-A flag is refused where a member that ignored it would be something else than its operator believes, such as one without
-a proxy that is counted on. What changes nothing that anybody relies on has no effect but a warning. Neither happens at
-the value that asks for nothing, which is the flag's default: people keep it in their files.
+A flag is rejected if ignoring it would change behavior that the operator relies on. Other flags are ignored with a
+warning. A flag set to its default is accepted silently, because configuration files often list defaults.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ REFUSED: Final = tuple(
         ("discovery", "", "Discovery over etcd's v2 API is gone from etcd 3.7; name the members in --initial-cluster."),
         ("discovery-proxy", "", "It is for --discovery, which is gone from etcd 3.7."),
         ("proxy", "off", "etcd's v2 proxy is gone from etcd 3.6; clients can be given all members' URLs."),
-        # Of etcd 2.3 to 3.4; etcd 3.5 does not know them either.
+        # Flags from etcd 2.3 to 3.4, which etcd 3.5 also rejects.
         ("addr", "", "Gone since etcd 3.0; use --advertise-client-urls."),
         ("bind-addr", "", "Gone since etcd 3.0; use --listen-client-urls."),
         ("peer-addr", "", "Gone since etcd 3.0; use --initial-advertise-peer-urls."),

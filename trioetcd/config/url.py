@@ -1,4 +1,4 @@
-"""URLs of members, as etcd's flags take them: `scheme://host:port`, or `unix://path` of a socket in the file system."""
+"""Member URLs in etcd's flag syntax: `scheme://host:port`, or `unix://path` for a Unix socket."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ SCHEMES_OF_TLS: Final = frozenset({"https", "unixs"})
 
 
 class Url(NamedTuple):
-    """One URL. `host` is bare (no brackets around an IPv6 address); `str()` writes it as etcd writes it.
+    """A member URL. `host` has no IPv6 brackets, and `str()` formats the URL as etcd does.
 
-    That of a `unix` URL is the path of the socket, and its port is 0.
+    For a Unix socket, `host` is the path and `port` is 0.
     """
 
     scheme: str
@@ -30,56 +30,56 @@ class Url(NamedTuple):
 
     @property
     def address(self) -> str:
-        """`host:port`, with brackets around an IPv6 address: a `Host` header, a line for people. Or the path."""
+        """`host:port` with brackets around an IPv6 address, or the path of a Unix socket."""
         if self.is_path:
             return self.host
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def is_path(self) -> bool:
-        """True if it names a socket in the file system."""
+        """True for a Unix socket URL."""
         return self.scheme in SCHEMES_OF_PATHS
 
     @property
     def is_secure(self) -> bool:
-        """True if it asks for TLS."""
+        """True if the scheme uses TLS."""
         return self.scheme in SCHEMES_OF_TLS
 
     @property
     def has_any_port(self) -> bool:
-        """True if the system chooses the port, another one for each listener."""
+        """True if the kernel assigns the port."""
         return self.port == 0 and not self.is_path
 
     @property
     def is_unspecified(self) -> bool:
-        """True if it stands for every interface (0.0.0.0 or ::), and so cannot be dialled from elsewhere."""
+        """True for a wildcard address (0.0.0.0 or ::), which other hosts cannot connect to."""
         address = _ip_address(self.host)
         return address is not None and address.is_unspecified
 
     @property
     def is_loopback(self) -> bool:
-        """True if it stands for this machine alone."""
+        """True for a loopback address or a Unix socket."""
         address = _ip_address(_canonical_host(self.host))
         return self.is_path or (address is not None and address.is_loopback)
 
     @property
     def is_bindable(self) -> bool:
-        """True if a listener takes it: a path, an IP address or `localhost` (etcd refuses DNS names there)."""
+        """True for a path, an IP address or `localhost`. Like etcd, listeners reject other DNS names."""
         return self.is_path or self.host == "localhost" or _ip_address(self.host) is not None
 
     @property
     def comparable(self) -> tuple[str, str, int]:
-        """Equal for two spellings of one endpoint: `localhost` is 127.0.0.1, a name has no case, `::1` is `0:0::1`."""
+        """A normalized form for comparison: `localhost` becomes 127.0.0.1, and names and IPs are canonicalized."""
         return self.scheme, self.host if self.is_path else _canonical_host(self.host), self.port
 
     @property
     def place(self) -> tuple[str, int]:
-        """Equal for two URLs that cannot be listened at both: `0.0.0.0` and `::` are all addresses of a machine."""
+        """A key for detecting conflicting listeners. It ignores the scheme and treats `0.0.0.0` as `::`."""
         return ("::" if self.is_unspecified else self.comparable[1]), self.port
 
 
 def parse_url(text: str) -> Url:
-    """The URL that `text` spells. One slash behind the port is no path, and is left out.
+    """Parse a URL, ignoring a trailing slash.
 
     Raises `ConfigError` for an unknown scheme, a missing host or port, a path, a query or user info.
     """
@@ -94,7 +94,7 @@ def parse_url(text: str) -> Url:
 
 
 def parse_urls(text: str) -> tuple[Url, ...]:
-    """The URLs of a comma-separated list, in its order, each once. An empty list is an error."""
+    """Parse a non-empty, comma-separated list of URLs, preserving order and dropping duplicates."""
     urls = tuple(dict.fromkeys(parse_url(part) for part in text.split(",") if part.strip()))
     if not urls:
         raise ConfigError("the list of URLs is empty; expected http://HOST:PORT[,http://HOST:PORT...]")
@@ -102,16 +102,16 @@ def parse_urls(text: str) -> tuple[Url, ...]:
 
 
 def join_urls(urls: tuple[Url, ...]) -> str:
-    """The comma-separated list that `parse_urls` reads."""
+    """Format URLs as a comma-separated list."""
     return ",".join(map(str, urls))
 
 
 def same_urls(
     left: Sequence[Url], right: Sequence[Url], *, addresses: Mapping[str, Collection[str]] = MappingProxyType({})
 ) -> bool:
-    """True if two lists name the same endpoints, in whatever order and however often.
+    """Return True if two lists name the same endpoints, ignoring order and duplicates.
 
-    `addresses` are those of hosts that were resolved: two URLs are the same when their hosts share one.
+    `addresses` maps hosts to their resolved IPs. Two hosts match if they share an IP.
     """
 
     def is_same(one: Url, other: Url) -> bool:
@@ -132,7 +132,7 @@ def _socket_path(text: str, path: str) -> str:
 
 
 def _host_and_port(text: str, rest: str) -> tuple[str, int]:
-    """Host and port of what follows the scheme; the whole text is for the messages."""
+    """Parse `rest`, the part after the scheme. `text` is the full URL, for error messages."""
     if any(character in rest for character in "/?#"):
         raise ConfigError(f"URL {text!r} has something behind its port; expected http://HOST:PORT, without a path")
     if "@" in rest:

@@ -1,4 +1,4 @@
-"""The text of a value, read as etcd's flags are read: Go's integers, booleans and durations."""
+"""Parses flag values using Go's syntax for integers, booleans and durations."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ _QUOTES: Final = ('""', "''", "“”", "„“", "\N{LEFT SINGLE QUOTATION MARK
 
 
 def as_typed(flag: Flag, text: str) -> str:
-    """The value that somebody meant who typed `text`: without what a shell would have taken away.
+    """Normalize a value that may not have passed through a shell. Secrets are left unchanged.
 
-    That are spaces around, quotes around, which a container's `--env-file` keeps, and a `~` before a path. A choice
-    may be written in capitals.
+    This strips surrounding whitespace and quotes (which a container's `--env-file` keeps), expands `~` in paths, and
+    lowercases choices.
     """
     if flag.kind is Kind.SECRET:
         return text
@@ -36,7 +36,7 @@ def as_typed(flag: Flag, text: str) -> str:
 
 
 def expanded(path: str) -> str:
-    """A path with the home directory for a `~` at its start."""
+    """Expand a leading `~` in a path."""
     if not path.startswith("~"):
         return path
     try:
@@ -46,21 +46,21 @@ def expanded(path: str) -> str:
 
 
 def integer(text: str) -> int:
-    """A decimal integer of at most 64 bits."""
+    """Parse a signed 64-bit decimal integer."""
     if not _INTEGER.fullmatch(text) or not -(2**63) <= int(text) < 2**63:
         raise ConfigError(f"{text!r} is not a whole number of at most 64 bits")
     return int(text)
 
 
 def boolean(text: str) -> bool:
-    """A truth value, in any of Go's spellings."""
+    """Parse a boolean in any spelling that Go accepts."""
     if text not in TRUTHS:
         raise ConfigError(f"{text!r} is neither true nor false")
     return TRUTHS[text]
 
 
 def duration_seconds(text: str) -> float:
-    """A duration such as `1h30m`, `100ms` or `0`, in seconds."""
+    """Parse a duration such as `1h30m`, `100ms` or `0` into seconds."""
     try:
         return go_values.duration_seconds(text)
     except ValueError as error:
@@ -68,7 +68,7 @@ def duration_seconds(text: str) -> float:
 
 
 def check(flag: Flag, text: str) -> None:
-    """Raise `ConfigError` when `text` is not of the flag's kind or not among its choices."""
+    """Raise `ConfigError` if `text` is not a valid value for the flag."""
     if flag.choices and text not in flag.choices:
         raise ConfigError(f"{text!r} is not one of {', '.join(flag.choices)}")
     if flag.kind is Kind.INTEGER:
@@ -82,7 +82,7 @@ def check(flag: Flag, text: str) -> None:
 
 
 def is_default(flag: Flag, text: str) -> bool:
-    """True if a value that `check` has passed is the flag's default, however it is spelled."""
+    """Return True if a valid value is equivalent to the flag's default."""
     if flag.kind is Kind.BOOLEAN:
         return boolean(text) is boolean(flag.default)
     if flag.kind is Kind.DURATION:

@@ -1,7 +1,7 @@
-"""The version of etcd whose behaviour this follows, as clients read it.
+"""The etcd version that trioetcd reports to clients.
 
-Clients parse `/version` and the version of a status answer as plain X.Y.Z and turn features on by it: progress requests
-of a watch need at least 3.5.13, for example.
+Clients parse the version in `/version` and Status responses as plain X.Y.Z to detect features. For example, watch
+progress requests require at least 3.5.13.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ MIN_CLUSTER_VERSION: Final = "3.0.0"
 
 
 class VersionInfo(NamedTuple):
-    """The content of `/version`: the etcd version whose behaviour this follows, and the cluster's agreed version.
+    """The body of `/version`: the server's etcd version and the cluster version.
 
-    `etcdcluster` is `not_decided` until the cluster has agreed.
+    `etcdcluster` is `not_decided` until the members have agreed on a version.
     """
 
     etcdserver: str

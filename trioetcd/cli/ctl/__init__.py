@@ -1,8 +1,8 @@
-"""The commands that talk to a cluster, with the flags, variables, exit codes and outputs of etcdctl 3.7.
+"""Client commands, with the flags, environment variables, exit codes and output of etcdctl 3.7.
 
-    settings.py     the options that every command takes, from flags and `ETCDCTL_*` variables
-    command.py      from an async function to a command: connection, deadline, exit code
+    settings.py     global options, from flags and `ETCDCTL_*` variables
+    command.py      wraps an async function with a connection, a timeout and exit codes
     output/         simple, json, fields, table and protobuf output
 
-The other modules are the commands. They use `trioetcd.client` alone, so they serve any etcd v3 server.
+The commands use only etcd's public API, so they work with any etcd v3 server.
 """

@@ -1,7 +1,7 @@
-"""Adds a member to a cluster: as a learner first, which becomes a voter once it has the log.
+"""Adds a member as a learner, and promotes it once it has caught up.
 
-`trioetcd join` and `trioetcd member replace` both do it. Each step looks at what is there, so either may be interrupted
-and repeated, and both may be at work on one member.
+The steps are idempotent, so `trioetcd join` and `trioetcd member replace` can be interrupted, repeated, or run
+concurrently for the same member.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trioetcd.client import Client, EtcdError, MemberNotFound, Unavailable
 RETRY_SECONDS: Final = 1.0
 
 Tell = Callable[[str], None]
-"""Tells the progress; called again with the same words while they hold."""
+"""A progress callback. It may be called repeatedly with the same message."""
 
 _NOT_YET: Final = frozenset(
     kind.message
@@ -28,23 +28,23 @@ _NOT_YET: Final = frozenset(
         *(ErrorKind.TOO_MANY_LEARNERS, ErrorKind.TIMEOUT),
     )
 )
-"""Refusals that pass by themselves: the call is repeated."""
+"""Transient errors, after which the request is retried."""
 
 
 class Added(NamedTuple):
-    """A member that was added and has not started yet, and all members with it."""
+    """A new member that has not started yet, and the member list that includes it."""
 
     member: m.Member
     members: tuple[m.Member, ...]
 
 
 async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> Added:
-    """Add the member with these peer URLs, or find it where it was added before. Waits until the cluster takes it.
+    """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
-    Raises `Refusal` when a member with one of the URLs runs or has run.
+    Raises `Refusal` if a member with one of the URLs has already started.
     """
     while True:
-        members = tuple((await client.member_list(linearizable=False)).members)  # without it there may be no quorum
+        members = tuple((await client.member_list(linearizable=False)).members)  # there may be no quorum yet
         for one in members:
             if set(one.peerURLs).intersection(peer_urls):
                 if one.name:
@@ -65,7 +65,7 @@ async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> A
 
 
 async def promote(client: Client, member_id: int, tell: Tell) -> None:
-    """Make a learner a voter as soon as it has the log; return when it is one. Raises `Refusal` if it is removed."""
+    """Promote a learner once it has caught up. Raises `Refusal` if it is removed first."""
     while True:
         try:
             await client.call(m.MemberPromoteRequest(ID=member_id))
@@ -73,7 +73,7 @@ async def promote(client: Client, member_id: int, tell: Tell) -> None:
         except MemberNotFound as error:
             raise Refusal(f"member {member_id:x} was removed from the cluster meanwhile") from error
         except EtcdError as error:
-            if error.message == ErrorKind.MEMBER_NOT_LEARNER.message:  # by somebody else
+            if error.message == ErrorKind.MEMBER_NOT_LEARNER.message:  # already promoted
                 return
             if error.message not in _NOT_YET and not isinstance(error, Unavailable):
                 raise
@@ -82,7 +82,7 @@ async def promote(client: Client, member_id: int, tell: Tell) -> None:
 
 
 async def remove(client: Client, member_id: int, tell: Tell) -> None:
-    """Remove a member, as soon as the cluster can do without it."""
+    """Remove a member, retrying until that is safe for the quorum."""
     while True:
         try:
             await client.call(m.MemberRemoveRequest(ID=member_id))

@@ -1,10 +1,10 @@
-"""Command lines as etcdctl reads them, and refuses them: with its words and its exit codes.
+"""Parses command lines with etcdctl's rules, error messages and exit codes.
 
-    unknown flag, flag without a value, no number where one is expected     1
-    a wrong word where there are a few to choose from (`OneOf`)              4
-    wrong number of arguments (`needs` says how many it takes)               128
+    unknown flag, missing value or invalid number     1
+    invalid choice (`OneOf`)                          4
+    wrong number of arguments                         128
 
-Boolean flags are read as Go reads them: `--hex`, `--hex=true`, `--hex=false`.
+Boolean flags use Go's syntax: `--hex`, `--hex=true`, `--hex=false`.
 """
 
 from __future__ import annotations
@@ -20,23 +20,22 @@ from trioetcd.go_values import TRUTHS
 
 
 class Unreadable(click.UsageError):
-    """A command line that cannot be read: `Error: MESSAGE`, the usage if that helps, and an exit code."""
+    """A usage error with a specific exit code. The usage line is printed only if `ctx` is given."""
 
-    exit_code: int  # type: ignore[misc] # click's has one for all
+    exit_code: int  # type: ignore[misc] # a class variable in click
 
     def __init__(self, message: str, code: int, ctx: click.Context | None = None) -> None:
         super().__init__(message, ctx)
         self.exit_code = code
 
     def show(self, file: Any = None) -> None:
-        """Print it to standard error."""
         click.echo(click.style("Error:", fg="red", bold=True) + f" {self.message}", file=file, err=True)
         if self.ctx is not None:
             click.echo(f"{self.ctx.get_usage()}\nTry '{self.ctx.command_path} --help' for help.", file=file, err=True)
 
 
 class OneOf(click.Choice[str]):
-    """One of a few words. `refusal` says what another one is: "bad sort order {}". An empty one may stand for none."""
+    """A choice with a custom error template, such as "bad sort order {}". Include "" to allow an empty value."""
 
     def __init__(self, refusal: str, words: Sequence[str], *, is_case_blind: bool = False) -> None:
         super().__init__([word for word in words if word], case_sensitive=not is_case_blind)
@@ -44,7 +43,6 @@ class OneOf(click.Choice[str]):
         self._may_be_empty = "" in words
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Take the word, or refuse it."""
         if not value and self._may_be_empty:
             return ""
         try:
@@ -55,11 +53,11 @@ class OneOf(click.Choice[str]):
 
 
 class CtlCommand(click.Command):
-    """A command for a cluster.
+    """A command that parses its arguments like etcdctl.
 
-    `needs` is what it says of a wrong number of arguments, and `needs_code` its exit code then. With `ignores_more` it
-    goes on without those that are too many, as etcdctl does, but says so. Behind the first `before_command` arguments
-    stands another command, with flags of its own.
+    `needs` and `needs_code` are the error message and exit code for a wrong number of arguments. With `ignores_more`,
+    extra arguments only cause a warning. Everything after the first `before_command` arguments is passed through
+    unparsed, as a command to execute.
     """
 
     def __init__(
@@ -78,8 +76,8 @@ class CtlCommand(click.Command):
         self.allow_extra_args = ignores_more
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the line. Raises `Unreadable`."""
-        if ctx.resilient_parsing:  # to complete it
+        """Parse the arguments. Raises `Unreadable` for a usage error."""
+        if ctx.resilient_parsing:  # shell completion
             return super().parse_args(ctx, args)
         try:
             more = super().parse_args(ctx, self._with_plain_flags(ctx, args))
@@ -132,5 +130,5 @@ class CtlCommand(click.Command):
 
 
 def command(name: str | None = None, **settings: Any) -> Callable[[Callable[..., Any]], CtlCommand]:
-    """`click.command` for commands that talk to a cluster."""
+    """Like `click.command`, but create a `CtlCommand`."""
     return click.command(name, cls=CtlCommand, **settings)

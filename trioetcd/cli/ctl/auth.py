@@ -1,4 +1,4 @@
-"""`auth`, `user`, `role`."""
+"""The `auth`, `user` and `role` commands."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
 
 @click.group(cls=CtlGroup)
 def auth() -> None:
-    """Authentication: enable, disable, status."""
+    """Enable, disable or inspect authentication."""
 
 
 @auth.command(needs="auth enable command does not accept any arguments")
 @connected
 async def enable(call: Call) -> None:
-    """Turn authentication on: clients need a user and a password. There must be a user root; it gets the role root."""
+    """Enable authentication. The root user must exist, and is granted the root role if necessary."""
     try:
         await call.client.call(m.AuthEnableRequest())
     except EtcdError as error:
@@ -41,7 +41,7 @@ async def enable(call: Call) -> None:
 @auth.command(needs="auth disable command does not accept any arguments")
 @connected
 async def disable(call: Call) -> None:
-    """Turn authentication off: every client may do everything."""
+    """Disable authentication. All clients then have full access."""
     await call.client.call(m.AuthDisableRequest())
     click.echo("Authentication Disabled")
 
@@ -49,13 +49,13 @@ async def disable(call: Call) -> None:
 @auth.command(needs="auth status command does not accept any arguments")
 @connected
 async def status(call: Call) -> None:
-    """Tell whether authentication is on."""
+    """Show whether authentication is enabled."""
     call.display.show(await call.client.call(m.AuthStatusRequest()))
 
 
 @click.group(cls=CtlGroup)
 def user() -> None:
-    """Users: add, delete, get, list, passwd, grant-role, revoke-role."""
+    """Manage users."""
 
 
 def _ask_password(call: Call, name: str, *, interactive: bool) -> str:
@@ -80,7 +80,7 @@ _interactive = click.option(
 @click.option("--no-password", is_flag=True, help="Known by a client certificate alone.")
 @connected
 async def add_user(call: Call, name: str, new_user_password: str, *, interactive: bool, no_password: bool) -> None:
-    """Add the user NAME, or NAME:PASSWORD."""
+    """Add a user, given as NAME or NAME:PASSWORD."""
     password = new_user_password
     if not no_password and not password:
         name, colon, inline = name.partition(":")
@@ -106,7 +106,7 @@ async def delete_user(call: Call, name: str) -> None:
 @click.option("--detail", is_flag=True, help="Print what the roles permit.")
 @connected
 async def get_user(call: Call, name: str, *, detail: bool) -> None:
-    """Tell the roles of the user NAME."""
+    """Show the roles of the user NAME."""
     found = await call.client.call(m.AuthUserGetRequest(name=name))
     if not detail:
         call.display.show(found, user=name)
@@ -129,7 +129,7 @@ async def list_users(call: Call) -> None:
 @_interactive
 @connected
 async def passwd(call: Call, name: str, *, interactive: bool) -> None:
-    """Give the user NAME another password."""
+    """Change the password of the user NAME."""
     request = m.AuthUserChangePasswordRequest(name=name, password=_ask_password(call, name, interactive=interactive))
     call.display.show(await call.client.call(request))
 
@@ -139,7 +139,7 @@ async def passwd(call: Call, name: str, *, interactive: bool) -> None:
 @click.argument("role_name")
 @connected
 async def grant_role(call: Call, name: str, role_name: str) -> None:
-    """Give the user NAME the role ROLE_NAME."""
+    """Grant the role ROLE_NAME to the user NAME."""
     request = m.AuthUserGrantRoleRequest(user=name, role=role_name)
     call.display.show(await call.client.call(request), user=name, role=role_name)
 
@@ -149,14 +149,14 @@ async def grant_role(call: Call, name: str, role_name: str) -> None:
 @click.argument("role_name")
 @connected
 async def revoke_role(call: Call, name: str, role_name: str) -> None:
-    """Take the role ROLE_NAME from the user NAME."""
+    """Revoke the role ROLE_NAME from the user NAME."""
     request = m.AuthUserRevokeRoleRequest(name=name, role=role_name)
     call.display.show(await call.client.call(request), user=name, role=role_name)
 
 
 @click.group(cls=CtlGroup)
 def role() -> None:
-    """Roles: add, delete, get, list, grant-permission, revoke-permission."""
+    """Manage roles and their permissions."""
 
 
 @role.command("add", needs="role add command requires role name as its argument")
@@ -179,7 +179,7 @@ async def delete_role(call: Call, name: str) -> None:
 @click.argument("name")
 @connected
 async def get_role(call: Call, name: str) -> None:
-    """Tell what the role NAME permits."""
+    """Show the permissions of the role NAME."""
     call.display.show(await call.client.call(m.AuthRoleGetRequest(role=name)), role=name)
 
 
@@ -209,9 +209,9 @@ _from_key = click.option("--from-key", is_flag=True, help="All keys from KEY on.
 async def grant_permission(
     call: Call, name: str, kind: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
 ) -> None:
-    """Let the role NAME read or write keys.
+    """Grant a permission to the role NAME.
 
-    It is KEY, or the keys from KEY up to END_KEY.
+    The permission covers KEY, or the range from KEY up to END_KEY (exclusive).
     """
     start, end = key_range(key, end_key, prefix=prefix, from_key=from_key)
     permission = m.Permission(m.PermissionType[kind.upper()], start or b"\0", end)
@@ -232,9 +232,9 @@ async def grant_permission(
 async def revoke_permission(
     call: Call, name: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
 ) -> None:
-    """Take a permission from the role NAME.
+    """Revoke a permission from the role NAME.
 
-    KEY and END_KEY are given as they were granted.
+    KEY and END_KEY must match the granted permission exactly.
     """
     start, end = key_range(key, end_key, prefix=prefix, from_key=from_key)
     request = m.AuthRoleRevokePermissionRequest(role=name, key=start or b"\0", range_end=end)

@@ -1,9 +1,9 @@
-"""Makes a command from an async function: adds a connection, a deadline, and exit codes for scripts.
+"""Turns an async function into a client command with a connection, a timeout and exit codes.
 
     @connected
     async def put(call: Call, key: str, value: str) -> None: ...
 
-Errors go to standard error as `Error: TEXT`, with the exit codes of `exits.py`.
+Errors are printed to stderr as `Error: TEXT`, with the exit codes in `exits.py`.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from trioetcd.client.client import open_channel
 
 
 class Call:
-    """The arguments that every command gets: its settings, a client, and its output."""
+    """The context passed to every client command: its settings, client and output."""
 
     def __init__(self, *, settings: Settings, client: Client, display: Display) -> None:
         self.settings = settings
         self.client = client
         self.display = display
         self.deadline = trio.CancelScope()
-        """That of --command-timeout."""
+        """The cancel scope that enforces --command-timeout."""
 
     @contextmanager
     def aside(self) -> Iterator[None]:
-        """A block whose time does not count towards the deadline: somebody is warned, or types."""
+        """Pause the command timeout, for example while waiting for user input."""
         began_at = trio.current_time()
         before, self.deadline.deadline = self.deadline.deadline, inf
         try:
@@ -52,15 +52,15 @@ class Call:
 
     @asynccontextmanager
     async def at(self, endpoint: str) -> AsyncIterator[Client]:
-        """A client of one endpoint."""
+        """Open a client for a single endpoint."""
         async with open_client(self.settings, [endpoint]) as client:
             yield client
 
 
 @asynccontextmanager
 async def open_client(settings: Settings, endpoints: Sequence[str]) -> AsyncIterator[Client]:
-    """A client with the connection's settings, of other endpoints."""
-    random = Random()  # noqa: S311 # it spreads waits
+    """Open a client for `endpoints` with the global connection options."""
+    random = Random()  # noqa: S311 # not used for security
     async with open_channel(
         endpoints,
         credentials=settings.credentials,
@@ -74,7 +74,7 @@ async def open_client(settings: Settings, endpoints: Sequence[str]) -> AsyncIter
 
 async def _with_discovered(settings: Settings) -> Settings:
     """Replace the endpoints with those in SRV records. Certificates are verified later, when the client connects."""
-    from trioetcd.cli.discovery import endpoints as discovery  # noqa: PLC0415 # few need it
+    from trioetcd.cli.discovery import endpoints as discovery  # noqa: PLC0415 # rarely needed
     from trioetcd.config import StartRefused  # noqa: PLC0415
     from trioetcd.config.discovery import SrvDiscovery  # noqa: PLC0415
     from trioetcd.log import null_logger  # noqa: PLC0415
@@ -95,7 +95,7 @@ async def _with_discovered(settings: Settings) -> Settings:
 
 
 def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = True) -> Callable[..., None]:
-    """A click command's function, with the options of every command. Without a deadline it runs until interrupted."""
+    """Wrap an async function as a click callback with the global options. `has_deadline` sets a default timeout."""
 
     @wraps(function)
     def run(**arguments: Any) -> None:
@@ -106,7 +106,7 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
                 seconds = Settings.COMMAND_SECONDS
             try:
                 trio.run(partial(_run, settings, seconds, partial(function, **arguments)))
-            except BaseExceptionGroup as group:  # of a command that does several things at once
+            except BaseExceptionGroup as group:  # from a command that runs several tasks
                 raise _first_error(group) from None
         except Refusal as refusal:
             _end(str(refusal), refusal.code)
@@ -114,13 +114,13 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
             _end(error.message, Exit.BAD_CONNECTION)
         except EtcdError as error:
             _end(error.message, Exit.ERROR)
-        except (ValueError, TypeError) as error:  # of the client: an endpoint that is none
+        except (ValueError, TypeError) as error:  # the client rejected an argument, such as an endpoint
             _end(str(error), Exit.BAD_ARGUMENTS)
         except KeyboardInterrupt:
             if has_deadline:
                 _end("interrupted", Exit.INTERRUPTED)
-            sys.exit(Exit.INTERRUPTED)  # as was meant
-        except BrokenPipeError:  # `| head` has seen enough
+            sys.exit(Exit.INTERRUPTED)  # Ctrl-C is the normal way to stop these commands
+        except BrokenPipeError:  # `| head` is not an error
             sys.stderr.close()
             sys.exit(0)
 
@@ -131,7 +131,7 @@ def connected(function: Callable[..., Awaitable[None]], *, has_deadline: bool = 
 _CAUSE_SECONDS: Final = 1.0
 
 unbounded = partial(connected, has_deadline=False)
-"""`connected` for commands that run for long: watches, locks, snapshots."""
+"""Like `connected`, without a default timeout. Used for watches, locks and snapshots."""
 
 
 async def _run(settings: Settings, seconds: float | None, function: Callable[[Call], Awaitable[None]]) -> None:
@@ -144,7 +144,7 @@ async def _run(settings: Settings, seconds: float | None, function: Callable[[Ca
         if seconds is None:
             await function(call)
             return
-        # The client gives up at the same time and says why; this is for a server that does not answer.
+        # The margin lets the client's own timeout fire first, because its error is more specific.
         call.deadline.deadline = trio.current_time() + seconds + 0.2
         with call.deadline:
             await function(call)

@@ -1,4 +1,4 @@
-"""`endpoint`, `alarm`, `defrag`, `downgrade`: requests to each member, or about the cluster's state."""
+"""The `endpoint`, `alarm`, `defrag` and `downgrade` commands."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ _cluster = click.option(
 
 
 class _EndpointGroup(CtlGroup):
-    """Takes `--cluster` before its commands too."""
+    """A group that also accepts `--cluster` before the subcommand."""
 
     leading = (*OPTIONS, LeadingOption(["--cluster"], is_flag=True))
 
 
 @click.group(cls=_EndpointGroup)
 def endpoint() -> None:
-    """The members that are asked: health, status, hashes."""
+    """Show the health, status or hash of each endpoint."""
 
 
 async def asked(call: Call, *, cluster: bool) -> tuple[str, ...]:
-    """The endpoints that a command is about."""
+    """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
         return call.settings.endpoints
     return tuple(url for member in (await call.client.member_list()).members for url in member.clientURLs)
@@ -46,7 +46,7 @@ async def asked(call: Call, *, cluster: bool) -> tuple[str, ...]:
 @_cluster
 @connected
 async def health(call: Call, *, cluster: bool) -> None:
-    """Read a key through each endpoint, and look for alarms. Ends with 1 if one is unhealthy."""
+    """Check the health of each endpoint. Reads a key and checks for alarms; exits with 1 if any is unhealthy."""
     endpoints = await asked(call, cluster=cluster)
     found: dict[str, Health] = {}
 
@@ -71,7 +71,7 @@ async def _look(call: Call, one: str) -> Health:
         try:
             await client.get("health")
         except PermissionDenied:
-            pass  # it took the quorum to know that
+            pass  # as in etcdctl, a permission error counts as healthy
         except EtcdError as error:
             return Health(one, is_healthy=False, took=took(), error=error.message)
         time = took()
@@ -86,7 +86,7 @@ async def _look(call: Call, one: str) -> Health:
 async def _each(
     call: Call, what: str, *, cluster: bool, ask: Callable[[Client], Awaitable[Any]]
 ) -> tuple[list[AtEndpoint], bool]:
-    """The answers of all endpoints that gave one, and whether one did not."""
+    """Query each endpoint. Return the responses, and whether all endpoints responded."""
     found, is_complete = [], True
     for one in await asked(call, cluster=cluster):
         try:
@@ -102,7 +102,7 @@ async def _each(
 @_cluster
 @unbounded
 async def status(call: Call, *, cluster: bool) -> None:
-    """Tell each endpoint's version, sizes, leader and log."""
+    """Show each endpoint's version, size and Raft state."""
     found, is_complete = await _each(call, "status", cluster=cluster, ask=lambda client: client.status())
     call.display.show_statuses(found)
     if not is_complete:
@@ -114,7 +114,7 @@ async def status(call: Call, *, cluster: bool) -> None:
 @click.option("--rev", type=int, default=0, help="The revision to hash. The default is the newest.")
 @unbounded
 async def hashkv(call: Call, rev: int, *, cluster: bool) -> None:
-    """Tell the hash of each endpoint's keys and their history."""
+    """Show the hash of each endpoint's key-value history."""
     request = m.HashKVRequest(revision=rev)
     found, is_complete = await _each(call, "hash", cluster=cluster, ask=lambda client: client.call(request))
     call.display.show_hashes(found)
@@ -124,20 +124,20 @@ async def hashkv(call: Call, rev: int, *, cluster: bool) -> None:
 
 @click.group(cls=CtlGroup)
 def alarm() -> None:
-    """Alarms: list, disarm."""
+    """List or disarm alarms."""
 
 
 @alarm.command("list", needs="alarm list command accepts no arguments")
 @connected
 async def list_alarms(call: Call) -> None:
-    """List the alarms that are raised."""
+    """List the active alarms."""
     call.display.show(await call.client.call(m.AlarmRequest()))
 
 
 @alarm.command(needs="alarm disarm command accepts no arguments")
 @connected
 async def disarm(call: Call) -> None:
-    """End all alarms."""
+    """Disarm all alarms."""
     ended = m.AlarmResponse()
     for raised in (await call.client.call(m.AlarmRequest())).alarms:
         request = m.AlarmRequest(action=m.AlarmAction.DEACTIVATE, memberID=raised.memberID, alarm=raised.alarm)
@@ -149,7 +149,7 @@ async def disarm(call: Call) -> None:
 @_cluster
 @unbounded
 async def defrag(call: Call, *, cluster: bool) -> None:
-    """Free the disk space of deleted and compacted data, one endpoint after the other."""
+    """Reclaim the disk space of deleted and compacted data, one endpoint at a time."""
     is_complete = True
     for one in await asked(call, cluster=cluster):
         started = trio.current_time()
@@ -171,7 +171,7 @@ async def defrag(call: Call, *, cluster: bool) -> None:
 
 @click.group(cls=CtlGroup)
 def downgrade() -> None:
-    """Downgrades of the cluster: validate, enable, cancel."""
+    """Manage cluster downgrades."""
 
 
 async def _downgrade(call: Call, action: m.DowngradeAction, version: str = "") -> None:
@@ -183,7 +183,7 @@ async def _downgrade(call: Call, action: m.DowngradeAction, version: str = "") -
 @click.argument("version")
 @connected
 async def validate(call: Call, version: str) -> None:
-    """Tell whether the cluster can be downgraded to VERSION."""
+    """Check whether the cluster can be downgraded to VERSION."""
     await _downgrade(call, m.DowngradeAction.VALIDATE, version)
 
 
@@ -191,12 +191,12 @@ async def validate(call: Call, version: str) -> None:
 @click.argument("version")
 @connected
 async def enable(call: Call, version: str) -> None:
-    """Begin the downgrade to VERSION."""
+    """Start a downgrade to VERSION."""
     await _downgrade(call, m.DowngradeAction.ENABLE, version)
 
 
 @downgrade.command(ignores_more=True)
 @connected
 async def cancel(call: Call) -> None:
-    """Give up the downgrade."""
+    """Cancel the downgrade in progress."""
     await _downgrade(call, m.DowngradeAction.CANCEL)

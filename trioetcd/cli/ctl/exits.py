@@ -1,4 +1,4 @@
-"""The ends of a command that did not succeed, with etcdctl's codes."""
+"""Command failures and etcdctl's exit codes."""
 
 from __future__ import annotations
 
@@ -6,19 +6,17 @@ from enum import IntEnum
 
 
 class Exit(IntEnum):
-    """Exit codes."""
-
     ERROR = 1
     BAD_CONNECTION = 2
     INVALID_INPUT = 3
     BAD_FEATURE = 4
     INTERRUPTED = 5
     BAD_ARGUMENTS = 128
-    """A command line that cannot be read, of etcdutl too; the server ends with 2 then."""
+    """A usage error in etcdctl or etcdutl. The server exits with 2 instead."""
 
 
 class Refusal(Exception):
-    """Ends the command: `Error: MESSAGE` on standard error, and this exit code."""
+    """Aborts a command: prints `Error: MESSAGE` to stderr and exits with `code`."""
 
     def __init__(self, message: str, code: int = Exit.ERROR) -> None:
         super().__init__(message)
@@ -26,5 +24,4 @@ class Refusal(Exception):
 
 
 def bad_arguments(message: str) -> Refusal:
-    """The refusal of a command line."""
     return Refusal(message, Exit.BAD_ARGUMENTS)

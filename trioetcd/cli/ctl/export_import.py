@@ -1,4 +1,4 @@
-"""`export` and `import`: the keys of a cluster as text, from and to any etcd."""
+"""The `export` and `import` commands, which copy keys to and from JSON lines."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from trioetcd.client import Client, EtcdError, put_op
 
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
-"""Limits of one transaction. By default an etcd takes 128 operations and 1.5 MB."""
+"""The batch limits. By default, etcd accepts 128 operations and 1.5 MiB per transaction."""
 
 
 class _Count:
-    """Counts keys, and tells how many there are by now, and at the end."""
+    """Counts keys, and prints the progress and the final total."""
 
     def __init__(self, verb: str) -> None:
         self._verb = verb
@@ -81,9 +81,9 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True), default="-")
 @unbounded
 async def import_(call: Call, file: Path) -> None:
-    """Write the keys and leases of FILE, or standard input, as `export` has written them.
+    """Import keys and leases from FILE, or standard input, in the format of `export`.
 
-    A file is read through before anything is written. Keys that are there get the new value. It may be repeated.
+    FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.
     """
     if str(file) == "-":
         lines = _numbered(sys.stdin)
@@ -111,7 +111,7 @@ async def import_(call: Call, file: Path) -> None:
 
 
 def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
-    """Iterate over the lines; what is wrong with one is told with its number."""
+    """Yield the parsed lines. Errors include the line number."""
     try:
         for number, line in enumerate(text, start=1):
             if line.strip("\ufeff \t\r\n"):

@@ -1,8 +1,8 @@
-"""Keys and leases as JSON lines: `export` writes them, `import` reads them.
+"""The JSON lines format of `export` and `import`.
 
-{"lease": "694d5765fc71500b", "ttl": 60}                     in hexadecimal, as etcdctl writes it
+{"lease": "694d5765fc71500b", "ttl": 60}                     lease IDs are hexadecimal, as in etcdctl
 {"key": "a", "value": "b", "lease": "694d5765fc71500b"}
-{"key_base64": "/w==", "value_base64": "AA=="}               what is not UTF-8
+{"key_base64": "/w==", "value_base64": "AA=="}               for data that is not valid UTF-8
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _LEASE_FIELDS: Final = frozenset(("lease", "ttl"))
 
 
 class LineError(Exception):
-    """A line is not what `export` writes; the message says what is wrong with it."""
+    """A line does not follow the export format."""
 
 
 class LeaseLine(NamedTuple):
@@ -40,12 +40,10 @@ class KeyLine(NamedTuple):
 
 
 def lease_line(lease_id: int, ttl: int) -> str:
-    """The line of a lease."""
     return json.dumps({"lease": lease_text(lease_id), "ttl": ttl})
 
 
 def key_line(pair: m.KeyValue) -> str:
-    """The line of a key."""
     fields = _bytes_field("key", pair.key) | _bytes_field("value", pair.value)
     if pair.lease:
         fields["lease"] = lease_text(pair.lease)
@@ -60,7 +58,7 @@ def _bytes_field(name: str, data: bytes) -> dict[str, str]:
 
 
 def read_line(text: str) -> LeaseLine | KeyLine:
-    """Read a line. Raises `LineError`."""
+    """Parse a line. Raises `LineError` if it is invalid."""
     try:
         fields = json.loads(text)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`get`, `put`, `del`, `compaction`."""
+"""The `get`, `put`, `del` and `compaction` commands."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ONE_ARGUMENT: Final = "too many arguments, only accept one argument when `--pre
 
 
 def lease_id(text: str) -> int:
-    """An ID of a lease, which people write in hexadecimal."""
+    """Parse a hexadecimal lease ID."""
     try:
         return int(text, 16)
     except ValueError as error:
@@ -35,7 +35,7 @@ def lease_id(text: str) -> int:
 
 
 def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Key and end as requests have them."""
+    """Return the `key` and `range_end` fields of a request."""
     if prefix and from_key:
         raise bad_arguments(_EITHER)
     if range_end is not None and (prefix or from_key):
@@ -47,7 +47,7 @@ def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) 
 
 
 def range_request(key: str, range_end: str | None, options: dict[str, Any]) -> m.RangeRequest:
-    """The request of `get`."""
+    """Build the request for `get`."""
     for low, high in (("min_create_rev", "max_create_rev"), ("min_mod_rev", "max_mod_rev")):
         if 0 < options[high] < options[low]:
             raise Refusal(
@@ -87,7 +87,7 @@ def range_request(key: str, range_end: str | None, options: dict[str, Any]) -> m
 @click.option("--keys-only", is_flag=True, help="No values.")
 @click.option("--count-only", is_flag=True, help="Only the count; with --write-out=fields.")
 @click.option("--print-value-only", is_flag=True, help="Only values; with --write-out=simple.")
-@click.option("--stream", is_flag=True, hidden=True)  # how etcdctl receives it; the output is the same
+@click.option("--stream", is_flag=True, hidden=True)  # accepted for compatibility; the output is the same
 @click.option("--min-create-rev", type=int, default=0, help="Created at this revision or later.")
 @click.option("--max-create-rev", type=int, default=0, help="Created at this revision or before.")
 @click.option("--min-mod-rev", type=int, default=0, help="Written at this revision or later.")
@@ -106,7 +106,7 @@ async def get(call: Call, key: str, range_end: str | None, **options: Any) -> No
 
 
 def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_input: bool = True) -> m.PutRequest:
-    """The request of `put`; without a `value`, it is read from standard input."""
+    """Build the request for `put`. If `value` is None, read it from standard input."""
     data = b"" if value is None else os.fsencode(value)
     if options["ignore_value"]:
         if value is not None:
@@ -134,14 +134,17 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
 @click.option("--ignore-lease", is_flag=True, help="Keep the lease.")
 @connected
 async def put(call: Call, key: str, value: str | None, **options: Any) -> None:
-    """Write KEY. Without VALUE it is read from standard input; one that begins with - follows `--`."""
-    with call.aside():  # the value may be typed
+    """Set KEY to VALUE.
+
+    If VALUE is omitted, it is read from standard input. Put `--` before a value that starts with a dash.
+    """
+    with call.aside():  # the user may be typing the value
         request = put_request(key, value, options)
     call.display.show(await call.client.call(request))
 
 
 def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> m.DeleteRangeRequest:
-    """The request of `del`."""
+    """Build the request for `del`."""
     start, end = key_range(key, range_end, prefix=options["prefix"], from_key=options["from_key"])
     return m.DeleteRangeRequest(key=start, range_end=end, prev_kv=options["prev_kv"])
 
@@ -174,7 +177,7 @@ async def delete(call: Call, key: str, range_end: str | None, **options: Any) ->
 @click.option("--physical", is_flag=True, help="Wait until the history is gone from the member's disk.")
 @connected
 async def compaction(call: Call, text: str, *, physical: bool) -> None:
-    """Drop the history before REVISION."""
+    """Discard the history before REVISION."""
     try:
         revision = int(text)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`lease grant`, `revoke`, `timetolive`, `list`, `keep-alive`."""
+"""The `lease` commands."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _RETRY_SECONDS: Final = 0.5
 
 @click.group(cls=CtlGroup)
 def lease() -> None:
-    """Leases: grant, revoke, look at, keep alive."""
+    """Manage leases."""
 
 
 @lease.command(needs="lease grant command needs TTL argument")
@@ -36,7 +36,7 @@ async def grant(call: Call, ttl: int) -> None:
 @click.argument("text", metavar="LEASE")
 @connected
 async def revoke(call: Call, text: str) -> None:
-    """End LEASE (hexadecimal), and delete its keys."""
+    """Revoke LEASE (hexadecimal) and delete its keys."""
     number = lease_id(text)
     call.display.show(await call.client.lease_revoke(number), lease=number)
 
@@ -46,7 +46,7 @@ async def revoke(call: Call, text: str) -> None:
 @click.option("--keys", is_flag=True, help="Print the keys that are attached to it.")
 @connected
 async def timetolive(call: Call, text: str, *, keys: bool) -> None:
-    """Tell the remaining time of LEASE (hexadecimal)."""
+    """Show the remaining TTL of LEASE (hexadecimal)."""
     call.display.show(await call.client.lease_time_to_live(lease_id(text), keys=keys), keys=keys)
 
 
@@ -62,7 +62,7 @@ async def list_leases(call: Call) -> None:
 @click.option("--once", is_flag=True, help="Renew it once.")
 @unbounded
 async def keep_alive(call: Call, text: str, *, once: bool) -> None:
-    """Renew LEASE (hexadecimal) until its end, or Ctrl-C."""
+    """Keep LEASE (hexadecimal) alive until interrupted."""
     number = lease_id(text)
     sent_at = trio.current_time()
     renewed = await call.client.lease_keep_alive(number)
@@ -73,14 +73,14 @@ async def keep_alive(call: Call, text: str, *, once: bool) -> None:
         if once:
             return
         ttl_seconds, renewed = renewed.TTL, m.LeaseKeepAliveResponse()
-        with trio.move_on_at(sent_at + ttl_seconds):  # members may be away for as long
+        with trio.move_on_at(sent_at + ttl_seconds):  # retry until the lease would have expired
             await trio.sleep(ttl_seconds / 3)
             sent_at, renewed = await _renew(call.client, number)
     click.echo(f"lease {lease_text(number)} expired or revoked.")
 
 
 async def _renew(client: Client, number: int) -> tuple[float, m.LeaseKeepAliveResponse]:
-    """Ask until a member answers; when that request was sent, and the answer."""
+    """Retry a renewal until it succeeds. Return the time at which it was sent, and the response."""
     while True:
         sent_at = trio.current_time()
         with suppress(Unavailable, DeadlineExceeded):

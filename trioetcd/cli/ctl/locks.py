@@ -1,4 +1,4 @@
-"""`lock` and `elect`: held until the command ends or is interrupted."""
+"""The `lock` and `elect` commands."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ELECTION_TTL_SECONDS = 60
 
 
 async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
-    """Run until it ends, or until a signal asks for that: what is held is then given back."""
+    """Run `hold`, and cancel it on SIGINT or SIGTERM so that it releases its lease."""
     async with background() as nursery:
 
         async def listen() -> None:
@@ -43,7 +43,7 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 async def lock(call: Call, name: str, command: tuple[str, ...], ttl: int) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
-    COMMAND finds ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment; its exit code is that of this command.
+    COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through.
     """
     exit_code = 0
 
@@ -73,7 +73,7 @@ async def lock(call: Call, name: str, command: tuple[str, ...], ttl: int) -> Non
 @click.option("-l", "--listen", is_flag=True, help="Print each leader; do not stand.")
 @unbounded
 async def elect(call: Call, name: str, proposal: str | None, *, listen: bool) -> None:
-    """Lead the election NAME with PROPOSAL until interrupted, or observe it."""
+    """Campaign in the election NAME with the value PROPOSAL until interrupted, or observe it with --listen."""
     if proposal is None and not listen:
         raise bad_arguments("no proposal argument but -l not set")
     if proposal is not None and listen:

@@ -1,4 +1,4 @@
-"""Reads the metrics of a member, trioetcd's or etcd's, and tells the rates between two readings."""
+"""Scrapes a trioetcd or etcd member's metrics, and computes rates between two scrapes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trioetcd.client.endpoints import network, parse_endpoint
 from trioetcd.http11 import ClientConnection, HttpError
 
 UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpError)
-"""The errors that `read_metrics` raises when there is no answer."""
+"""The errors that `read_metrics` raises if the scrape fails."""
 
 _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _TOTALS: Final = {
@@ -27,17 +27,17 @@ _TOTALS: Final = {
 
 
 class Reading(NamedTuple):
-    """The metrics of a member at a time of Trio's clock."""
+    """One scrape of a member's metrics. `at` is on Trio's clock."""
 
     at: float
     values: dict[str, float]
-    """Values by the name of a sample, all labels added up."""
+    """Sample values by name, summed over all labels."""
     syncs: dict[float, float]
-    """Syncs of the log that took at most so many seconds, by this bound."""
+    """The WAL fsync latency histogram: cumulative counts by upper bound in seconds."""
 
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
-    """Read the metrics of the member at an endpoint."""
+    """Scrape an endpoint's `/metrics`."""
     place = parse_endpoint(endpoint, scheme="https" if settings.tls else "http")
     with trio.fail_after(settings.dial_seconds):
         stream = await network(settings.tls, has_grpc=False)(place)
@@ -64,7 +64,7 @@ def _parse(text: str, at: float) -> Reading:
 
 
 class Rates(NamedTuple):
-    """A member's work per second between two readings; `cpu` in processors, `sync_p99` in seconds."""
+    """A member's activity per second. `cpu` is in cores, and `sync_p99` is a latency in seconds."""
 
     puts: float
     ranges: float
@@ -76,11 +76,11 @@ class Rates(NamedTuple):
 
 
 def rates(before: Reading, after: Reading) -> Rates:
-    """The rates between two readings. A member that was started again between them begins at zero."""
+    """Compute the rates between two readings. A counter that decreased because of a restart gives 0."""
     seconds = after.at - before.at
     found = {}
     for name, samples in _TOTALS.items():
-        # Newer versions have the first name, older ones the second; some have both, for the same.
+        # Some etcd versions export a counter under both its new and its old name, so use only the first match.
         either = name != "slow"
         growths = [after.values[one] - before.values.get(one, 0.0) for one in samples if one in after.values]
         total = (growths[0] if either else sum(growths)) if growths else 0.0
@@ -89,7 +89,7 @@ def rates(before: Reading, after: Reading) -> Rates:
 
 
 def _quantile(before: dict[float, float], after: dict[float, float], share: float) -> float:
-    """The bound of the bucket that a share of what was counted between two readings does not exceed."""
+    """Return the upper bound of the bucket containing the `share` quantile of the new observations."""
     grown = {bound: count - before.get(bound, 0.0) for bound, count in after.items()}
     total = max(grown.values(), default=0.0)
     return next((bound for bound, count in sorted(grown.items()) if total > 0 and count >= share * total), 0.0)

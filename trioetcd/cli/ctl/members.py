@@ -1,4 +1,4 @@
-"""`member` and `move-leader`."""
+"""The `member` and `move-leader` commands."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from trioetcd.cli.ctl.settings import CtlGroup
 
 @click.group(cls=CtlGroup)
 def member() -> None:
-    """The members: add, remove, replace, update, list, promote."""
+    """Manage cluster membership."""
 
 
 def member_id(text: str) -> int:
-    """An ID of a member, which people write in hexadecimal."""
+    """Parse a hexadecimal member ID."""
     try:
         return int(text, 16)
     except ValueError as error:
@@ -91,10 +91,10 @@ async def update(call: Call, member_text: str, peer_urls: str) -> None:
 @click.argument("peer_urls", metavar="NEW-URL")
 @unbounded
 async def replace_member(call: Call, old: str, peer_urls: str) -> None:
-    """Replace the member OLD by a new one at NEW-URL.
+    """Replace the member OLD with a new one at NEW-URL.
 
-    OLD is its ID or name, NEW-URL the new one's peer URL. The command tells how to start the new one, and waits for
-    it. It may be interrupted and repeated.
+    OLD is a member ID or name, and NEW-URL is the new member's peer URL. This prints the command that starts the new
+    member, then waits for it to catch up. It is safe to interrupt and run again.
     """
     await replace(call, old, _urls(peer_urls))
 
@@ -103,7 +103,7 @@ async def replace_member(call: Call, old: str, peer_urls: str) -> None:
 @click.argument("member_text", metavar="MEMBER")
 @connected
 async def promote(call: Call, member_text: str) -> None:
-    """Give the learner MEMBER (hexadecimal) a vote."""
+    """Promote the learner MEMBER (hexadecimal) to a voter."""
     number = member_id(member_text)
     call.display.show(await call.client.call(m.MemberPromoteRequest(ID=number)), member=number)
 
@@ -112,7 +112,7 @@ async def promote(call: Call, member_text: str) -> None:
 @click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable, or serializable.")
 @connected
 async def list_members(call: Call, consistency: str) -> None:
-    """List the members: ID, state, name, URLs, if a learner."""
+    """List the cluster's members."""
     call.display.show(await call.client.member_list(linearizable=consistency == "l"))
 
 
@@ -120,7 +120,7 @@ async def list_members(call: Call, consistency: str) -> None:
 @click.argument("member_text", metavar="MEMBER")
 @connected
 async def move_leader(call: Call, member_text: str) -> None:
-    """Hand leadership to MEMBER (hexadecimal). The leader must be among --endpoints."""
+    """Transfer leadership to MEMBER (hexadecimal). --endpoints must include the current leader."""
     target = member_id(member_text)
     for endpoint in call.settings.endpoints:
         async with call.at(endpoint) as client:

@@ -1,4 +1,4 @@
-"""`make-mirror`: copy keys to another cluster, and follow their changes."""
+"""The `make-mirror` command, which continuously copies keys to another cluster."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ from trioetcd.client import (
 from trioetcd.client.backoff import Backoff
 
 _REPORT_SECONDS: Final = 30
-_BATCH_BYTES: Final = 256 << 10  # of the state: far below the 1.5 MiB that a request may have
+_BATCH_BYTES: Final = 256 << 10  # for the initial copy; well below the 1.5 MiB request limit
 _PASSING: Final = (Unavailable, DeadlineExceeded, NoSpace)
-"""Errors that end without a change of the request; of `_TOO_MANY` there is only the message."""
+"""Transient errors. `_TOO_MANY` is also transient, but can only be identified by its message."""
 _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
 
 
@@ -57,10 +57,10 @@ _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
 @click.option("--dest-insecure-transport", type=bool, default=True, help="False: DESTINATION without a scheme is TLS.")
 @unbounded
 async def make_mirror(call: Call, destination: str, **options: Any) -> None:
-    """Copy keys to the cluster at DESTINATION, and follow their changes until interrupted.
+    """Mirror keys to the cluster at DESTINATION until interrupted.
 
-    Prints the number of copied changes every 30 seconds. While DESTINATION cannot be reached, or has no room, it waits;
-    if it refuses for good, the message has the --rev to go on from.
+    Prints the number of copied changes every 30 seconds. Writes are retried while DESTINATION is unreachable or out of
+    space. After a permanent error, the message gives the --rev from which to resume.
     """
     if options["no_dest_prefix"] and options["dest_prefix"]:
         raise bad_arguments("`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one")
@@ -81,27 +81,27 @@ async def make_mirror(call: Call, destination: str, **options: Any) -> None:
 
 
 class Target:
-    """The cluster that is written to. What it refuses for a while is tried again until it takes it."""
+    """The destination cluster. Writes are retried on transient errors."""
 
     def __init__(self, client: Client, ops_max: int) -> None:
         self._client = client
         self.ops_max = ops_max
-        self._backoff = Backoff(Random())  # noqa: S311 # it spreads waits
+        self._backoff = Backoff(Random())  # noqa: S311 # only for backoff jitter
 
     async def check(self) -> None:
-        """Raise the error of a cluster that cannot be reached, before there is anything to write."""
-        with suppress(PermissionDenied):  # it may be written to all the same
+        """Fail early if the destination is unreachable."""
+        with suppress(PermissionDenied):  # the user may still have write permission
             await self._client.get("health")
 
     async def write(self, ops: Sequence[m.RequestOp]) -> None:
-        """Do writes in their order, in transactions. Raises what would be refused again."""
+        """Apply the operations in order, batched into transactions. Raises EtcdError on a permanent error."""
         for start in range(0, len(ops), self.ops_max):
             await self._write_together(ops[start : start + self.ops_max])
 
     async def _write_together(self, ops: Sequence[m.RequestOp]) -> None:
         try:
             await self._try_until_taken(ops)
-        except InvalidArgument:  # it has lower limits, of operations or of bytes
+        except InvalidArgument:  # the destination may have a lower size or operation limit
             if len(ops) == 1:
                 raise
             middle = len(ops) // 2
@@ -109,7 +109,7 @@ class Target:
             await self._write_together(ops[middle:])
 
     async def _try_until_taken(self, ops: Sequence[m.RequestOp]) -> None:
-        """Write until it is said to be done: to do it twice is as good as once."""
+        """Retry a transaction until it is acknowledged. Its operations are idempotent."""
         is_told = False
         while True:
             try:
@@ -139,7 +139,7 @@ class Copy:
         self._copied = 0
 
     async def run(self, revision: int) -> None:
-        """Copy the state, unless there is a revision to begin at; then each change. Raises `Refusal`."""
+        """Copy the existing keys, unless a start revision is given, then follow changes. Raises `Refusal`."""
         await self._target.check()
         try:
             if revision <= 1:
@@ -176,7 +176,7 @@ class Copy:
         return scan.revision
 
     async def report(self) -> None:
-        """Print the number now and then."""
+        """Print the number of copied changes periodically."""
         while True:
             await trio.sleep(_REPORT_SECONDS)
             click.echo(self._copied)

@@ -1,9 +1,9 @@
-"""The work of `trioetcd member replace`.
+"""Implements `trioetcd member replace`.
 
-    add the new one as a learner --> wait until it is started --> and has the log --> make it a voter --> remove the old
+    add a learner --> wait for it to start and catch up --> promote it --> remove the old member
 
-So there is never a voter less than before. The old one goes first where it does not answer: a cluster takes no new
-member while one is away, and the new one may have its address.
+This order never reduces the number of voters. If the old member is unreachable, it is removed first: a cluster rejects
+new members while one is down, and the replacement may reuse its address.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError
 
 ANSWER_SECONDS: Final = 3.0
-"""The time that the old member has to answer before it counts as dead."""
+"""The timeout after which the old member is considered down."""
 
 
 class _Progress:
@@ -38,7 +38,7 @@ class _Progress:
 
 
 async def replace(call: Call, old: str, peer_urls: list[str]) -> None:
-    """Replace the member that `old` names, by its ID or its name."""
+    """Replace the member whose ID or name is `old`."""
     client, tell = call.client, _Progress()
     members = tuple((await client.member_list()).members)
     leaving = _find(members, old, peer_urls)
@@ -95,7 +95,7 @@ async def _answers(call: Call, member: m.Member) -> bool:
 
 
 def _find(members: tuple[m.Member, ...], old: str, peer_urls: list[str]) -> m.Member | None:
-    """The old member; None where an earlier run of the command has removed it already."""
+    """Return the old member, or None if an earlier run has already removed it."""
     found = [one for one in members if old in (one.name, f"{one.ID:x}")]
     if len(found) == 1:
         return found[0]
@@ -108,11 +108,11 @@ def _find(members: tuple[m.Member, ...], old: str, peer_urls: list[str]) -> m.Me
 
 
 async def _wait_started(call: Call, member_id: int) -> None:
-    """Return once it has said its name, which a member does when it begins to serve."""
+    """Wait until the member publishes its name, which it does when it starts serving."""
     while True:
         try:
             members = (await call.client.member_list()).members
-        except EtcdError:  # between two leaders
+        except EtcdError:  # for example during an election
             members = []
         if any(one.name and member_id == one.ID for one in members):
             return

@@ -1,6 +1,6 @@
-"""The options that every command takes, with etcdctl's names, defaults and variables.
+"""The global options of client commands, with etcdctl's names, defaults and environment variables.
 
-A flag wins over its variable `ETCDCTL_NAME`; etcdctl refuses to have both.
+A flag overrides its `ETCDCTL_*` variable, whereas etcdctl rejects setting both.
 """
 
 from __future__ import annotations
@@ -30,12 +30,11 @@ _PREFIX: Final = "global_"
 
 
 class Duration(click.ParamType[float]):
-    """A duration as Go writes it: `5s`, `1m30s`, `500ms`; in seconds."""
+    """A Go duration such as `5s`, `1m30s` or `500ms`, converted to seconds."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Read it."""
         if isinstance(value, float):
             return value
         try:
@@ -50,7 +49,7 @@ class Settings:
 
     endpoints: tuple[str, ...]
     command_seconds: float | None
-    """None if it was not given: some commands then have no deadline."""
+    """The value of --command-timeout, or None if it was not set."""
     dial_seconds: float
     write_out: str
     is_write_out_default: bool = False
@@ -58,9 +57,9 @@ class Settings:
     credentials: tuple[str, str] | None = field(repr=False)
     tls: Tls | ssl.SSLContext | None = None
     token: str = field(default="", repr=False)
-    """One that somebody has got for this user; it takes the place of a password."""
+    """An existing auth token to use instead of `credentials`."""
     srv: tuple[str, str] | None = None
-    """The domain whose SRV records name the endpoints, and the suffix of the service's name there."""
+    """The domain and service name suffix for SRV discovery."""
     takes_insecure_srv: bool = True
 
     COMMAND_SECONDS = 5.0
@@ -96,7 +95,7 @@ OPTIONS: Final = (
     _option("--key", default="", help="The key of --cert (PEM)."),
     _option("--insecure-skip-tls-verify", is_flag=True, help="Do not verify the server's certificate."),
     _option("--insecure-transport", type=bool, default=True, help="False: endpoints without a scheme speak TLS."),
-    # Taken and without effect here: what they tune belongs to Go's gRPC client.
+    # Accepted and ignored: these configure Go's gRPC client.
     _option("--keepalive-time", default="2s", type=Duration(), hidden=True),
     _option("--keepalive-timeout", default="6s", type=Duration(), hidden=True),
     _option("--max-request-bytes", type=int, default=0, hidden=True),
@@ -106,15 +105,14 @@ OPTIONS: Final = (
 
 
 class CtlGroup(click.Group):
-    """A group of commands; their options may stand before them. On its own it says which there are."""
+    """A command group that accepts global options before the subcommand, and prints its help if there is none."""
 
     command_class = CtlCommand
     leading: tuple[LeadingOption, ...] = OPTIONS
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Keep those options for the command."""
         args = take_leading(ctx, args, self.leading)
-        if not args and not ctx.resilient_parsing:  # that is how lines are completed
+        if not args and not ctx.resilient_parsing:  # resilient parsing means shell completion
             click.echo(ctx.get_help())
             ctx.exit()
         return super().parse_args(ctx, args)
@@ -122,7 +120,7 @@ class CtlGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that `args` begin with. etcdctl prints its help instead, and ends as if all were well."""
+        """Reject an unknown subcommand. etcdctl prints its help and exits with 0 instead."""
         if self.get_command(ctx, args[0]) is None:
             meant = get_close_matches(args[0], self.commands, n=1)
             hint = f" Did you mean {meant[0]!r}?" if meant else ""
@@ -131,7 +129,7 @@ class CtlGroup(click.Group):
 
 
 def take_settings(arguments: dict[str, Any]) -> Settings:
-    """Take what belongs to every command out of the arguments of one."""
+    """Remove the global options from a command's arguments and return them as `Settings`."""
     given = {name.removeprefix(_PREFIX): arguments.pop(name) for name in [*arguments] if name.startswith(_PREFIX)}
     context = click.get_current_context()
     defaults = {name for name in given if context.get_parameter_source(_PREFIX + name) is ParameterSource.DEFAULT}
@@ -164,7 +162,7 @@ def _endpoints(text: str) -> tuple[str, ...]:
 
 
 def ask_password(prompt: str) -> str:
-    """A password that is typed, or the next line of standard input where that is no terminal."""
+    """Prompt for a password, or read a line from standard input if it is not a terminal."""
     if sys.stdin.isatty():
         typed: str = click.prompt(prompt, hide_input=True, err=True)
         return typed
@@ -175,7 +173,7 @@ def ask_password(prompt: str) -> str:
 
 
 def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tuple[str, str] | None:
-    """User and password; None without a user. Asks for a password that is missing."""
+    """Return the user and password, or None if `user` is empty. Prompt for a missing password."""
     if not user:
         return None
     if password:
@@ -187,11 +185,11 @@ def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tup
 def tls_of(
     ca: str, cert: str, key: str, *, skips_verify: bool = False, is_clear: bool = True
 ) -> Tls | ssl.SSLContext | None:
-    """Build the TLS settings of the options; None: endpoints without a scheme are in clear text. Raises `Refusal`."""
+    """Build the TLS settings, or return None if endpoints default to plaintext. Raises `Refusal` if invalid."""
     if bool(cert) != bool(key):
         raise bad_arguments("--cert and --key go together: the certificate and its key")
     if not skips_verify:
-        from trioetcd.client import Tls  # noqa: PLC0415 # help is printed without the library
+        from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
 
         return Tls(ca=ca or None, cert=cert or None, key=key or None) if ca or cert or not is_clear else None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -1,4 +1,4 @@
-"""`snapshot save`: the state of a member as a file."""
+"""The `snapshot save` command."""
 
 from __future__ import annotations
 
@@ -25,12 +25,11 @@ _DIGEST_BYTES: Final = 32
 
 
 class _SnapshotGroup(CtlGroup):
-    """Names the place of what etcdctl had until 3.5."""
+    """Points users of `snapshot status` and `snapshot restore`, which etcdctl 3.5 had, to `trioetcd utl`."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that `args` begin with."""
         if args[0] in ("status", "restore"):
             raise Unreadable(f"it is `trioetcd utl snapshot {args[0]}`, which needs no cluster", Exit.ERROR)
         return super().resolve_command(ctx, args)
@@ -38,7 +37,7 @@ class _SnapshotGroup(CtlGroup):
 
 @click.group(cls=_SnapshotGroup)
 def snapshot() -> None:
-    """Snapshots: save. `trioetcd utl snapshot` looks at them and restores them."""
+    """Save snapshots. Use `trioetcd utl snapshot` to inspect or restore them."""
 
 
 @snapshot.command(needs="snapshot save expects one argument <filename>")
@@ -47,12 +46,12 @@ def snapshot() -> None:
 @click.option("--keep", type=click.IntRange(min=1), default=None, help="With --every: remove all but so many.")
 @unbounded
 async def save(call: Call, file: Path, every: float | None, keep: int | None) -> None:
-    """Write the state of a member to FILE.
+    """Save a snapshot of a member to FILE.
 
-    It appears when it is whole, readable by its owner alone.
+    FILE is written atomically and is readable only by its owner.
 
-    With --every each file has the time of day in UTC in its name: backup.snap becomes backup-20270131T235900Z.snap. One
-    that cannot be saved is reported, and the next one tried.
+    With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
+    snapshot is reported, and the schedule continues.
     """
     if every is None:
         if keep is not None:
@@ -72,7 +71,7 @@ async def save(call: Call, file: Path, every: float | None, keep: int | None) ->
 
 
 def _remove_old(file: Path, keep: int | None) -> None:
-    """Remove the oldest of the files that `--every` has made."""
+    """Delete all but the newest `keep` snapshots that `--every` created."""
     name = re.compile(re.escape(file.stem) + r"-\d{8}T\d{6}Z" + re.escape(file.suffix))
     saved = sorted(path for path in file.parent.iterdir() if name.fullmatch(path.name))
     for path in saved[:-keep] if keep else ():
@@ -93,7 +92,7 @@ async def _save(call: Call, file: Path) -> None:
 
 
 async def _receive(client: Client, file: BufferedIOBase) -> str:
-    """Write the file, and return the version that the server tells."""
+    """Download and verify a snapshot, and return the version that the server reports."""
     digest, tail, size = hashlib.sha256(), b"", 0
     progress = Progress()
     output = trio.wrap_file(file)

@@ -49,9 +49,10 @@ _TARGETS: Final = {
 @click.option("-i", "--interactive", is_flag=True, help="Say what is expected.")
 @unbounded
 async def txn(call: Call, *, interactive: bool) -> None:
-    """Read a transaction from standard input, and do it.
+    """Read a transaction from standard input and execute it.
 
-    Three parts, each ended by an empty line: comparisons, what to do if all hold, what to do otherwise.
+    The input has three sections, each followed by an empty line: comparisons, requests to run if all comparisons hold,
+    and requests to run otherwise.
 
         mod("key1") > "0"
 
@@ -74,17 +75,16 @@ async def txn(call: Call, *, interactive: bool) -> None:
 
 
 def read_compares(source: TextIO) -> list[m.Compare]:
-    """The comparisons up to an empty line."""
+    """Parse comparisons until an empty line."""
     return [parse_compare(line) for line in _part(source)]
 
 
 def read_requests(source: TextIO) -> list[m.RequestOp]:
-    """The requests up to an empty line."""
+    """Parse requests until an empty line."""
     return [parse_request(line) for line in _part(source)]
 
 
 def parse_compare(line: str) -> m.Compare:
-    """Read a comparison."""
     match = _COMPARE.fullmatch(line)
     if match is None or match[1] not in _TARGETS:
         raise _invalid(f'malformed comparison: {line}; expected one such as mod("key") > "0"')
@@ -101,7 +101,7 @@ def parse_compare(line: str) -> m.Compare:
 
 
 def parse_request(line: str) -> m.RequestOp:
-    """Read a request, by the command that it names."""
+    """Parse a `get`, `put` or `del` command line."""
     name, *words = split(line)
     try:
         match name:
@@ -120,7 +120,7 @@ def parse_request(line: str) -> m.RequestOp:
 
 
 def split(line: str) -> list[str]:
-    """Words, which may be quoted: in double quotes as in Go, in single quotes as they are."""
+    """Split a line into words. Double quotes allow Go escapes, and single quotes are literal."""
     words = []
     for word in _WORD.findall(line):
         if word.startswith('"'):
@@ -131,7 +131,7 @@ def split(line: str) -> list[str]:
 
 
 def unquote(text: str) -> bytes:
-    """The bytes that a text in double quotes stands for, escapes and all."""
+    """Decode a double-quoted Go string literal."""
     return _ESCAPE.sub(_unescaped, text[1:-1].encode("utf-8", "surrogateescape"))
 
 
@@ -145,7 +145,7 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
 
 
 def _parsed(command: click.Command, words: list[str]) -> dict[str, Any]:
-    """The arguments of a command, as its functions that make requests take them."""
+    """Parse a command's arguments into keyword arguments for its request builder."""
     with command.make_context(command.name, words) as context:
         options = {name: value for name, value in context.params.items() if not name.startswith("global_")}
     arguments = {name: options.pop(name) for name in ("key", "range_end", "value") if name in options}

@@ -1,4 +1,4 @@
-"""`watch`: print events, and run a command for each."""
+"""The `watch` command."""
 
 from __future__ import annotations
 
@@ -26,10 +26,9 @@ _END_VARIABLE: Final = "ETCDCTL_WATCH_RANGE_END"
 
 
 class WatchCommand(CtlCommand):
-    """A command whose line ends with another command, behind `--`."""
+    """A command that stores the words after `--` in `ctx.meta["command"]`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Keep what follows `--` apart."""
         if "--" in args:
             place = args.index("--")
             args, words = args[:place], args[place + 1 :]
@@ -128,7 +127,7 @@ def _revision(response: m.WatchResponse) -> int:
 
 
 def _from_environment(key: str | None, range_end: str | None) -> tuple[str, str | None]:
-    """Key and end, of the command line or of the variables that stand for them."""
+    """Return the key and range end from the arguments or the `ETCDCTL_WATCH_*` variables."""
     variable, end = os.environ.get(_KEY_VARIABLE), os.environ.get(_END_VARIABLE)
     if variable and key is not None:
         raise bad_arguments(f"bad number of arguments (found conflicting environment key): {_KEY_VARIABLE} and KEY")

@@ -1,1 +1,1 @@
-"""Finds members that no flag names: by SRV records, or by keys in another cluster."""
+"""Discovers members through DNS SRV records or a registry in another cluster."""

@@ -1,4 +1,4 @@
-"""Discovery before a first start: from the configuration that asks for it to one that names the members."""
+"""Runs the configured discovery method before a member's first start."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from trioetcd.log import Logger
 
 
 async def discover(config: MemberConfig, *, log: Logger) -> MemberConfig:
-    """The same with its initial cluster. Waits until the others are known; raises `StartRefused`."""
+    """Return `config` with the discovered initial cluster. Raises `StartRefused` if discovery fails."""
     match config.discovery:
         case SrvDiscovery():
-            from trioetcd.cli.discovery.srv import find_members  # noqa: PLC0415 # it loads a library of its own
+            from trioetcd.cli.discovery.srv import find_members  # noqa: PLC0415 # imports dnspython
 
             members, own_name = await find_members(config, config.discovery, log=log)
             found = replace(config, initial_cluster=members, initial_name=own_name)

@@ -26,9 +26,9 @@ _VERIFY_SECONDS: Final = 5.0
 async def discover_endpoints(
     discovery: SrvDiscovery, *, authorities: NamedFile | None, is_insecure: bool, log: Logger
 ) -> Sequence[Record]:
-    """The records; unless `is_insecure`, those alone whose certificates `authorities` verify.
+    """Return the client SRV records. Unless `is_insecure`, keep only endpoints verified by the CAs in `authorities`.
 
-    Raises `StartRefused` when there are none.
+    Raises `StartRefused` if none remain.
     """
     records = await look_up(discovery, _SERVICES)
     if is_insecure:

@@ -1,9 +1,9 @@
-"""`--discovery-endpoints`: the members of a new cluster meet under a token in another cluster, as those of etcd do.
+"""etcd's v3 discovery protocol (`--discovery-endpoints`): new members register under a token in another cluster.
 
-    /_etcd/registry/TOKEN/_config/size          how many they will be; an operator writes it first
-    /_etcd/registry/TOKEN/members/MEMBER-ID     NAME=URL,NAME=URL of one; each writes its own
+    /_etcd/registry/TOKEN/_config/size          the cluster size, written in advance by an operator
+    /_etcd/registry/TOKEN/members/MEMBER-ID     NAME=URL,NAME=URL, written by each member
 
-The first SIZE keys by their creation are the cluster.
+The first `size` members to register form the cluster.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _PREFIX: Final = "/_etcd/registry"
 RETRY_SECONDS_MAX: Final = 30.0
 
 Keys = Mapping[bytes, tuple[int, bytes]]
-"""The members' keys: creation revision and value."""
+"""Maps each member's key to its create revision and value."""
 
 
 async def join_registry(config: MemberConfig, discovery: KeyDiscovery, *, log: Logger) -> tuple[InitialMember, ...]:
-    """Write this member's key and wait for those of the others. Raises `StartRefused` where that cannot end well."""
+    """Register this member and wait for the others. Raises `StartRefused` on a permanent error."""
     seconds = 1.0
     while True:
         try:

@@ -1,10 +1,10 @@
-"""`--discovery-srv`: the members by the SRV records of a domain, as etcd reads them.
+"""etcd's DNS discovery protocol (`--discovery-srv`).
 
     _etcd-server._tcp.example.com.       SRV  0 0 2380 m1.example.com.     http://m1.example.com:2380
     _etcd-server-ssl._tcp.example.com.   SRV  0 0 2380 m1.example.com.     https://m1.example.com:2380
 
-Records have no names of members. Which record is this member's own is found by the addresses. In the new cluster's log
-the members have their URLs for names, alike on each of them, until they have started and say their own.
+SRV records contain no member names, so a member identifies its own record by address. To keep the initial log identical
+everywhere, each member is named after its URL until it publishes its real name.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trioetcd.production.names import resolve
 QUERY_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
 PATIENCE_SECONDS: Final = 30.0
-"""The time that records may take to appear: those of new pods often are not there at once."""
+"""How long to wait for records to appear. Records for new pods are often delayed."""
 
 _SERVICES: Final = {"https": "_etcd-server-ssl", "http": "_etcd-server"}
 
@@ -36,7 +36,7 @@ _SERVICES: Final = {"https": "_etcd-server-ssl", "http": "_etcd-server"}
 async def find_members(
     config: MemberConfig, discovery: SrvDiscovery, *, log: Logger
 ) -> tuple[tuple[InitialMember, ...], str]:
-    """The members, and the name of this one among them. Raises `StartRefused` when it is not there in time."""
+    """Return the members and this member's initial name. Raises `StartRefused` if its record does not appear."""
     refusal = StartRefused("no SRV record was looked for")
     with trio.move_on_after(PATIENCE_SECONDS):
         while True:
@@ -67,7 +67,7 @@ async def _own_url(config: MemberConfig, discovery: SrvDiscovery, urls: Sequence
 
 
 async def _addresses(hosts: Iterable[str]) -> dict[str, frozenset[str]]:
-    """Resolve the hosts that have addresses now: members that are not there yet need not be known."""
+    """Resolve the hosts concurrently. Failures are skipped, because other members may not exist yet."""
     found: dict[str, frozenset[str]] = {}
 
     async def look_up(host: str) -> None:
@@ -81,7 +81,7 @@ async def _addresses(hosts: Iterable[str]) -> dict[str, frozenset[str]]:
 
 
 async def _look_up(discovery: SrvDiscovery) -> list[Url]:
-    """The URLs of all records, in an order that does not depend on who asks."""
+    """Return the peer URLs, sorted so that all members see the same order."""
     return sorted({record.url for record in await look_up(discovery)})
 
 

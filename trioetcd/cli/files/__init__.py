@@ -1,1 +1,1 @@
-"""Commands that work on the files of members that do not run: `utl`, `recover`, `check DIR`."""
+"""Offline commands for data directories and snapshots: `utl`, `recover` and `check DIR`."""

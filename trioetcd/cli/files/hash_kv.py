@@ -1,4 +1,4 @@
-"""The work of `trioetcd utl hashkv`: the hash that `endpoint hashkv` has, of files."""
+"""Implements `trioetcd utl hashkv`, the offline equivalent of `endpoint hashkv`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _SERVER: Final = "etcdserver: "
 
 @explained()
 def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: float) -> None:
-    """Print the hash of the keys as of a revision, 0 being the newest."""
+    """Print the hash of the key-value history up to `revision`; 0 means the latest."""
     with when_free(partial(_opened, source), wait_seconds) as machine:
         try:
             found = run_whole(CompactionHashes(machine.store).answer(revision))
@@ -45,7 +45,7 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
 
 @contextmanager
 def _opened(source: Path) -> Iterator[StateMachine]:
-    """The state in the database of a stopped member, of trioetcd or etcd, or in a snapshot."""
+    """Open the state of a snapshot, or of a stopped trioetcd or etcd member."""
     if (source / OWNER_FILE).exists():
         member = stopped_member(source)
         with member.held(), member.open_state() as machine:

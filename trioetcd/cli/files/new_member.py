@@ -25,7 +25,7 @@ from trioetcd.storage.machine import StateMachine
 
 
 def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:
-    """The configuration of a member that is made from files. Raises `ConfigError` and `StartRefused`."""
+    """Build and validate the new member's configuration. Raises `ConfigError` or `StartRefused`."""
     config = MemberConfig(
         name=flags["name"],
         data_dir=Path(flags["data-dir"] or f"{flags['name']}.{product_name()}"),

@@ -1,4 +1,4 @@
-"""What a command found in files, in etcdutl's formats."""
+"""Prints the results of offline commands in etcdutl's formats."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FORMATS: Final = OneOf("unsupported output format {}", ("simple", "json", "field
 
 
 class Row(NamedTuple):
-    """A value: its names in a table, in fields and in JSON, and the text that people read, if that is another one."""
+    """An output value with its labels in the table, fields and JSON formats, and optional human-readable text."""
 
     title: str
     field: str
@@ -24,7 +24,6 @@ class Row(NamedTuple):
 
 
 def show(write_out: str, *rows: Row) -> None:
-    """Print them."""
     texts = [str(row.value) if row.text is None else row.text for row in rows]
     match write_out:
         case "json":

@@ -1,4 +1,4 @@
-"""Failures of work on files that an operator can correct: their messages say how."""
+"""Turns expected failures of offline commands into error messages."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ _EXPECTED: Final = (
 
 
 def in_use(error: DirectoryInUse) -> str:
-    """Say who has a directory."""
+    """Describe which process holds a data directory's lock."""
     return f"data directory {error.path} is in use by process {error.holder or 'unknown'}"
 
 
 @contextmanager
 def explained() -> Iterator[None]:
-    """End the command with the message alone, in place of a traceback."""
+    """Report expected errors as a message instead of a traceback."""
     try:
         yield
-    except BrokenPipeError:  # `| head` has seen enough; click ends the process without a word
+    except BrokenPipeError:  # `| head` is not an error; click exits silently
         raise
     except DirectoryInUse as error:
         raise click.ClickException(f"{in_use(error)}: stop that process first") from error

@@ -1,4 +1,4 @@
-"""The work of `trioetcd utl snapshot`: describe a snapshot file, or restore a member from it."""
+"""Implements `trioetcd utl snapshot status` and `restore`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`trioetcd recover` and `trioetcd check DIR`, and the work of `utl wal dump`: the files of members that do not run."""
+"""Commands that inspect stopped members: `recover`, `check DIR` and `utl wal dump`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from trioetcd.storage.requests import decode_proposal
 
 
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember:
-    """The member of a directory."""
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     return StoppedMember(data_dir=data_dir, wal_dir=wal_dir, filesystem=OsFileSystem(), log=log)
 
@@ -38,7 +37,7 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="Its write-ahead log, when not in the data directory.")
 @explained()
 def check(directory: Path, wal_dir: Path | None) -> None:
-    """Read every file of the stopped member in DIRECTORY, and tell which are whole. Exits with 1 if any is not."""
+    """Verify the files of the stopped member in DIRECTORY. Exits with 1 if any file is damaged."""
     member = stopped_member(directory, wal_dir)
     is_whole = True
     with member.held():
@@ -52,7 +51,7 @@ def check(directory: Path, wal_dir: Path | None) -> None:
 
 
 class _Candidate(NamedTuple):
-    """A member that could go on."""
+    """A surviving member from which the cluster could be recovered."""
 
     data_dir: Path
     log: StoppedLog
@@ -64,9 +63,9 @@ class _Candidate(NamedTuple):
 @click.argument("directories", nargs=-1, required=True, type=click.Path(path_type=Path))
 @explained()
 def recover(directories: Sequence[Path]) -> None:
-    """Tell how a cluster that lost its quorum can go on from the data DIRECTORIES that are left, and what is lost.
+    """Explain how to recover from quorum loss using the surviving data DIRECTORIES, and what would be lost.
 
-    Nothing is changed. The members whose directories these are must not run.
+    The members must be stopped. Their data is not modified.
     """
     with ExitStack() as stack:
         candidates = [_candidate(directory, stack) for directory in directories]
@@ -120,7 +119,7 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
 
 @explained()
 def dump_log(data_dir: Path, wal_dir: Path | None, first_index: int) -> None:
-    """Print a line for each entry of a member's log: index, term, and what it does."""
+    """Print the index, term and contents of each WAL entry."""
     member = stopped_member(data_dir, wal_dir)
     with member.held():
         log = member.read_log()

@@ -1,4 +1,4 @@
-"""The work of `trioetcd utl defrag` and `migrate`: the database of a member that does not run."""
+"""Implements `trioetcd utl defrag` and `migrate`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def defragment(data_dir: Path, *, wait_seconds: float) -> None:
 
 @explained()
 def migrate(data_dir: Path, *, target: str, wait_seconds: float) -> None:
-    """Say what becomes of a member's files for another version of etcd: they are the same for all of them."""
+    """Check the target version. No files change, because the storage format does not depend on the etcd version."""
     wanted = _minor(target)
     member = stopped_member(data_dir)
     with when_free(member.held, wait_seconds), member.open_state() as machine:

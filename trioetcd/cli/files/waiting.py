@@ -1,4 +1,4 @@
-"""Files that another process holds: a command waits for them a while, as etcdutl does."""
+"""Waits for files that another process has locked, as etcdutl does."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _INTERVAL_SECONDS: Final = 0.05
 
 @contextmanager
 def when_free(enter: Callable[[], AbstractContextManager[T]], seconds: float) -> Iterator[T]:
-    """The block of what `enter` returns, begun when no other process holds the files; 0 seconds is no limit.
+    """Enter the context that `enter` returns, retrying for `seconds` (0 for no limit) while its files are locked.
 
-    Raises `DirectoryInUse` and `SourceInUse` after that time.
+    Raises `DirectoryInUse` or `SourceInUse` on timeout.
     """
     with ExitStack() as stack:
         yield trio.run(_enter, stack, enter, seconds or inf)

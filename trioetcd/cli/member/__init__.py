@@ -1,1 +1,1 @@
-"""Commands that run members: one, one that joins, several on this machine; and what their configuration is."""
+"""The commands that run and configure members: `serve`, `join`, `cluster` and `config`."""

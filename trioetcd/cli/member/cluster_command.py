@@ -1,4 +1,4 @@
-"""`trioetcd cluster`: its options and its help."""
+"""Options and help of `trioetcd cluster`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MEMBERS_MAX: Final = 9
 
 
 class _ClusterCommand(ServeCommand):
-    """Takes all flags of a member, and leaves them out of its help."""
+    """Accepts all `serve` flags but omits them from its help."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         own = [one for one in self.get_params(ctx) if isinstance(one, click.Option) and not isinstance(one, FlagOption)]
@@ -31,9 +31,9 @@ class _ClusterCommand(ServeCommand):
 )
 @click.pass_context
 def cluster(context: click.Context, /, size: int, folder: Path, **parameters: Any) -> None:
-    """Run a cluster of N members (3) on this machine, for trying things out, until Ctrl+C.
+    """Run a local development cluster of N members (default: 3) until interrupted.
 
-    Flags of `trioetcd serve` that are the same for all members may follow: trioetcd cluster 3 --enable-ui
+    Flags of `trioetcd serve` are applied to every member: trioetcd cluster 3 --enable-ui
     """
     from trioetcd.cli.member.local_cluster import run_cluster  # noqa: PLC0415 # help does not need it
 

@@ -1,4 +1,4 @@
-"""`trioetcd config`: the configuration that `trioetcd serve` would have, without a member."""
+"""Options and help of `trioetcd config`."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ from trioetcd.cli.options import ServeCommand, given_flags
 
 @click.group()
 def config() -> None:
-    """Look at the configuration of a member."""
+    """Inspect a member's configuration."""
 
 
 @config.command(cls=ServeCommand)
 @click.pass_context
 def show(context: click.Context, /, **parameters: Any) -> None:
-    """Print every value that a member would have, and where it came from.
+    """Print the effective settings and their sources.
 
-    Takes the flags of `trioetcd serve`, and reads the same variables and file. The output is a file for --config-file;
-    passwords are left out of it. What is wrong follows on standard error, with exit code 1.
+    Reads the same flags, environment variables and configuration file as `trioetcd serve`. The output can be used with
+    --config-file, but omits passwords. If the configuration is invalid, errors are printed to standard error and the
+    exit code is 1.
     """
     from trioetcd.cli.member.config_listing import write_configuration  # noqa: PLC0415 # help does not need it
 

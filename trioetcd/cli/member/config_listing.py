@@ -1,4 +1,4 @@
-"""The work of `trioetcd config show`: settings as lines of a configuration file, with their origins as comments."""
+"""Implements `trioetcd config show`, which prints settings as YAML with their sources as comments."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from trioetcd.config.flags import SECTIONS
 from trioetcd.config.sources import Settings, look_up
 
 _PLAIN: Final = re.compile(r"[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*")
-"""Matches text that YAML reads alike with quotes and without."""
+"""Matches values that need no quotes in YAML."""
 
 
 def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]) -> int:
-    """Print the configuration, and what is wrong with it; return the exit code."""
+    """Print the configuration, warnings and errors, and return the exit code."""
     settings = look_up(flags, environment)
     warnings, problems = settings.warnings, tuple[str, ...]()
     try:
@@ -41,7 +41,7 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
 
 def _lines(rows: tuple[Flag, ...], settings: Settings) -> Iterator[str]:
     for flag in rows:
-        if flag.name == "config-file":  # a file cannot name another one
+        if flag.name == "config-file":  # not allowed inside a configuration file
             continue
         text, origin = settings.values[flag.name]
         if flag.kind is Kind.SECRET and text:

@@ -1,4 +1,4 @@
-"""The work of `trioetcd join`: a member adds itself to a cluster, runs, and has itself promoted."""
+"""Implements `trioetcd join`: a member adds itself as a learner, starts, and requests its own promotion."""
 
 from __future__ import annotations
 
@@ -23,19 +23,18 @@ from trioetcd.node.parking import cancel_at
 
 @dataclass(frozen=True, kw_only=True)
 class Cluster:
-    """The cluster to join, as its clients reach it."""
+    """The client connection settings of the cluster to join."""
 
     endpoints: Sequence[str]
     credentials: tuple[str, str] | None
     tls: Any
 
     def connect(self) -> Any:
-        """A client of it."""
         return connect(self.endpoints, credentials=self.credentials, tls=self.tls)
 
 
 def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags: Mapping[str, str]) -> int:
-    """Run a member that joins; return the exit code. `options` are those of commands that talk to a cluster."""
+    """Run a joining member and return the exit code. `options` holds the global client options."""
     given = {name.removeprefix("global_"): value for name, value in options.items()}
     tls = tls_of(given["cacert"], given["cert"], given["key"], skips_verify=given["insecure_skip_tls_verify"])
     credentials = credentials_of(given["user"], given["password"])
@@ -46,7 +45,7 @@ def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags:
 async def run_joining(
     cluster: Cluster, config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]
 ) -> None:
-    """Add the member of `config` if it is new, and run it to its end; meanwhile it becomes a voter."""
+    """Add the member if it is new, then run it until it stops. Promotion happens in the background."""
     added: Added | None = None
     if not has_log(config.wal_directory):
         added = await _add_unless_stopped(cluster, config, stop, log)
@@ -66,7 +65,7 @@ async def run_joining(
 
 
 class _Status:
-    """Passes on that the member runs, and lets others wait for it."""
+    """A task status that forwards `started` and also sets an event."""
 
     def __init__(self, outer: trio.TaskStatus[object]) -> None:
         self.is_up = trio.Event()
@@ -96,7 +95,7 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
 
 
 async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
-    members = (await client.member_list(linearizable=False)).members  # there may be no quorum without this one
+    members = (await client.member_list(linearizable=False)).members  # there may be no quorum until this member starts
     own = {str(url) for url in config.initial_advertise_peer_urls}
     for one in members:
         if one.name == config.name and not own.intersection(one.peerURLs):
@@ -129,7 +128,7 @@ def _urls(member: m.Member) -> tuple[Url, ...]:
 
 
 async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status, log: Logger) -> None:
-    """Have this member promoted, if it is a learner. What stands in the way is logged: the member serves as it is."""
+    """Promote this member if it is a learner. Errors are logged and retried while the member keeps running."""
     await status.is_up.wait()
     urls = {str(url) for url in config.initial_advertise_peer_urls}
     said: set[str] = set()
@@ -154,7 +153,7 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
 
 
 async def _take_back(cluster: Cluster, added: Added, log: Logger) -> None:
-    """Remove a member that was added and could not start, so that the cluster does not wait for it."""
+    """Remove a member that was added but failed to start, so that the cluster does not wait for it."""
     with trio.CancelScope(shield=True), trio.move_on_after(5):
         try:
             async with cluster.connect() as client:

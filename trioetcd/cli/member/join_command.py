@@ -1,4 +1,4 @@
-"""`trioetcd join`: its options and its help."""
+"""Options and help of `trioetcd join`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _OPTIONS: Final = [option for option in OPTIONS if _CONNECTION.intersection(opti
 
 
 class _JoinCommand(ServeCommand):
-    """The flags of a member, and the options to reach the cluster with."""
+    """Accepts the `serve` flags plus client options for connecting to the cluster."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("The cluster to join"):
@@ -27,10 +27,10 @@ class _JoinCommand(ServeCommand):
 @click.argument("cluster", metavar="URL")
 @click.pass_context
 def join(context: click.Context, /, cluster: str, **parameters: Any) -> None:
-    """Run one member, which joins the cluster whose clients connect to URL.
+    """Run a member that joins the existing cluster at the client URL.
 
-    It is added as a learner, started, and given a vote once it has the log. It takes the flags of `trioetcd serve`;
-    --initial-cluster is asked of the cluster. The same command starts it again later, as `trioetcd serve` does.
+    The member is added as a learner and promoted once it has caught up. All `trioetcd serve` flags are accepted, and
+    --initial-cluster is fetched from the cluster. To restart the member, use the same command or `trioetcd serve`.
     """
     with garbage.paused():
         from trioetcd.cli.member.join import join_production  # noqa: PLC0415 # it loads Trio, which help does not need

@@ -1,8 +1,8 @@
-"""The work of `trioetcd cluster`: the members' configuration files in one folder, and a process for each.
+"""Implements `trioetcd cluster`, which runs one process per member from a shared directory.
 
-FOLDER/m1.yaml      for `trioetcd serve --config-file`, so that a member can also be started by hand
-FOLDER/m1.log
-FOLDER/m1/          its data
+FOLDER/m1.yaml      the configuration, also usable with `trioetcd serve --config-file`
+FOLDER/m1.log       the log
+FOLDER/m1/          the data directory
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ START_SECONDS: Final = 60.0
 STOP_SECONDS: Final = 15.0
 
 _USUAL_PORTS: Final = ((2379, 2380), (22379, 22380), (32379, 32380), (42379, 42380), (52379, 52380))
-"""Those of the examples for etcd: of clients and of peers."""
+"""The (client, peer) ports used in etcd's examples."""
 
 _ATTEMPTS_MAX: Final = 100
 
@@ -51,7 +51,7 @@ class _Member(NamedTuple):
 
 
 def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
-    """Run the cluster until a signal; return the exit code."""
+    """Run the cluster until a signal arrives, and return the exit code."""
     try:
         with ExitStack() as reserved:
             return trio.run(_run, configure(size, folder, flags, reserved))
@@ -62,7 +62,7 @@ def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
 
 
 def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitStack) -> Sequence[_Member]:
-    """The members of the folder: those that are there, or new ones, whose ports are theirs until `reserved` ends."""
+    """Load or create the members' configuration files. New ports stay reserved until `reserved` is closed."""
     if refused := sorted(_OWN.intersection(flags)):
         raise ConfigError(f"--{refused[0]} differs between members; give flags that are the same for all")
     names = [f"m{number}" for number in range(1, size + 1)]
@@ -114,9 +114,9 @@ def _read_member(file: Path) -> _Member:
 
 
 def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
-    """The usual ports if they are free, and the system's choice for the others."""
+    """Return port pairs, preferring `_USUAL_PORTS` and falling back to kernel-assigned ports."""
     chosen: list[tuple[int, int]] = []
-    with ExitStack() as held:  # so that the system chooses others for the next
+    with ExitStack() as held:  # keeps the kernel from assigning a port twice
         for usual in (*_USUAL_PORTS[:count], *[(0, 0)] * _ATTEMPTS_MAX):
             if len(chosen) < count:
                 with suppress(OSError):
@@ -128,10 +128,10 @@ def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
 
 
 def _hold(port: int, held: ExitStack, reserved: ExitStack) -> int:
-    """Take a port. Raises `OSError` for one that is not free, or that another cluster is about to listen at.
+    """Reserve a port. Raises `OSError` if it is in use or reserved by another cluster.
 
-    It is let go before the member starts. Until that listens, the UDP port of the same number, which it does not need,
-    tells other clusters that start now.
+    The TCP port must be released before the member starts. Holding the UDP port with the same number keeps other
+    `trioetcd cluster` processes from choosing it in the meantime.
     """
     sock = held.enter_context(socket.socket())
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -165,7 +165,7 @@ async def _run(members: Sequence[_Member]) -> int:
 
 
 async def _stop(processes: Mapping[str, trio.Process], signals: AsyncIterator[int]) -> None:
-    """Stop them in order; after a second signal, or some seconds, at once."""
+    """Stop the members gracefully, and kill them after a second signal or a timeout."""
     for process in processes.values():
         process.terminate()
     with trio.move_on_after(STOP_SECONDS):
@@ -175,7 +175,7 @@ async def _stop(processes: Mapping[str, trio.Process], signals: AsyncIterator[in
                 await process.wait()
             nursery.cancel_scope.cancel()
     for process in processes.values():
-        process.kill()  # which does nothing to one that has ended
+        process.kill()  # a no-op if the process has exited
 
 
 async def _cancel_at_signal(signals: AsyncIterator[int], scope: trio.CancelScope) -> None:
@@ -185,7 +185,7 @@ async def _cancel_at_signal(signals: AsyncIterator[int], scope: trio.CancelScope
 
 
 async def _start(member: _Member) -> trio.Process:
-    """A process in a session of its own, which Ctrl+C does not reach: it would count as the first of two signals."""
+    """Start a member in its own session. If it also received Ctrl-C, our SIGTERM would force an immediate exit."""
     command = [sys.executable, "-m", "trioetcd", "serve", "--config-file", str(member.file)]
     return await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, start_new_session=True)
 
@@ -193,7 +193,7 @@ async def _start(member: _Member) -> trio.Process:
 async def _report_ends(
     members: Sequence[_Member], processes: Mapping[str, trio.Process], scope: trio.CancelScope
 ) -> None:
-    """Tell of members that end by themselves, or are killed to see what happens; cancel `scope` after the last."""
+    """Report each member that exits, and cancel `scope` once all have exited."""
 
     async def report(member: _Member) -> None:
         code = await processes[member.name].wait()

@@ -1,4 +1,4 @@
-"""Serving: flags and environment to configuration, logger and checks; then the member until a signal."""
+"""Implements `trioetcd serve`: builds the configuration and logger, then runs a member until a signal arrives."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from trioetcd.node.upkeep.file_descriptors import (
 from trioetcd.production.clock import PlainClock
 
 UMASK: Final = 0o077
-"""Everything a member writes is its owner's alone; LevelDB, left to itself, makes files that anyone may read."""
+"""Restricts a member's files to their owner. LevelDB would otherwise create world-readable files."""
 
 _START_ERRNOS: Final = frozenset(
     {
@@ -46,24 +46,22 @@ _START_ERRNOS: Final = frozenset(
 
 
 class Run(Protocol):
-    """Runs a member: calls `started()` when it serves, returns when `stop` is set and everything is closed."""
+    """Runs a member. It calls `started` once serving, and returns after `stop` is set and shutdown is complete."""
 
     def __call__(
         self, config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]
-    ) -> Awaitable[None]:
-        """Run the member."""
-        ...
+    ) -> Awaitable[None]: ...
 
 
 def serve_production(flags: Mapping[str, str], *, run: Run | None = None) -> int:
-    """Run a member in its production surroundings to its end; return the exit code."""
+    """Run a member in the production environment and return the exit code."""
     raise_descriptor_limit()
-    sys.modules.setdefault("rich", None)  # type: ignore[arg-type] # structlog would import it, for 45 ms and no use
+    sys.modules.setdefault("rich", None)  # type: ignore[arg-type] # prevents a slow, unneeded import by structlog
     return serve_member(flags, os.environ, run=run or run_production_member)
 
 
 def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, run: Run) -> int:
-    """Run a member to its end and return the exit code; what is wrong with its start is one line on stderr."""
+    """Run a member and return the exit code. Startup errors are printed to stderr without a traceback."""
     settings = look_up(flags, environment)
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
@@ -100,14 +98,14 @@ def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
 
 
 def has_log(directory: Path) -> bool:
-    """True if a write-ahead log is in a directory."""
-    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # seldom asked for
+    """Return True if the directory contains a WAL."""
+    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # rarely needed
     from trioetcd.storage.wal import WalDamage, WriteAheadLog  # noqa: PLC0415 # as above
 
     try:
         return WriteAheadLog.exists(OsFileSystem(), directory)
     except WalDamage:
-        return True  # the start will tell of it
+        return True  # startup will report the damage
 
 
 def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run) -> int:
@@ -120,7 +118,7 @@ def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFil
             log.critical("the member failed", exc_info=error)
             raise
         told = [*filter(None, dict.fromkeys(reasons))]
-        if progress.is_up:  # where people look for the end of a member that ran
+        if progress.is_up:  # after startup, operators expect the reason in the log
             log.critical("the member ended", reason="; ".join(told))
         return _refuse(*told)
     log.info("stopped", name=config.name)
@@ -143,19 +141,19 @@ async def _run_with_signals(
 async def run_production_member(
     config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]
 ) -> None:
-    """The member as it runs in production: real disk, network, clock and randomness."""
-    # Imported here, so that a configuration that is refused does not wait for the whole tree to load.
+    """Run a member with the real disk, network, clock and randomness."""
+    # Imported late, so that configuration errors are reported without loading the server.
     from trioetcd.cli.process.bus_error import explained_bus_errors  # noqa: PLC0415 # see above
     from trioetcd.nursery_server import run_member  # noqa: PLC0415 # see above
     from trioetcd.production.environment import production_environment  # noqa: PLC0415 # see above
     from trioetcd.storage.engine.folder import explain_unreadable  # noqa: PLC0415 # see above
 
     if config.discovery is not None and not has_log(config.wal_directory):
-        from trioetcd.cli.discovery.discover import discover  # noqa: PLC0415 # few need it
+        from trioetcd.cli.discovery.discover import discover  # noqa: PLC0415 # rarely needed
 
         config = await discover(config, log=log)
     if config.memory_mlock:
-        from trioetcd.cli.process.memory_lock import lock_memory  # noqa: PLC0415 # few need it
+        from trioetcd.cli.process.memory_lock import lock_memory  # noqa: PLC0415 # rarely needed
 
         lock_memory()
     audit = None if config.audit_log is None else open_file(config.audit_log, flag="audit-log", follows=True)
@@ -169,7 +167,7 @@ async def run_production_member(
 
 
 class _Progress:
-    """A task status that notes that the member came up: what fails before that is a failed start."""
+    """A task status that records whether the member has started, to distinguish startup errors from later ones."""
 
     def __init__(self) -> None:
         self.is_up = False
@@ -181,8 +179,8 @@ class _Progress:
         settle()
 
     def tasks(self) -> bytes:
-        """The tree of tasks, with times once there is a member that takes them."""
-        from trioetcd.node.monitoring.member_view import MemberView  # noqa: PLC0415 # loaded by then, if there is a member
+        """Render the task tree, with timings if the member has started."""
+        from trioetcd.node.monitoring.member_view import MemberView  # noqa: PLC0415 # keeps startup fast
         from trioetcd.node.monitoring.task_tree import render  # noqa: PLC0415 # as above
 
         member = self._member
@@ -190,7 +188,7 @@ class _Progress:
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exceptions of a group, however deep: a failure crosses several nurseries on its way here."""
+    """Yield the leaf exceptions of nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _leaves(inner)
@@ -199,7 +197,7 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def _expected_failure(error: BaseException, config: MemberConfig, progress: _Progress) -> str | None:
-    """The line that tells of an expected failure; None for anything else, which keeps its traceback."""
+    """Return the message for an expected failure, or None if the error needs a traceback."""
     from trioetcd.raft import LogLost  # noqa: PLC0415 # only failures need it
     from trioetcd.storage.filesystem import DiskFailure  # noqa: PLC0415 # as above
 
@@ -246,7 +244,7 @@ def _refuse(*reasons: str) -> int:
 
 
 def _refuse_command_line(error: ConfigError) -> int:
-    """End as etcd does for a value that cannot be read: with the usage, and 2."""
+    """Print the usage and return exit code 2, as etcd does for an unparsable flag value."""
     if (context := click.get_current_context(silent=True)) is not None:
         click.echo(context.get_usage(), err=True)
     _refuse(*error.args)

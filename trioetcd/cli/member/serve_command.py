@@ -1,4 +1,4 @@
-"""`trioetcd serve`: its flags and its help, which load fast; the member's code is imported when the command runs."""
+"""Options and help of `trioetcd serve`. The server is imported only when the command runs."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from trioetcd.cli.options import ServeCommand, given_flags
 def serve(context: click.Context, /, **parameters: Any) -> None:
     """Run one member.
 
-    Flags have etcd's names and meanings, with one dash or two. Each has an environment variable, TRIOETCD_NAME or
-    ETCD_NAME for --name; a flag wins over it.
+    Flags have the same names and meanings as in etcd, and take one or two dashes. Each can also be set in the
+    environment, for example TRIOETCD_NAME or ETCD_NAME for --name. Flags take precedence.
     """
     with garbage.paused():
         from trioetcd.cli.member.serve import serve_production  # noqa: PLC0415 # it loads Trio, which help does not need

@@ -1,1 +1,1 @@
-"""The process around a member: its signals, its service manager, its memory, its log files."""
+"""Process-level support for a member: signals, systemd, memory locking and log files."""

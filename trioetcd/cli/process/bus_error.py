@@ -1,12 +1,11 @@
-"""Reports SIGBUS: the kernel could not load a page of a file that is mapped into memory.
+"""Reports SIGBUS, which the kernel sends when it cannot load a page of a memory-mapped file.
 
-LevelDB maps its tables. When a table was truncated, or its disk fails, a read ends the process without any message.
-This handler writes a log line that names the file.
+LevelDB maps its tables, so a truncated table or a failing disk would kill the process silently. This handler logs the
+name of the file.
 
-Python runs its own handlers of signals between two instructions, and the read that failed would never come to its end.
-So this one is called by the system, through ctypes, in the thread that reads. That thread is in LevelDB, and holds
-neither Python's lock nor that of the allocator. If the handler fails all the same, or takes too long, the process ends
-as it would without it.
+Python's signal handlers only run between bytecodes, and the faulting read never returns. The handler is therefore
+installed through ctypes and runs in the faulting thread, which is inside LevelDB and holds neither the GIL nor the
+allocator lock. If the handler faults or hangs, the process is still terminated.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ _HANDLER: Final = ctypes.CFUNCTYPE(None, ctypes.c_int)
 
 @contextmanager
 def explained_bus_errors(explain: Callable[[], str], log: Logger) -> Iterator[None]:
-    """While the body runs, let a bus error log what `explain` finds, and end the process with `EXIT_CODE`."""
+    """On SIGBUS during the block, log the result of `explain` and exit with `EXIT_CODE`."""
     set_handler = ctypes.CDLL(None).signal
     set_handler.argtypes = (ctypes.c_int, ctypes.c_void_p)
     set_handler.restype = ctypes.c_void_p
 
     def end(_: int) -> None:
-        set_handler(signal.SIGBUS, None)  # the default: a second one ends the process at once
+        set_handler(signal.SIGBUS, None)  # restore the default, so that a second fault is fatal
         signal.alarm(_SECONDS_MAX)
         log.critical("a file that is mapped into memory cannot be read (SIGBUS)", reason=explain())
         os._exit(EXIT_CODE)

@@ -1,7 +1,7 @@
-"""Signals that change the log, and the upkeep of its files.
+"""Logging-related signals, and cleanup of rotated log files.
 
-SIGHUP opens the files anew, after another program has renamed them. Where there are none it keeps its usual meaning:
-the terminal is gone. SIGUSR1 logs the tree of tasks.
+SIGHUP reopens the log files after external rotation. Without log files, it keeps its default action. SIGUSR1 logs the
+task tree.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ async def answer_signals(
     tasks: Callable[[], bytes],
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answer SIGUSR1, and SIGHUP where there are files, until cancelled."""
+    """Handle SIGUSR1, and SIGHUP if there are log files, until cancelled."""
     with trio.open_signal_receiver(signal.SIGUSR1, *([signal.SIGHUP] if files else [])) as signals:
         task_status.started()
         async for number in signals:
@@ -46,7 +46,7 @@ def _reopen(files: Sequence[LogFile], log: Logger) -> None:
 
 
 async def tend_log_files(files: Sequence[LogFile], log: Logger) -> None:
-    """Compress and delete the files that were rotated, in a thread, until cancelled. Return at once if none is."""
+    """Compress and delete rotated files in a thread until cancelled. Return immediately if rotation is disabled."""
     while any(file.is_rotated for file in files):
         for file in files:
             if file.wants_tidying:

@@ -1,4 +1,4 @@
-"""`--memory-mlock`: no page of the process is swapped out, so that no request waits for one."""
+"""Implements `--memory-mlock`, which prevents the process from being swapped out."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _FLAGS: Final = _CURRENT | _FUTURE | _ON_FAULT
 
 
 def lock_memory() -> None:
-    """Lock what the process has and will have. Raises `StartRefused` where its limit does not allow that."""
+    """Lock all current and future pages. Raises `StartRefused` if the resource limit does not allow it."""
     if ctypes.CDLL(None, use_errno=True).mlockall(_FLAGS):
         raise StartRefused(
             f"--memory-mlock: this process may not lock its memory ({os.strerror(ctypes.get_errno())}); raise the "

@@ -1,4 +1,4 @@
-"""Signals: the first SIGTERM or SIGINT stops the member in order, a second ends the process at once."""
+"""The first SIGTERM or SIGINT shuts the member down gracefully, and a second one exits immediately."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ async def stop_on_signals(
     stop: Callable[[], None],
     *,
     log: Logger,
-    end_process: Callable[[int], object] = os._exit,  # the public name of "end without cleaning up"
+    end_process: Callable[[int], object] = os._exit,  # a public function, despite the underscore
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Call `stop` at the first signal; end the process with 128 + its number at the second. Runs until cancelled.
+    """Call `stop` on the first signal, and exit with 128 + the signal number on the second. Runs until cancelled.
 
-    `started()` is called once signals arrive here instead of at Python's own handlers.
+    Calls `started` once the signal handlers are installed.
     """
     stopping = False
     with trio.open_signal_receiver(*STOP_SIGNALS) as signals:

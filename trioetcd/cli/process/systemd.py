@@ -1,4 +1,4 @@
-"""Notifications to systemd (sd_notify(3), sd_watchdog_enabled(3)); none are sent unless systemd asks for them."""
+"""systemd readiness and watchdog notifications; see sd_notify(3) and sd_watchdog_enabled(3)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class ServiceManager:
             self._log.warning("could not notify the service manager", state=state, error=str(error))
 
     async def ping_watchdog(self) -> None:
-        """Ping twice per watchdog interval until cancelled; return at once if there is no watchdog."""
+        """Ping twice per watchdog interval until cancelled. Return immediately if the watchdog is disabled."""
         while self.watchdog_seconds:
             self.notify("WATCHDOG=1")
             await trio.sleep(self.watchdog_seconds / 2)

@@ -1,1 +1,1 @@
-"""`check`: a cluster under load."""
+"""The `check` commands, which load-test a cluster."""

@@ -1,4 +1,4 @@
-"""`check datascale`: how much memory a member takes for so many keys."""
+"""The `check datascale` command, which measures a member's memory use for a number of keys."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ _PAIR_BYTES: Final = 1024
 
 
 class _Scale(NamedTuple):
-    """The number of keys, and of clients that write them."""
-
     keys: int
     clients: int
 
@@ -45,9 +43,9 @@ _SCALES: Final = {
 @click.option("--auto-defrag", is_flag=True, help="Give back the room at the end.")
 @unbounded
 async def datascale(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
-    """Write keys, and tell how much memory they take.
+    """Write keys and report how much memory they use.
 
-    It is that of the first endpoint. The keys are deleted at the end.
+    Memory is measured on the first endpoint. The keys are deleted afterwards.
     """
     scale = _SCALES[LOAD_NAMES[load]]
     await refuse_used_prefix(call, prefix)
@@ -79,9 +77,9 @@ async def _memory_bytes(call: Call, when: str) -> float:
 
 
 async def _write(call: Call, prefix: bytes, scale: _Scale) -> list[str]:
-    """Write the keys; the messages of what failed."""
+    """Write the keys, and return the error messages of failed writes."""
     errors: list[str] = []
-    random = Random()  # noqa: S311 # keys that spread
+    random = Random()  # noqa: S311 # only for test keys
     numbers = iter(range(scale.keys))
     progress = Progress()
 

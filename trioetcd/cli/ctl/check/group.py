@@ -1,4 +1,4 @@
-"""`check`: a cluster under load, or the files of a member."""
+"""The `check` command group."""
 
 from __future__ import annotations
 
@@ -14,14 +14,13 @@ from trioetcd.cli.ctl.settings import CtlGroup
 
 
 class _CheckGroup(CtlGroup):
-    """Takes an argument that names no check as the data directory of a member."""
+    """A group that also accepts a data directory in place of a subcommand."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The check of a name; that of files for a directory."""
         if args[0] not in self.commands and Path(args[0]).is_dir():
-            from trioetcd.cli.files.stopped import check as check_files  # noqa: PLC0415 # for this alone
+            from trioetcd.cli.files.stopped import check as check_files  # noqa: PLC0415 # keeps startup fast
 
             return "DIRECTORY", check_files, args
         if "/" in args[0]:
@@ -31,7 +30,7 @@ class _CheckGroup(CtlGroup):
 
 @click.group(cls=_CheckGroup)
 def check() -> None:
-    """Check a cluster under load (perf, datascale), or the files of a stopped member: `trioetcd check DIRECTORY`."""
+    """Load-test a cluster, or verify a stopped member's files with `trioetcd check DIRECTORY`."""
 
 
 check.add_command(perf)

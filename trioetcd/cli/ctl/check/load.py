@@ -1,4 +1,4 @@
-"""Loads of the cluster checks, and the keys that they write and delete."""
+"""Workload sizes, setup and cleanup shared by `check perf` and `check datascale`."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ _CLEANUP_SECONDS_MAX: Final = 60
 LOAD_NAMES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"} | {
     name: name for name in ("s", "m", "l", "xl")
 }
-"""Both spellings of each load."""
+"""Maps the long and short workload names to the short ones."""
 LOAD: Final = OneOf("unknown load option {}", tuple(LOAD_NAMES))
 
 
 async def refuse_used_prefix(call: Call, prefix: str) -> None:
-    """Refuse a check that would write between somebody's keys."""
+    """Reject a prefix that already has keys, because cleanup would delete them."""
     if (await call.client.get(prefix, prefix=True, limit=1)).kvs:
         message = f"prefix {prefix!r} has keys. Delete with 'trioetcd del --prefix {prefix}' first"
         raise Refusal(message, Exit.INVALID_INPUT)
 
 
 async def clean_up(call: Call, prefix: str, *, compacts: bool, defragments: bool) -> None:
-    """Delete what a check has written, also one that was interrupted."""
+    """Delete the check's keys, even if the check was interrupted."""
     with trio.move_on_after(_CLEANUP_SECONDS_MAX, shield=True):
         deleted = await call.client.delete(prefix, prefix=True)
         if compacts and deleted.header is not None:

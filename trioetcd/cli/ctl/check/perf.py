@@ -1,4 +1,4 @@
-"""`check perf`: whether a cluster keeps up with a load."""
+"""The `check perf` command, which tests write throughput and latency."""
 
 from __future__ import annotations
 
@@ -27,8 +27,6 @@ _DEVIATION_SECONDS_MAX: Final = 0.1
 
 
 class _Load(NamedTuple):
-    """The rate of puts and the number of clients of a check."""
-
     puts_a_second: int
     clients: int
 
@@ -43,9 +41,9 @@ _LOADS: Final = {"s": _Load(150, 50), "m": _Load(1000, 200), "l": _Load(8000, 50
 @click.option("--auto-defrag", is_flag=True, help="Give back the room at the end.")
 @unbounded
 async def perf(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
-    """Tell whether the cluster keeps up with steady writes.
+    """Check that the cluster sustains a steady write load.
 
-    It takes a minute. The keys are deleted at the end.
+    The test takes one minute. Its keys are deleted afterwards.
     """
     await refuse_used_prefix(call, prefix)
     writer = _Writer(call, prefix, _LOADS[LOAD_NAMES[load]])
@@ -60,18 +58,18 @@ async def perf(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_d
 
 
 class _Writer:
-    """Sends puts on time, from as many clients as the load has."""
+    """Sends puts at a fixed rate with bounded concurrency."""
 
     def __init__(self, call: Call, prefix: str, load: _Load) -> None:
         self._client = call.client
         self._prefix = prefix.encode()
         self._load = load
-        self._random = Random()  # noqa: S311 # keys that spread
+        self._random = Random()  # noqa: S311 # only for test keys
         self._durations: list[float] = []
         self._errors: Counter[str] = Counter()
 
     async def run(self) -> float:
-        """Write for a minute; the seconds that it took."""
+        """Run the workload and return the elapsed seconds."""
         started = trio.current_time()
         free = trio.Semaphore(self._load.clients)
         progress = Progress()
@@ -97,7 +95,7 @@ class _Writer:
             free.release()
 
     def tell(self, seconds: float) -> bool:
-        """Print the judgement; whether the cluster passed."""
+        """Print the results, and return True if the cluster passed."""
         rate = int(len(self._durations) / seconds) + 1
         slowest = max(self._durations, default=float("inf"))
         deviation = statistics.pstdev(self._durations) if self._durations else float("inf")

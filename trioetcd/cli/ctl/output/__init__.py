@@ -1,1 +1,1 @@
-"""The output of commands, in each format of etcdctl."""
+"""Implementations of etcdctl's output formats."""

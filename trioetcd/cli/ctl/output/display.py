@@ -1,10 +1,10 @@
-"""The output of commands, in each of the formats.
+"""Prints responses in the selected output format.
 
-A command passes a response and the facts that are missing in it, such as the ID in the request:
+A command passes the response, plus any request details that the output needs:
 
     call.display.show(response, role="root")
 
-`simple.py` and `fields.py` say how each response reads; JSON and protobuf follow from the message tables.
+`simple.py` and `fields.py` format each response type. JSON and protobuf are derived from the message definitions.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class AtEndpoint:
 
 
 class Display:
-    """Writes to standard output."""
+    """Formats responses and writes them to standard output."""
 
     def __init__(self, write_out: str, *, is_hex: bool, terminal_columns: int = 0) -> None:
         self.write_out = write_out
@@ -51,12 +51,10 @@ class Display:
         self.is_value_only = False
         self._is_terminal = sys.stdout.isatty()
         self._terminal_columns = terminal_columns
-        """The width of the terminal; 0 is no terminal. Where no format was chosen and there is room, lists are
-        tables."""
+        """The width available for showing lists as tables by default; 0 disables that."""
 
     @property
     def is_simple(self) -> bool:
-        """True if people read it."""
         return self.write_out == "simple"
 
     def show(self, response: Any, **facts: Any) -> None:
@@ -79,7 +77,6 @@ class Display:
                 self._list(lines, _MEMBER_HEAD, rows)
 
     def show_health(self, found: Sequence[Health]) -> None:
-        """The health of endpoints."""
         match self.write_out:
             case "json":
                 self.line(go_json.dump([_health_json(one) for one in found]))
@@ -96,16 +93,13 @@ class Display:
                     self._tell_health(one)
 
     def show_statuses(self, found: Sequence[AtEndpoint]) -> None:
-        """The states of endpoints."""
         self._show_each(found, "Status", _STATUS_HEAD, [_status_row(one.endpoint, one.response) for one in found])
 
     def show_hashes(self, found: Sequence[AtEndpoint]) -> None:
-        """The hashes of endpoints."""
         rows = [[one.endpoint, str(one.response.hash), str(hash_revision(one.response))] for one in found]
         self._show_each(found, "HashKV", ("endpoint", "hash", "hash_revision"), rows)
 
     def lines(self, lines: Sequence[bytes | str]) -> None:
-        """Several lines."""
         for line in lines:
             self.line(line)
 
@@ -157,7 +151,7 @@ class Display:
 _LEASE_RESPONSES = (
     m.LeaseGrantResponse, m.LeaseKeepAliveResponse, m.LeaseTimeToLiveResponse, m.LeaseLeasesResponse,
 )  # fmt: skip
-"""Of these etcdctl writes the header alone as protobuf: its Go client has types of its own for them."""
+"""For these responses, etcdctl's protobuf output is only the header, because its client wraps them in other types."""
 _MEMBER_HEAD = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 _STATUS_HEAD = (
     "endpoint", "ID", "version", "storage version", "db size", "in use", "percentage not in use", "quota", "is leader",
@@ -167,7 +161,6 @@ _STATUS_HEAD = (
 
 
 def member_rows(response: m.MemberListResponse) -> list[list[str]]:
-    """Make a row for each member."""
     return [
         [
             f"{member.ID:x}",
@@ -182,7 +175,7 @@ def member_rows(response: m.MemberListResponse) -> list[list[str]]:
 
 
 def hash_revision(response: m.HashKVResponse) -> int:
-    """The revision that was hashed; 0 from servers that do not say."""
+    """Return the revision that was hashed, or 0 if the server does not report it."""
     revision: int = getattr(response, "hash_revision", 0)
     return revision
 

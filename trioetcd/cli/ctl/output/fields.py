@@ -1,4 +1,4 @@
-"""Responses as lines of `"Name" : value`, for scripts that read one field."""
+"""The `fields` output format: one `"Name" : value` line per field."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trioetcd.api.go_text import lease_text, quote
 
 
 def of(response: Any, *, is_hex: bool) -> list[str] | None:
-    """The lines of a response; None when this format does not have it."""
+    """Format a response, or return None if this format does not support its type."""
     if type(response) in _HEADER_ALONE:
         return [*_header(response, is_hex)]
     lines = _LINES.get(type(response))
@@ -18,7 +18,7 @@ def of(response: Any, *, is_hex: bool) -> list[str] | None:
 
 
 def of_endpoint(endpoint: str, response: Any, *, is_hex: bool) -> list[str]:
-    """The lines of what one endpoint answered."""
+    """Format one endpoint's Status or HashKV response."""
     if isinstance(response, m.HashKVResponse):
         revision = getattr(response, "hash_revision", 0)
         return [
@@ -49,7 +49,7 @@ def of_endpoint(endpoint: str, response: Any, *, is_hex: bool) -> list[str]:
 
 
 def of_health(endpoint: str, is_healthy: bool, took: str, error: str) -> list[str]:  # noqa: FBT001 # in the order of the lines
-    """The lines of an endpoint's health check."""
+    """Format the result of an endpoint's health check."""
     return [
         f'"Endpoint" : {_quoted(endpoint)}',
         f'"Health" : {_truth(is_healthy)}',
@@ -59,7 +59,7 @@ def of_health(endpoint: str, is_healthy: bool, took: str, error: str) -> list[st
     ]
 
 
-def _header(response: Any, is_hex: bool) -> Iterator[str]:  # noqa: FBT001 # every function here has it
+def _header(response: Any, is_hex: bool) -> Iterator[str]:  # noqa: FBT001 # all formatters share this signature
     header = response.header or m.ResponseHeader()
     yield f'"ClusterID" : {_id(header.cluster_id, is_hex)}'
     yield f'"MemberID" : {_id(header.member_id, is_hex)}'

@@ -1,7 +1,6 @@
-"""Responses as JSON in the shape of etcdctl: numbers as numbers, bytes in base64, what is zero left out.
+"""The `json` output format, which matches Go's struct encoding instead of the JSON gateway's.
 
-That is how Go writes its structs, and not the JSON of etcd's gateway. A few responses have a shape of their own there:
-those about leases carry the header's fields themselves.
+Integers are unquoted, bytes are base64, and zero values are omitted. Lease responses inline the header's fields.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ _LEASE_NAMES: Final[dict[type, dict[str, str]]] = {
     m.LeaseKeepAliveResponse: {"ID": "ID", "TTL": "TTL"},
     m.LeaseTimeToLiveResponse: {"ID": "id", "TTL": "ttl", "grantedTTL": "granted-ttl", "keys": "keys"},
 }
-"""Fields that stand beside those of the header, also when they are zero."""
+"""The JSON names of lease response fields, which are printed even when zero."""
 
 
 def dump(value: object) -> str:
-    """Compact JSON, escaped as Go escapes it for pages."""
+    """Encode compact JSON with Go's HTML escaping."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     for character in "<>&\u2028\u2029":
         text = text.replace(character, f"\\u{ord(character):04x}")
@@ -31,7 +30,7 @@ def dump(value: object) -> str:
 
 
 def as_go(message: object, *, is_hex: bool = False) -> Any:
-    """A response as the value that Go's encoder would write."""
+    """Convert a response to the JSON value that Go would produce."""
     if isinstance(message, m.TxnResponse):
         return _txn(message)
     if (names := _LEASE_NAMES.get(type(message))) is not None:
@@ -68,7 +67,7 @@ def _header(message: Any) -> dict[str, Any]:
 
 
 def _with_hex_ids(message: object, shown: dict[str, Any]) -> dict[str, Any]:
-    """IDs as etcdctl writes them with --hex: in responses about members alone."""
+    """Format cluster and member IDs in hexadecimal, as `etcdctl --hex` does in membership responses."""
     names = {m.ResponseHeader: ("cluster_id", "member_id"), m.Member: ("ID",)}.get(type(message), ())
     return shown | {name: f"{getattr(message, name):x}" for name in names}
 

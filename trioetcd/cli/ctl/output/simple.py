@@ -1,4 +1,4 @@
-"""Responses as people read them."""
+"""The default, human-readable `simple` output format."""
 
 from __future__ import annotations
 
@@ -15,24 +15,22 @@ Line = bytes | str
 
 @dataclass(frozen=True)
 class _Style:
-    """The form in which keys and values are written."""
+    """The options for printing keys and values."""
 
     is_hex: bool
     is_value_only: bool
 
     def pair(self, pair: m.KeyValue) -> Iterator[bytes]:
-        """A key and its value, a line each."""
         if not self.is_value_only:
             yield self.text(pair.key)
         yield self.text(pair.value)
 
     def text(self, data: bytes) -> bytes:
-        """The bytes as they are, or each in hexadecimal."""
         return b"".join(b"\\x%02x" % byte for byte in data) if self.is_hex else data
 
 
 def of(response: Any, facts: Mapping[str, Any], *, is_hex: bool, is_value_only: bool) -> list[Line]:
-    """The lines of a response. A fact is what was asked for and does not stand in the answer."""
+    """Format a response. `facts` holds request details that the response does not include."""
     return [*_LINES[type(response)](response, facts, _Style(is_hex, is_value_only))]
 
 

@@ -1,4 +1,4 @@
-"""Tables on a terminal, and sizes as people read them."""
+"""Formats tables and human-readable sizes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def human_bytes(size: int) -> str:
-    """A size to two digits, in powers of ten: `20 kB`, `2.1 GB`."""
+    """Format a size in SI units: `20 kB`, `2.1 GB`."""
     if size < 10:
         return f"{size} B"
     power = min(int(math.log(size, 1000)), len(_UNITS) - 1)
