@@ -57,10 +57,10 @@ def test_old_files_live_as_long_as_they_may(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("{", "is no JSON"),
-        ("[]", "is no JSON object"),
+        ("{", "is not valid JSON"),
+        ("[]", "is not a JSON object"),
         ('{"size": 1}', "has no key 'size'; expected maxsize, maxage"),
-        ('{"maxsize": -1}', "maxsize is -1; expected a number from 0 on"),
+        ('{"maxsize": -1}', "maxsize is -1; expected a non-negative integer"),
         ('{"compress": 1}', "compress is 1; expected true or false"),
     ],
 )
@@ -82,7 +82,7 @@ async def test_signals_open_files_anew_and_log_the_tasks(tmp_path: Path) -> None
         os.kill(os.getpid(), signal.SIGHUP)
         os.kill(os.getpid(), signal.SIGUSR1)
         with trio.fail_after(5):
-            while not path.exists() or b"the tasks" not in path.read_bytes():  # noqa: ASYNC110 # a file has no event
+            while not path.exists() or b"task tree" not in path.read_bytes():  # noqa: ASYNC110 # a file has no event
                 await trio.sleep(0.001)
         nursery.cancel_scope.cancel()
     assert b'"msg":"before"' in (tmp_path / "old").read_bytes()

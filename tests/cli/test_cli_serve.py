@@ -73,7 +73,7 @@ def test_a_signal_stops_the_member_in_order(capfd: pytest.CaptureFixture[str]) -
     assert member.config is not None
     assert member.config.name == "m1"
     messages = {event["msg"]: event for event in log_of(capfd)}
-    assert messages["--name=m1 wins over ETCD_NAME=other"]["level"] == "warn"
+    assert messages["--name=m1 overrides ETCD_NAME=other"]["level"] == "warn"
     assert messages["starting an etcd-compatible member"]["flags"] == {"name": "m1"}
     assert messages["received signal; shutting down"]["signal"] == "SIGTERM"
     assert "stopped" in messages
@@ -115,7 +115,7 @@ def test_a_member_that_its_disk_ends_says_what_to_do(
 ) -> None:
     assert serve_member({"name": "m1", "log-level": "error"}, {}, run=FakeMember(after=failure)) == 1
     event, told = capfd.readouterr().err.splitlines()
-    assert json.loads(event)["msg"] == "the member ended"
+    assert json.loads(event)["msg"] == "the member exited with an error"
     assert told == f"trioetcd: {json.loads(event)['reason']}"
     assert advice in told
 
@@ -140,7 +140,7 @@ def test_anything_else_keeps_its_traceback(member: FakeMember, tmp_path: Path) -
 def test_too_few_descriptors_end_the_start(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr("trioetcd.cli.member.serve.descriptor_limit", lambda: 149)
     assert serve_member({}, {}, run=FakeMember()) == 1
-    assert "limit of open files is 149" in capfd.readouterr().err
+    assert "open file limit is 149" in capfd.readouterr().err
 
 
 @pytest.fixture
@@ -244,10 +244,10 @@ def test_flags_that_there_are_not_are_told_with_the_rest(invoke: Any) -> None:
     result = invoke("-nmae", "m1", "--enable-ui", "--max-wals", "-1", "--heartbeat=5", "--snapshot-count=x", "--bogus")
     assert result.exit_code == 2
     assert result.output.partition("Error: ")[2].splitlines() == [
-        "there is no flag -nmae; did you mean --name?",
-        "there is no flag --heartbeat; did you mean --heartbeat-interval?",
-        "there is no flag --bogus",
-        "--snapshot-count: 'x' is not a whole number of at most 64 bits",
+        "unknown flag -nmae; did you mean --name?",
+        "unknown flag --heartbeat; did you mean --heartbeat-interval?",
+        "unknown flag --bogus",
+        "--snapshot-count: 'x' is not a 64-bit integer",
         "--max-wals=-1 is too small; expected 0 or more",
     ]
 

@@ -92,14 +92,14 @@ def test_what_is_no_member_is_refused(tmp_path: Path) -> None:
     result = run("check", tmp_path)
     assert result.exit_code == 1
     assert "is not the data directory of a member" in result.output
-    assert "there is no such directory" in run("check", tmp_path / "nothing").output
+    assert "nothing: no such directory" in run("check", tmp_path / "nothing").output
 
 
 def test_a_minority_is_told_what_is_lost(members: list[Path]) -> None:
     result = run("recover", members[0])
     assert result.exit_code == 0
-    assert "1 of 3 are here, no majority" in result.output
-    assert "acknowledged up to entry 5 is in it" in result.output
+    assert "1 of 3 voters survive, which is not a majority" in result.output
+    assert "contains all acknowledged writes up to entry 5." in result.output
     assert f"trioetcd serve --data-dir {members[0]} --force-new-cluster" in result.output
     line = result.output.splitlines()[-1].strip().encode()
     assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
@@ -107,14 +107,14 @@ def test_a_minority_is_told_what_is_lost(members: list[Path]) -> None:
 
 def test_a_majority_loses_nothing(members: list[Path]) -> None:
     result = run("recover", members[0], members[2])
-    assert "2 of 3 are here, a majority. Start them as they are: nothing is lost." in result.output
+    assert "2 of 3 voters survive, a majority. Start them normally: nothing is lost." in result.output
 
 
 def test_members_of_several_clusters_are_refused(members: list[Path], file: Path, tmp_path: Path) -> None:
     assert run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "other").exit_code == 0
     result = run("recover", members[0], tmp_path / "other")
     assert result.exit_code == 1
-    assert "members of several clusters" in result.output
+    assert "belong to different clusters" in result.output
 
 
 def test_the_log_is_printed(members: list[Path]) -> None:

@@ -68,7 +68,7 @@ def test_passwords_may_come_through_a_pipe(server: MemoryServer) -> None:
     assert (added.stdout, added.stderr) == ("User eve created\n", "")
     assert CliRunner().invoke(main, ["user", "add", "eva", at], input="one\nanother\n").exit_code == 128
     nothing = CliRunner().invoke(main, ["get", "k", "--user=eve", at])
-    assert (nothing.exit_code, "none was given" in nothing.stderr) == (128, True)
+    assert (nothing.exit_code, "without reading a password" in nothing.stderr) == (128, True)
 
 
 def test_the_ends_of_lines_are_those_of_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
@@ -98,4 +98,4 @@ def test_a_cluster_without_a_majority_is_named_as_the_cause() -> None:
                 time.sleep(0.01)
         found = run("member", "list", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}")
     assert found.exit_code == 1
-    assert "the cluster has no leader; start the members that are away" in found.stderr
+    assert "the cluster has no leader; a majority of its members must be running" in found.stderr

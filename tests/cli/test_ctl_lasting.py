@@ -174,7 +174,7 @@ def test_a_wrong_line_is_named_before_anything_is_written(server: Server, tmp_pa
     process = start(server, "import", str(path))
     _, errors = process.communicate(timeout=60)
     assert process.returncode != 0
-    assert "line 2: it has no 'value'" in errors
+    assert "line 2: missing field 'value'" in errors
     assert run(server, "get", "wrong/", "--prefix") == ""
 
 

@@ -57,12 +57,12 @@ async def test_a_mirror_waits_while_it_is_refused_and_says_where_it_ended(
 
         async with background() as nursery:
             nursery.start_soon(change)
-            with pytest.raises(Refusal, match=r"permission denied; to go on from here, add --rev=4$"):
+            with pytest.raises(Refusal, match=r"permission denied; to resume, add --rev=4$"):
                 await copy.run(0)
         assert capsys.readouterr().err.splitlines() == [
-            "the destination refuses, trying again: etcdserver: too many requests",
-            "the destination takes writes again",
+            "cannot write to the destination, retrying: etcdserver: too many requests",
+            "the destination is accepting writes again",
         ]
         await source.client.compact(4)
-        with pytest.raises(Refusal, match="changes from revision 2 on are gone"):
+        with pytest.raises(Refusal, match="cannot resume at revision 2"):
             await copy.run(2)

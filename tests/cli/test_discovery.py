@@ -126,7 +126,7 @@ async def test_members_are_named_by_their_records(nameserver: Nameserver) -> Non
         ),
         (
             {SRV: ["0 0 1 localhost."]},
-            r"none of the SRV records .* is --initial-advertise-peer-urls=http://localhost:2380",
+            r"none of the SRV records .* matches --initial-advertise-peer-urls=http://localhost:2380",
         ),
     ],
 )
@@ -218,7 +218,7 @@ async def test_a_proxy_finds_members_whose_certificates_are_good(nameserver: Nam
             f"https://localhost:{closed_port}",
             "http://localhost:2379",
         }
-        with pytest.raises(StartRefused, match="no member with TLS that this machine verifies"):
+        with pytest.raises(StartRefused, match="no member with TLS verified by the system CAs"):
             await found(None)
         nursery.cancel_scope.cancel()
 
@@ -272,25 +272,30 @@ async def test_members_meet_under_a_token(registry: Server) -> None:
     assert sorted(one.name for one in clusters.pop()) == ["m1", "m2", "m3"]
     assert {config.initial_cluster_token for config in found.values()} == {"t1"}
     assert (await discover(member_of(registry, "t1", 2), log=null_logger())).initial_cluster == found[1].initial_cluster
-    with pytest.raises(StartRefused, match="the cluster has its 3 members, and this is none of them"):
+    with pytest.raises(StartRefused, match="the cluster already has its 3 members; use trioetcd join"):
         await discover(member_of(registry, "t1", 4), log=null_logger())
 
 
 @pytest.mark.process
 async def test_a_token_without_a_size(registry: Server) -> None:
-    with pytest.raises(StartRefused, match=r"there is no key /_etcd/registry/t2/_config/size; say how many .* put"):
+    with pytest.raises(
+        StartRefused, match=r"there is no key /_etcd/registry/t2/_config/size; set the cluster size .* put"
+    ):
         await discover(member_of(registry, "t2", 1), log=null_logger())
 
 
 @pytest.mark.parametrize(
     ("flags", "reason"),
     [
-        ({"discovery_srv": "a", "initial_cluster": "m=http://a:1"}, "--initial-cluster and --discovery-srv are given"),
+        (
+            {"discovery_srv": "a", "initial_cluster": "m=http://a:1"},
+            "--initial-cluster and --discovery-srv are mutually exclusive",
+        ),
         ({"discovery_token": "a"}, "both --discovery-token and --discovery-endpoints must be set"),
         ({"discovery_endpoints": "a"}, "both --discovery-token and --discovery-endpoints must be set"),
         ({"discovery_srv": "a", "discovery_srv_nameserver": "b"}, "expected the IP address of a DNS server"),
         ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_user": "c"}, "has no password"),
-        ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_cert": "c"}, "go together"),
+        ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_cert": "c"}, "must be used together"),
     ],
 )
 def test_settings_that_do_not_go_together(flags: dict[str, Any], reason: str) -> None:

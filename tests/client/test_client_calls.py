@@ -220,7 +220,7 @@ async def test_only_unary_requests_can_be_called() -> None:
     async with etcd.connect(["one"]) as client:
         with pytest.raises(TypeError, match="WatchRequest is not the request of a unary call"):
             await client.call(m.WatchRequest())
-        with pytest.raises(ValueError, match="give one of them"):
+        with pytest.raises(ValueError, match="mutually exclusive"):
             await client.get("k", prefix=True, range_end="l")
 
 

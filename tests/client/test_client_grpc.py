@@ -212,7 +212,7 @@ async def test_a_server_without_grpc_is_asked_in_json_from_then_on(monkeypatch: 
             await client.put("k", "v")
         assert cluster.dials == ["one", "one"]
     async with cluster_of(handle, transport="grpc") as (client, _):
-        with pytest.raises(etcd.Unavailable, match="http://one:2379: cannot connect: it does not serve gRPC"):
+        with pytest.raises(etcd.Unavailable, match="http://one:2379: cannot connect: the server does not serve gRPC"):
             await client.put("k", "v")
 
 
@@ -236,7 +236,7 @@ async def test_an_end_without_an_answer_is_an_error(status: bytes, code: Code) -
         await call._server.flush()
 
     async with cluster_of(handle, retry_seconds=0) as (client, _):
-        with pytest.raises(etcd.EtcdError, match="the server gave no answer, and no reason") as refusal:
+        with pytest.raises(etcd.EtcdError, match="the server sent neither a response nor an error message") as refusal:
             await client.put("k", "v")
     assert refusal.value.code is code
 

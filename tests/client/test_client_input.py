@@ -46,7 +46,7 @@ def test_guards_compare_like_with_like() -> None:
     with pytest.raises(TypeError, match="expected a lease or its ID, not '1'"):
         etcd.lease_of("a") == "1"  # noqa: B015 # the comparison makes the guard
     for guard in (etcd.version_of, etcd.mod_revision_of, etcd.create_revision_of):
-        with pytest.raises(TypeError, match="is compared with an int, not '1'"):
+        with pytest.raises(TypeError, match="must be compared with an int, not '1'"):
             guard("a") == "1"  # noqa: B015 # the comparison makes the guard
     with pytest.raises(TypeError, match="expected bytes or str"):
         etcd.value_of("a") == 1  # noqa: B015
@@ -74,7 +74,7 @@ async def test_parts_of_a_request_are_what_makes_them(autojump_clock: MockClock)
         for guard in (True, etcd.version_of("a")):
             with pytest.raises(TypeError, match=r"expected comparisons such as version_of\("):
                 await client.txn(compare=[guard])
-        with pytest.raises(TypeError, match="expected what put_op, get_op, delete_op and txn_op make"):
+        with pytest.raises(TypeError, match="expected an operation from put_op, get_op, delete_op or txn_op"):
             await client.txn(success=[("a", "b")])
 
 

@@ -106,7 +106,7 @@ async def test_a_turn_without_a_key_is_none(autojump_clock: MockClock) -> None:
         refused = trio.Event()
 
         async def wait_in_vain() -> None:
-            with pytest.raises(etcd.LeaseLost, match="gone when its turn came"):
+            with pytest.raises(etcd.LeaseLost, match="deleted while waiting in the queue"):
                 async with cluster.client.lock("l"):
                     raise AssertionError("it has no key")
             refused.set()
@@ -175,7 +175,7 @@ async def test_a_leadership_that_is_lost(autojump_clock: MockClock) -> None:
             await leadership.proclaim("b")
 
     async with MemoryCluster(1) as cluster:
-        with pytest.raises(etcd.LeaseLost, match=r"the key b'e/.*' is gone"):
+        with pytest.raises(etcd.LeaseLost, match=r"the key b'e/.*' was deleted"):
             await block(cluster.client)
         assert (await cluster.client.leases()).leases == []
 

@@ -31,7 +31,7 @@ async def test_a_scan_reads_all_pages_at_one_revision(autojump_clock: MockClock)
         assert keys == [b"k%d" % number for number in range(7)]
         assert [pair.key async for pair in client.scan("none")] == []
         assert [pair.value async for pair in client.scan("k1", keys_only=True)] == [b""]
-        with pytest.raises(ValueError, match="at least one key"):
+        with pytest.raises(ValueError, match="page_size must be at least 1"):
             client.scan("k", page_size=0)
 
 

@@ -57,7 +57,7 @@ async def test_a_barrier_holds_back_who_waits(autojump_clock: MockClock) -> None
             async with barrier.hold():
                 nursery.start_soon(wait)
                 await trio.sleep(30)
-                with pytest.raises(etcd.FailedPrecondition, match="is held already"):
+                with pytest.raises(etcd.FailedPrecondition, match="is already held"):
                     async with barrier.hold():
                         pass
                 assert passed_at == []

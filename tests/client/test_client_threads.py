@@ -81,7 +81,7 @@ def test_what_is_made_of_calls_without_a_loop(client: blocking.Client) -> None:
 
 def test_a_deadline_leaves_nothing_behind(client: blocking.Client) -> None:
     with client.lock("l"):
-        with pytest.raises(TimeoutError, match="no answer within"), client.within(0.1).lock("l"):
+        with pytest.raises(TimeoutError, match="no response within"), client.within(0.1).lock("l"):
             raise AssertionError("two hold it")
         assert client.get("l/", prefix=True).count == 1
     with client.within(0.1).watch("k") as watch:
@@ -169,7 +169,7 @@ def test_a_block_that_begins_with_the_deadline_is_left(thread: TrioThread) -> No
         finally:
             left.set()
 
-    with pytest.raises(TimeoutError, match="no answer within"), blocking.Runner(thread, 0.001).hold(context()):
+    with pytest.raises(TimeoutError, match="no response within"), blocking.Runner(thread, 0.001).hold(context()):
         raise AssertionError("it came too late")
     assert left.is_set()
 

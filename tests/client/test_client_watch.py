@@ -171,7 +171,7 @@ async def test_a_watch_that_no_member_can_create_is_unavailable() -> None:
         assert cluster.dials == ["one", "two", "three"]
     async with cluster_of(handle, retry_seconds=0) as (client, cluster):
         cluster.down.update({"one", "two", "three"})
-        with pytest.raises(etcd.Unavailable, match="no endpoint can be connected to"):
+        with pytest.raises(etcd.Unavailable, match="cannot connect to any endpoint"):
             async with client.watch("k"):
                 pass
 

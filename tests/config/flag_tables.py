@@ -20,14 +20,14 @@ def tables() -> str:
 
 
 def _lines() -> Iterator[str]:
-    yield "Where a flag has two names, the second is that of etcd 3.5.\n"
+    yield "If a flag has two names, the second is its name in etcd 3.5.\n"
     for title, flags in SECTIONS.items():
         yield from _table(title, flags, "meaning")
     yield "### Feature gates\n"
     yield "| gate | |"
     yield "|---|---|"
     rows = {name: f"`--{BY_NAME[flag].names[-1]}`" for name, flag in GATES.items()}
-    rows |= {name: f"refused, as {reason}" for name, reason in NEVER.items()} | dict.fromkeys(
+    rows |= {name: f"rejected, because {reason}" for name, reason in NEVER.items()} | dict.fromkeys(
         WITHOUT_EFFECT, "no effect"
     )
     yield from (f"| `{name}` | {meaning} |" for name, meaning in sorted(rows.items()))

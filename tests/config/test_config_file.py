@@ -126,29 +126,32 @@ def test_values_are_what_they_look_like(content: bytes, name: str, text: str) ->
     ("content", "reason"),
     [
         (b"- a", "etcd.yaml: expected `flag: value` lines, found a list"),
-        (b"name", "etcd.yaml: expected `flag: value` lines, found a text"),
+        (b"name", "etcd.yaml: expected `flag: value` lines, found a string"),
         (b"a: [", "--config-file=etcd.yaml cannot be read as YAML: "),
-        (b"# a\nname: Z\xfcrich", "--config-file=etcd.yaml is not in UTF-8 (line 2); save it as UTF-8"),
+        (b"# a\nname: Z\xfcrich", "--config-file=etcd.yaml is not valid UTF-8 (line 2); save it as UTF-8"),
         (
             "name: a".encode("utf-16-le"),
-            "--config-file=etcd.yaml is not in UTF-8 (it has zero bytes); save it as UTF-8",
+            "--config-file=etcd.yaml is not valid UTF-8 (it contains NUL bytes); save it as UTF-8",
         ),
         (b"[" * 1200, "cannot be read as YAML"),
-        (b"name: a\nmax-wals: 5\nname: b", "name is in etcd.yaml twice, in lines 1 and 3; leave one of them"),
-        (b"name: a\n<<: 5", "`<<` in etcd.yaml, line 2, merges a text; expected a group or a list of groups"),
-        (b"x: &a\n  <<: *a\n<<: *a", "`<<` in etcd.yaml, line 2, merges a group into itself"),
+        (b"name: a\nmax-wals: 5\nname: b", "name appears twice in etcd.yaml, on lines 1 and 3; remove one"),
+        (b"name: a\n<<: 5", "`<<` in etcd.yaml, line 2, merges a string; expected a mapping or a list of mappings"),
+        (b"x: &a\n  <<: *a\n<<: *a", "`<<` in etcd.yaml, line 2, merges a mapping into itself"),
         (b"name: [[5]]", "name in etcd.yaml is a list; expected TEXT"),
-        (b"name: {a: b}", "name in etcd.yaml is a group; expected TEXT"),
-        (b"heartbeat-interval: x", "heartbeat-interval in etcd.yaml: 'x' is not a whole number"),
-        (b"heartbeat-interval: true", "heartbeat-interval in etcd.yaml: 'true' is not a whole number"),
-        (b"snapshot-count: 1.5", "snapshot-count in etcd.yaml: '1.5' is not a whole number"),
-        (b"snapshot-count: _5", "snapshot-count in etcd.yaml: '_5' is not a whole number"),
-        (b"snapshot-count: 1:30", "snapshot-count in etcd.yaml: '1:30' is not a whole number"),
-        (b"snapshot-count: " + b"9" * 5000, "9' is not a whole number"),
-        (b"listen-client-urls: nowhere", "listen-client-urls in etcd.yaml: URL 'nowhere' has no scheme"),
+        (b"name: {a: b}", "name in etcd.yaml is a mapping; expected TEXT"),
+        (b"heartbeat-interval: x", "heartbeat-interval in etcd.yaml: 'x' is not a 64-bit integer"),
+        (b"heartbeat-interval: true", "heartbeat-interval in etcd.yaml: 'true' is not a 64-bit integer"),
+        (b"snapshot-count: 1.5", "snapshot-count in etcd.yaml: '1.5' is not a 64-bit integer"),
+        (b"snapshot-count: _5", "snapshot-count in etcd.yaml: '_5' is not a 64-bit integer"),
+        (b"snapshot-count: 1:30", "snapshot-count in etcd.yaml: '1:30' is not a 64-bit integer"),
+        (b"snapshot-count: " + b"9" * 5000, "9' is not a 64-bit integer"),
+        (
+            b"listen-client-urls: nowhere",
+            "listen-client-urls in etcd.yaml: URL 'nowhere' has a missing or unknown scheme",
+        ),
         (b"initial-cluster-state: old", "initial-cluster-state in etcd.yaml: 'old' is not one of new, existing"),
-        (b"socket-options: 5", "socket-options in etcd.yaml: expected `flag: value` lines, found a text"),
-        (b"proxy: readonly", "proxy in etcd.yaml=readonly is not served here"),
+        (b"socket-options: 5", "socket-options in etcd.yaml: expected `flag: value` lines, found a string"),
+        (b"proxy: readonly", "proxy in etcd.yaml=readonly is not supported"),
     ],
 )
 def test_what_is_refused(content: bytes, reason: str) -> None:
@@ -238,7 +241,7 @@ def test_all_that_is_wrong_in_a_file() -> None:
         "--election-timeout[200ms] should be at least as 5 times as --heartbeat-interval[100ms]; set it to 500 or more"
     )
     assert refusal.value.args == (
-        "snapshot-count in f: 'x' is not a whole number of at most 64 bits",
+        "snapshot-count in f: 'x' is not a 64-bit integer",
         f"{too_short} (--election-timeout is from election-timeout in f)",
         "--max-wals=-1 is too small; expected 0 or more (--max-wals is from max-wals in f)",
     )

@@ -90,7 +90,7 @@ def test_every_flag_reaches_its_field() -> None:
         ({"max_request_bytes": "30000001"}, "--max-request-bytes=30000001 is too large; expected 30000000 or less"),
         ({"name": ""}, "--name is empty"),
         ({"name": "a=b"}, "--name='a=b'"),
-        ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "needs one file in --log-outputs"),
+        ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
     ],
 )
 def test_values_out_of_bounds(flags: dict[str, str], says: str) -> None:
@@ -101,7 +101,7 @@ def test_values_out_of_bounds(flags: dict[str, str], says: str) -> None:
 def test_who_says_where_to_listen_says_where_clients_come_to() -> None:
     with pytest.raises(ConfigError, match=r"is required .* add --advertise-client-urls=http://127.0.0.1:1$"):
         build(listen_client_urls="http://127.0.0.1:1")
-    with pytest.raises(ConfigError, match=r"add --advertise-client-urls=http://HOST:1, HOST being"):
+    with pytest.raises(ConfigError, match=r"add --advertise-client-urls=http://HOST:1, where clients can reach HOST"):
         build(listen_client_urls="http://0.0.0.0:1")
 
 
@@ -169,7 +169,7 @@ def test_who_may_ask_and_where(flags: dict[str, str], field: str, value: object)
 
 @pytest.mark.parametrize("origins", ["", "a.com", "http://a/x", "ftp://a:1", "*,a", "http://"])
 def test_what_is_no_origin_is_refused(origins: str) -> None:
-    with pytest.raises(ConfigError, match="is no origin; expected"):
+    with pytest.raises(ConfigError, match="is not an origin; expected"):
         member_config(gather({"cors": origins}, {}))
 
 

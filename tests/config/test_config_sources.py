@@ -38,7 +38,7 @@ def test_the_environment_is_read_under_both_prefixes() -> None:
 def test_ours_wins_over_etcds_and_the_flag_over_both_with_a_warning() -> None:
     settings = gather({"name": "flag"}, {"ETCD_NAME": "a", "TRIOETCD_NAME": "b"})
     assert settings.values["name"] == ("flag", "--name")
-    assert settings.warnings == ("TRIOETCD_NAME=b wins over ETCD_NAME=a", "--name=flag wins over TRIOETCD_NAME=b")
+    assert settings.warnings == ("TRIOETCD_NAME=b overrides ETCD_NAME=a", "--name=flag overrides TRIOETCD_NAME=b")
 
 
 def test_the_same_value_twice_is_no_conflict() -> None:
@@ -52,12 +52,12 @@ def test_an_empty_variable_counts_as_none() -> None:
 def test_an_unknown_variable_is_a_warning() -> None:
     settings = gather({}, {"ETCD_NMAE": "a"})
     assert settings.warnings == (
-        "the environment variable ETCD_NMAE is not one of a flag and has no effect; did you mean ETCD_NAME?",
+        "the environment variable ETCD_NMAE matches no flag and has no effect; did you mean ETCD_NAME?",
     )
 
 
 def test_a_variable_with_a_bad_value_is_refused_by_name() -> None:
-    with pytest.raises(ConfigError, match=r"^ETCD_HEARTBEAT_INTERVAL: 'x' is not a whole number"):
+    with pytest.raises(ConfigError, match=r"^ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer"):
         gather({}, {"ETCD_HEARTBEAT_INTERVAL": "x"})
 
 
@@ -70,9 +70,7 @@ def asking(flag: Flag) -> str:
 def test_what_is_not_served_is_refused_with_the_reason(flag: Flag) -> None:
     with pytest.raises(ConfigError) as refusal:
         gather({flag.name: asking(flag)}, {})
-    assert str(refusal.value) == (
-        f"--{flag.name}={asking(flag)} is not served here; leave it out to start. {flag.help}"
-    )
+    assert str(refusal.value) == (f"--{flag.name}={asking(flag)} is not supported; remove it. {flag.help}")
 
 
 @pytest.mark.parametrize("flag", [*REFUSED, *IGNORED], ids=lambda flag: flag.name)
@@ -83,7 +81,7 @@ def test_but_not_when_it_is_told_to_stay_as_it_is(flag: Flag) -> None:
 @pytest.mark.parametrize("flag", IGNORED, ids=lambda flag: flag.name)
 def test_what_changes_nothing_is_a_warning(flag: Flag) -> None:
     (warning,) = gather({flag.names[-1]: asking(flag)}, {}).warnings
-    assert warning == f"--{flag.names[-1]}={asking(flag)} has no effect here. {flag.help}"
+    assert warning == f"--{flag.names[-1]}={asking(flag)} has no effect. {flag.help}"
 
 
 def test_everything_wrong_is_told_at_once() -> None:
@@ -92,10 +90,10 @@ def test_everything_wrong_is_told_at_once() -> None:
         {"ETCD_HEARTBEAT_INTERVAL": "x", "TRIOETCD_PRE_VOTE": "maybe", "ETCD_NAME": "a"},
     )
     assert settings.problems == (
-        "ETCD_HEARTBEAT_INTERVAL: 'x' is not a whole number of at most 64 bits",
+        "ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer",
         "TRIOETCD_PRE_VOTE: 'maybe' is neither true nor false",
-        "--snapshot-count: 'many' is not a whole number of at most 64 bits",
-        "--discovery=http://x is not served here; leave it out to start. " + FLAGS["discovery"].help,
+        "--snapshot-count: 'many' is not a 64-bit integer",
+        "--discovery=http://x is not supported; remove it. " + FLAGS["discovery"].help,
     )
     assert settings.given() == {"name": "a"}
     assert settings.is_command_line_misread
@@ -135,9 +133,9 @@ def test_feature_gates_that_are_wrong() -> None:
         gather({}, {"ETCD_FEATURE_GATES": gates})
     assert [line.partition(" of ETCD_FEATURE_GATES: ")[2][:45] for line in refusal.value.args] == [
         "expected NAME=true or NAME=false",
-        "there is no such gate; did you mean InitialCo",
-        "it is not served here, the system chooses the",
-        "there is no such gate; expected one of Compac",
+        "unknown feature gate; did you mean InitialCor",
+        "not supported, because the operating system c",
+        "unknown feature gate; expected one of Compact",
         "'maybe' is neither true nor false",
     ]
 

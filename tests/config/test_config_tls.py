@@ -82,7 +82,10 @@ def test_a_file_is_named_by_who_gave_it() -> None:
             {"cipher-suites": "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "tls-min-version": "TLS1.3"},
             "cipher suites cannot be configured when only TLS1.3 is enabled",
         ),
-        ({"cipher-suites": "TLS_AES_128_GCM_SHA256", "tls-max-version": "TLS1.2"}, "--cipher-suites names none"),
+        (
+            {"cipher-suites": "TLS_AES_128_GCM_SHA256", "tls-max-version": "TLS1.2"},
+            "--cipher-suites has no TLS1.2 suite",
+        ),
         ({"auto-tls": "true", "self-signed-cert-validity": "0"}, "--self-signed-cert-validity=0 is invalid"),
         ({"peer-cert-allowed-cn": "a", "peer-cert-allowed-hostname": "b"}, "mutually exclusive (cn=a, hostname=b)"),
     ],
@@ -96,5 +99,5 @@ def test_certificates_that_do_not_count_are_a_warning() -> None:
     assert configure().warnings == ()
     given = {"cert-file": "c", "key-file": "k", "peer-cert-file": "c", "peer-key-file": "k"}
     client, peer = configure(given).warnings
-    assert client.startswith("http://localhost:2379 is in clear text")
-    assert peer.startswith("http://localhost:2380 is in clear text")
+    assert client.startswith("http://localhost:2379 does not use TLS")
+    assert peer.startswith("http://localhost:2380 does not use TLS")

@@ -39,5 +39,5 @@ def test_what_is_no_truth_value(text: str) -> None:
 def test_integers() -> None:
     assert integer("-5") == -5
     for text in ("", "1_000", " 1", "1.0", "0x10", "9223372036854775808", "\u0661"):
-        with pytest.raises(ConfigError, match="whole number"):
+        with pytest.raises(ConfigError, match="64-bit integer"):
             integer(text)

@@ -110,7 +110,7 @@ async def test_a_peer_that_is_not_there_is_logged_once_with_the_reason(autojump_
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(60)
     entries = [e for e in cluster.capture.entries if "could not be established" in e["event"]]
-    assert [e["reason"] for e in entries] == ["http://m2:2380 cannot be reached: nobody listens at http://m2:2380"]
+    assert [e["reason"] for e in entries] == ["http://m2:2380 cannot be reached: no listener at http://m2:2380"]
     assert cluster.network.dials > 1000
 
 

@@ -71,7 +71,7 @@ def test_clusters_that_start_at_once_choose_different_ports(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["3"], "has a cluster of 1: run `trioetcd cluster 1`, or give another --folder"),
+        (["3"], "has a cluster of 1: run `trioetcd cluster 1`, or use another --folder"),
         (["1", "--max-wals=3"], "was not created with --max-wals=3"),
         (["1", "--name=a"], "--name differs between members"),
     ],
@@ -84,7 +84,7 @@ def test_folders_and_flags_that_do_not_fit(tmp_path: Path, arguments: list[str],
 
 def test_a_flag_that_is_wrong_leaves_nothing_behind(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--max-wals=x"])
-    assert (result.exit_code, "'x' is not a whole number" in result.output) == (1, True)
+    assert (result.exit_code, "'x' is not a 64-bit integer" in result.output) == (1, True)
     assert not (tmp_path / "new").exists()
 
 

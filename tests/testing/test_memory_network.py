@@ -85,7 +85,7 @@ async def test_urls_are_taken_once_and_free_again(autojump_clock) -> None:
     with pytest.raises(OSError, match="already in use"):
         network.host("c").listen(URL)
     await listener.aclose()
-    with pytest.raises(ConnectionRefusedError, match="nobody listens"):
+    with pytest.raises(ConnectionRefusedError, match="no listener at"):
         await network.host("a").dial(URL)
     network.host("c").listen(URL)
 

@@ -197,7 +197,7 @@ async def test_the_client_says_what_does_not_fit(network: SecureNetwork, authori
             await refused([endpoint], Tls(ca=mine.ca), "requires a client certificate, and none was sent")
             await refused([endpoint], Tls(cert=mine.cert, key=mine.key), "server certificate is not accepted")
             await refused([endpoint], replace(mine, server_name="other"), "not valid for 'other'")
-            await refused([f"http://{endpoint}"], None, "its URL begins with https://")
+            await refused([f"http://{endpoint}"], None, "use https://")
             async with connect([f"https://{endpoint}"], ssl_context=context_of(mine)) as client:
                 await client.put("by", "context")
 
@@ -216,7 +216,7 @@ async def test_https_to_a_port_in_clear_text_is_named(authority: Authority, *, s
         nursery.start_soon(trio.serve_listeners, answer, [listener])
         port = listener.socket.getsockname()[1]
         with trio.fail_after(25):
-            words = "use http:// for it" if says_so else "its URL begins with http://"
+            words = "use http:// for it" if says_so else "use http://"
             # One that hangs up may be about to start: it is asked again.
             await refused([f"localhost:{port}"], Tls(ca=authority.file.path), words, retry_seconds=30 if says_so else 0)
         nursery.cancel_scope.cancel()
@@ -249,7 +249,7 @@ async def test_the_other_scheme_is_named_at_once(
         url = f"{wrong}://localhost:{listener.socket.getsockname()[1]}"
         with trio.fail_after(25):  # it is not tried again for 30 s
             async with connect([url], tls=Tls(ca=authority.file.path), transport=transport) as client:
-                with pytest.raises(Unavailable, match=f"its URL begins with {right}://"):
+                with pytest.raises(Unavailable, match=f"use {right}://"):
                     await client.put("key", "value")
         nursery.cancel_scope.cancel()
 
@@ -268,7 +268,7 @@ async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -
         url = f"http://localhost:{listener.socket.getsockname()[1]}"
         with trio.fail_after(10):
             async with connect([url], transport="grpc") as client:
-                with pytest.raises(Unavailable, match="its URL begins with https://"):
+                with pytest.raises(Unavailable, match="use https://"):
                     await client.get("key")
         nursery.cancel_scope.cancel()
 
@@ -300,7 +300,7 @@ async def test_files_that_cannot_be_used_are_named_at_once(tmp_path: Path, autho
         with pytest.raises(ValueError, match=message):
             async with connect(["localhost:1"], tls=tls):
                 pass
-    with pytest.raises(ValueError, match="given without cert"):
+    with pytest.raises(ValueError, match="requires cert"):
         Tls(key="k")
 
 

@@ -54,7 +54,14 @@ def print_version(context: click.Context, _parameter: click.Parameter, wanted: b
 
 
 @click.group(cls=Commands, context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=print_version, help="Its version.")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=print_version,
+    help="Show the version and exit.",
+)
 def main() -> None:
     """An etcd-compatible server, and a client for any etcd v3 cluster.
 
@@ -77,7 +84,7 @@ def options(context: click.Context) -> None:
     from trioetcd.cli.ctl.settings import OPTIONS  # noqa: PLC0415 # no other command here needs it
 
     formatter = context.make_formatter()
-    with formatter.section("Options, each with a variable ETCDCTL_NAME"):
+    with formatter.section("Global options (also read from ETCDCTL_* environment variables)"):
         formatter.write_dl([record for option in OPTIONS if (record := option.get_help_record(context)) is not None])
     click.echo(formatter.getvalue(), nl=False)
 

@@ -90,7 +90,7 @@ def _unknown_flags(params: Iterable[click.Parameter], args: Sequence[str]) -> It
             return
         if flag and option is None:
             is_misread = True
-            yield f"there is no flag {flag}{_meant(flag)}"
+            yield f"unknown flag {flag}{_meant(flag)}"
         elif isinstance(option, FlagOption):
             given[flag.lstrip("-")] = "true" if value is None and is_boolean(option) else value or ""
     if is_misread:

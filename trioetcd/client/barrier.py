@@ -28,7 +28,7 @@ class Barrier:
         """
         async with self._calls.lease(ttl) as lease:
             if not await self._calls.put_if_absent(self._key, b"", lease=lease):
-                raise FailedPrecondition(Code.FAILED_PRECONDITION, f"the barrier {self._key!r} is held already")
+                raise FailedPrecondition(Code.FAILED_PRECONDITION, f"the barrier {self._key!r} is already held")
             yield
 
     async def wait(self) -> None:

@@ -155,7 +155,7 @@ class Runner(Blocking):
 
     def _raise_cancelled(self) -> NoReturn:
         self._check_blocks()
-        raise TimeoutError(f"no answer within {self.seconds} s")
+        raise TimeoutError(f"no response within {self.seconds} s")
 
 
 def _cancel_and_wait(work: Work[Any]) -> None:

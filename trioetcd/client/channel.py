@@ -172,13 +172,13 @@ class Channel:
             if shared is not None:  # the common case: the preferred endpoint has an open gRPC connection
                 started_at = trio.current_time()
                 try:
-                    answer: T = await shared.call(method, request, token)
-                    return answer
+                    response: T = await shared.call(method, request, token)
+                    return response
                 except trio.Cancelled:
                     self._note_cancelled(preferred, started_at)
                     raise
                 except (Untouched, *BROKEN, EtcdError) as error:
-                    self._judge(preferred, error, [], repeatable=may_repeat)
+                    self._record_or_raise(preferred, error, [], repeatable=may_repeat)
             return await self._call(request, response_type, token, repeatable=may_repeat)
         except EtcdError as error:
             if not self._session.may_renew(token, error):
@@ -218,7 +218,7 @@ class Channel:
 
     async def _log_in(self) -> None:
         credentials = self._session.credentials
-        assert credentials is not None, "without credentials there is no token to ask for"
+        assert credentials is not None, "without credentials there is no token to request"
         request = m.AuthenticateRequest(name=credentials.user, password=credentials.password)
         login = self._login = _Login()
         try:
@@ -235,7 +235,7 @@ class Channel:
     async def _call(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
         try:
             return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
-        except _NobodyServes as error:
+        except _AllEndpointsFailed as error:
             failure = error
         backoff, deadline = Backoff(self._random), self.retry_deadline()
         if failure.may_be_starting:
@@ -243,39 +243,39 @@ class Channel:
         while await backoff.wait_until(deadline) and not self._links.preferred.closed:
             try:
                 return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
-            except _NobodyServes as error:
+            except _AllEndpointsFailed as error:
                 failure = error
         raise Unavailable(failure.code, failure.message) from failure.__cause__
 
     async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
-        """Try each endpoint once. Raises `_NobodyServes` if the call can be retried."""
+        """Try each endpoint once. Raises `_AllEndpointsFailed` if the call can be retried."""
         method = self._methods[type(request)]
         failures: list[Exception] = []
         for link in self._links.in_order():
             started_at = trio.current_time()
             try:
-                answer = await link.call(method, request, token, repeatable=repeatable)
+                response = await link.call(method, request, token, repeatable=repeatable)
             except trio.Cancelled:
                 self._note_cancelled(link, started_at)
                 raise
             except (CannotConnect, *BROKEN, EtcdError) as error:
-                self._judge(link, error, failures, repeatable=repeatable)
+                self._record_or_raise(link, error, failures, repeatable=repeatable)
                 self._links.avoid(link)
                 if link.closed:
                     break
             else:
                 self._links.preferred = link
-                assert isinstance(answer, response_type)
-                return answer
+                assert isinstance(response, response_type)
+                return response
         if all(_is_final(failure) for failure in failures):
             raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
-        raise _NobodyServes(failures) from failures[-1]
+        raise _AllEndpointsFailed(failures) from failures[-1]
 
     def _note_cancelled(self, link: Link, started_at: float) -> None:
         if trio.current_time() - started_at >= _SUSPECT_SECONDS:
             self._links.avoid(link)
 
-    def _judge(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
+    def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
         """Append `error` to `failures` if the call can move to another endpoint; otherwise raise."""
         if isinstance(error, CannotConnect | Untouched):
             failures.append(_at(link, "cannot connect", error))
@@ -309,7 +309,7 @@ class Channel:
                     async def open_again() -> Messages:
                         return await self._open_stream(request, await self._get_token(), stack)
 
-                    messages = _Answers(messages, partial(self._session.may_renew, token), open_again)
+                    messages = _ReauthenticatingStream(messages, partial(self._session.may_renew, token), open_again)
                 yield messages
         except EtcdError as error:
             self._session.may_renew(token, error)
@@ -325,7 +325,7 @@ class Channel:
             else:
                 self._links.preferred = link
                 return messages
-        raise _unavailable("no endpoint can be connected to", failures) from failures[-1]
+        raise _unavailable("cannot connect to any endpoint", failures) from failures[-1]
 
     @asynccontextmanager
     async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
@@ -348,8 +348,8 @@ class Channel:
 
         Raises EtcdError if the member list cannot be fetched.
         """
-        told = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
-        urls = [url for member in told.members if member.name and not member.isLearner for url in member.clientURLs]
+        listed = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
+        urls = [url for member in listed.members if member.name and not member.isLearner for url in member.clientURLs]
         if urls:
             self._links.replace(parse_endpoints(urls))
 
@@ -368,7 +368,7 @@ class Channel:
         self._links.prefer_next()
 
 
-class _Answers:
+class _ReauthenticatingStream:
     """A response stream that is reopened once if the server rejects its token."""
 
     def __init__(
@@ -406,17 +406,17 @@ def _is_final(failure: BaseException | None) -> bool:
     return failure is not None
 
 
-class _NobodyServes(Unavailable):
+class _AllEndpointsFailed(Unavailable):
     """No endpoint processed the call, so it is safe to retry."""
 
     def __init__(self, failures: Sequence[Exception]) -> None:
-        super().__init__(Code.UNAVAILABLE, _told("no endpoint could serve the request", failures))
+        super().__init__(Code.UNAVAILABLE, _summary("no endpoint could serve the request", failures))
         self.may_be_starting = any(isinstance(failure.__cause__, SaysNothing) for failure in failures)
 
 
 def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:
-    return Unavailable(Code.UNAVAILABLE, _told(what, failures))
+    return Unavailable(Code.UNAVAILABLE, _summary(what, failures))
 
 
-def _told(what: str, failures: Sequence[Exception]) -> str:
+def _summary(what: str, failures: Sequence[Exception]) -> str:
     return "; ".join([what, *(str(failure) for failure in failures)])

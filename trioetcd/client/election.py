@@ -57,7 +57,7 @@ class Observation:
         self._connection = AsyncExitStack()
         self._watch: Watch | None = None
         self._candidates: dict[bytes, m.KeyValue] = {}
-        self._told: m.KeyValue | None = None
+        self._last_leader: m.KeyValue | None = None
         self.header = m.ResponseHeader()
         """The header of the response that reported the latest leader."""
 
@@ -68,10 +68,10 @@ class Observation:
         await trio.lowlevel.checkpoint()
         while True:
             if self._watch is None:
-                await self._look()
+                await self._reload()
             leader = min(self._candidates.values(), key=lambda kv: kv.create_revision, default=None)
-            if leader is not None and leader != self._told:
-                self._told = leader
+            if leader is not None and leader != self._last_leader:
+                self._last_leader = leader
                 return leader
             await self._follow()
 
@@ -80,7 +80,7 @@ class Observation:
         self._watch = None
         await self._connection.aclose()
 
-    async def _look(self) -> None:
+    async def _reload(self) -> None:
         """Read the current candidates and start watching for changes."""
         found = await self._queue.candidates()
         assert found.header is not None, "every range has a header"

@@ -76,7 +76,7 @@ class GrpcConnection:
         self._is_sending = False  # the writer is blocked on the socket
         self._unsent: bytes | memoryview = b""
         self._watches: dict[str | None, SharedWatches] = {}  # by auth token
-        self._room = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
+        self._slot_waiters = trio.lowlevel.ParkingLot()  # calls blocked by the server's concurrent stream limit
         self._has_received = False
         self.is_silent = True
         """True until the first bytes arrive from the server."""
@@ -101,7 +101,7 @@ class GrpcConnection:
         finally:
             for stream in self._http.drop():
                 self._wake(stream)
-            self._room.unpark_all()
+            self._slot_waiters.unpark_all()
             with trio.CancelScope(shield=True) as scope:
                 scope.cancel()
                 await self._stream.aclose()
@@ -114,7 +114,7 @@ class GrpcConnection:
         """Send a unary request. Cancellation resets only this call's stream."""
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self._http.can_open:
-            await self._wait_room()
+            await self._wait_stream_slot()
         stream = self._open(method, request, token, is_read_whole=True)
 
         def abort(_: object) -> trio.lowlevel.Abort:
@@ -130,7 +130,7 @@ class GrpcConnection:
         data = stream.parts[0] if len(stream.parts) == 1 else b"".join(stream.parts)
         end = _PREFIX_BYTES + int.from_bytes(data[:_PREFIX_BYTES])  # a set compression flag makes this too large
         if len(data) < end:
-            raise ProtocolError(Code.INTERNAL, "the answer is compressed, or not whole")
+            raise ProtocolError(Code.INTERNAL, "the response is compressed or truncated")
         return _decoded(method.response, data[_PREFIX_BYTES:end])
 
     @asynccontextmanager
@@ -154,7 +154,7 @@ class GrpcConnection:
     @asynccontextmanager
     async def _own_stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[GrpcMessages]:
         await trio.lowlevel.checkpoint_if_cancelled()
-        await self._wait_room()
+        await self._wait_stream_slot()
         stream = self._open(method, request, token, is_read_whole=False)
         try:
             yield GrpcMessages(self, stream, method.response)
@@ -196,17 +196,17 @@ class GrpcConnection:
         is_good = trailers is not None and trailers.get(b"grpc-status") == b"0"
         return None if is_good else self._error_of(stream)
 
-    async def _wait_room(self) -> None:
+    async def _wait_stream_slot(self) -> None:
         """Wait for a free stream slot. Raises Untouched if this connection will never have one."""
         while not self._http.can_open:
             if self._http.is_going or not self._http.streams:  # no open streams means that the limit is 0
-                raise Untouched("the server takes no further calls on this connection")
-            await self._room.park()
+                raise Untouched("the server accepts no more calls on this connection")
+            await self._slot_waiters.park()
 
     def _admit(self) -> None:
         """Wake one waiting call for each free stream slot."""
-        if self._room:
-            self._room.unpark(count=len(self._room) if self._http.is_going else self._http.room)
+        if self._slot_waiters:
+            self._slot_waiters.unpark(count=len(self._slot_waiters) if self._http.is_going else self._http.room)
 
     def _open(self, method: Method, request: object, token: str | None, *, is_read_whole: bool) -> ClientStream:
         http = self._http
@@ -243,16 +243,16 @@ class GrpcConnection:
     def _error_of(self, stream: ClientStream) -> Exception:
         if stream.reset_code is not None:
             if stream.is_untouched:
-                return Untouched("the server refused to take the call")
+                return Untouched("the server refused the stream")
             cause = self._http.goodbye or (self._failure if not self.usable else f"code {stream.reset_code}")
-            return trio.BrokenResourceError(f"the call was cut short: {cause}")
+            return trio.BrokenResourceError(f"the call was interrupted: {cause}")
         trailers = stream.trailers or {}
         head = stream.head or trailers
         status = trailers.get(b"grpc-status", b"")
         if status.isdigit():
             message = unquote(trailers.get(b"grpc-message", b"").decode("latin-1"))
             code = int(status[:3]) or Code.UNKNOWN  # status OK without a response message is an error
-            return error_of(code, message or "the server gave no answer, and no reason")
+            return error_of(code, message or "the server sent neither a response nor an error message")
         http_status = head.get(b":status", b"")
         if http_status in _NOT_SERVED:
             return NoGrpc(f"HTTP {http_status.decode()} where gRPC was expected")
@@ -324,24 +324,24 @@ class GrpcConnection:
                         self.flush()
                     self._admit()
                 if http.fault is not None:
-                    self._failure = f"the server broke the protocol: {http.fault}"
+                    self._failure = f"the server violated the protocol: {http.fault}"
                 nursery.cancel_scope.cancel()
         except* trio.BrokenResourceError as group:
             self._failure = str(group.exceptions[0])
 
     async def _watch_silence(self, scope: trio.CancelScope) -> None:
         """Ping an idle server while calls are pending, and cancel `scope` if it does not respond."""
-        is_asked = False
+        is_pinged = False
         while True:
             self._has_received = False
             await trio.sleep(_SILENCE_SECONDS)
             if self._has_received or not self._http.streams:
-                is_asked = False
-            elif is_asked:
-                self._failure = f"the server was silent for {2 * _SILENCE_SECONDS:.0f} s"
+                is_pinged = False
+            elif is_pinged:
+                self._failure = f"the server did not respond for {2 * _SILENCE_SECONDS:.0f} s"
                 scope.cancel()
             else:
-                is_asked = True
+                is_pinged = True
                 self._http.ping(_PING)
                 self.flush()
 
@@ -384,7 +384,7 @@ class GrpcMessages:
             partial += part
         while len(partial) >= _PREFIX_BYTES:
             if partial[0]:
-                raise ProtocolError(Code.INTERNAL, "the server compressed a message, which was not asked for")
+                raise ProtocolError(Code.INTERNAL, "the server sent an unexpected compressed message")
             end = _PREFIX_BYTES + int.from_bytes(partial[1:_PREFIX_BYTES])
             if end > len(partial):
                 break
@@ -401,4 +401,4 @@ def _decoded(cls: type[Any], data: bytes) -> Any:
     try:
         return proto_codec.decode(cls, data)
     except proto_codec.ProtoError as error:
-        raise ProtocolError(Code.UNKNOWN, f"the answer is not a {cls.__name__}: {error}") from error
+        raise ProtocolError(Code.UNKNOWN, f"the response is not a {cls.__name__}: {error}") from error

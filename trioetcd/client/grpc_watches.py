@@ -47,7 +47,7 @@ class OneWatch:
         self.is_given_up = False
         self._responses: deque[tuple[m.WatchResponse, int]] = deque()
         self._end: Exception | None = None
-        self._news = trio.Event()
+        self._changed = trio.Event()
 
     @property
     def is_behind(self) -> bool:
@@ -57,20 +57,20 @@ class OneWatch:
     def put(self, response: m.WatchResponse, size: int) -> None:
         self._responses.append((response, size))
         self.held_bytes += size
-        self._news.set()
+        self._changed.set()
 
     def end(self, error: Exception) -> None:
         """Close the watch. `receive` raises `error` once the buffered responses have been read."""
         self._end = self._end or error
-        self._news.set()
+        self._changed.set()
 
     async def receive(self) -> m.WatchResponse:
         await trio.lowlevel.checkpoint()
         while not self._responses:
             if self._end is not None:
                 raise self._end
-            self._news = trio.Event()
-            await self._news.wait()
+            self._changed = trio.Event()
+            await self._changed.wait()
         response, size = self._responses.popleft()
         self.held_bytes -= size
         return response
@@ -96,7 +96,7 @@ class SharedWatches:
                 async with self._open_stream(self._waiting[0].request) as self._stream:
                     while (response := await self._stream.receive()) is not None:
                         self._take(response, self._stream.last_size)
-                error = trio.BrokenResourceError("the server ended the stream of watches")
+                error = trio.BrokenResourceError("the server closed the watch stream")
         except Exception as failure:  # noqa: BLE001 # re-raised by each watch's `receive`
             error = failure
         finally:
@@ -110,13 +110,13 @@ class SharedWatches:
         watch = OneWatch(request)
         self._waiting.append(watch)
         if len(self._waiting) == 1:
-            self._ask()
+            self._create_next()
         try:
             yield watch
         finally:
             self._give_up(watch)
 
-    def _ask(self) -> None:
+    def _create_next(self) -> None:
         """Send the create request of the first waiting watch."""
         if self._stream is not None and self._waiting:
             self._stream.send(self._waiting[0].request)
@@ -132,7 +132,7 @@ class SharedWatches:
             watch.put(response, size)
             if watch.is_given_up:
                 self._cancel(watch)
-            self._ask()
+            self._create_next()
             return
         known = self._created.get(response.watch_id)
         if known is None:

@@ -128,4 +128,4 @@ def _decoded(cls: type[Any], data: bytes, method: Method) -> Any:
     try:
         return json_codec.decode(cls, data)
     except json_codec.JsonError as error:
-        raise ProtocolError(Code.UNKNOWN, f"the answer is not a {method.response.__name__}: {error}") from error
+        raise ProtocolError(Code.UNKNOWN, f"the response is not a {method.response.__name__}: {error}") from error

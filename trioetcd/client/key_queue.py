@@ -89,14 +89,14 @@ class KeyQueue:
                 await self._wait_deleted(*ahead)
         own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
         if not own.kvs or own.kvs[0].create_revision != place.revision:
-            raise LeaseLost(f"the key {place.key!r} was gone when its turn came")
+            raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
         return place
 
     async def write(self, place: Place, value: Text) -> None:
         """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
         put = put_op(place.key, value, lease=place.lease)
         if not (await self._txn(m.TxnRequest(compare=[place.guard], success=[put]))).succeeded:
-            raise LeaseLost(f"the key {place.key!r} is gone")
+            raise LeaseLost(f"the key {place.key!r} was deleted")
 
     def is_candidate(self, pair: m.KeyValue) -> bool:
         """Return True if the key belongs to a waiter. Unrelated keys may share the prefix."""

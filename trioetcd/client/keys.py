@@ -79,7 +79,7 @@ def prefix_end(prefix: bytes) -> bytes:
 def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes, bytes]:
     """Return the `key` and `range_end` fields of a request. An empty prefix selects all keys."""
     if prefix and range_end is not None:
-        raise ValueError("prefix=True and range_end both say where the range ends: give one of them")
+        raise ValueError("prefix=True and range_end are mutually exclusive")
     start = to_bytes(key)
     if prefix:
         return start or b"\0", prefix_end(start)

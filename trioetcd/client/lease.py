@@ -26,7 +26,7 @@ from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unava
 REVOKE_SECONDS: Final = 2.0
 """The timeout for revoking a lease when its block exits or is cancelled."""
 
-_UNANSWERED_REVOKE_SECONDS: Final = 0.5
+_CANCELLED_GRANT_REVOKE_SECONDS: Final = 0.5
 """The revoke timeout after a cancelled grant. It is short because the server may be unreachable."""
 
 _EXISTS: Final = ErrorKind.LEASE_EXIST.message
@@ -86,7 +86,7 @@ class Lease:
 
     async def catch_up(self) -> None:
         """Renew the lease if granting it, including retries, took longer than its TTL."""
-        while trio.current_time() >= self._life.deadline and await self._ask():
+        while trio.current_time() >= self._life.deadline and await self._send_keep_alive():
             pass
 
     async def keep(self, block: trio.CancelScope) -> None:
@@ -106,13 +106,13 @@ class Lease:
             sent_at = trio.current_time()
             with trio.move_on_after(attempt_seconds):  # on timeout, the channel moves to the next endpoint
                 try:
-                    return await self._ask()
+                    return await self._send_keep_alive()
                 except EtcdError as error:
                     if not isinstance(error, Unavailable):  # on Unavailable, the channel has already failed over
                         self._channel.prefer_next()
             await trio.sleep_until(sent_at + attempt_seconds)
 
-    async def _ask(self) -> bool:
+    async def _send_keep_alive(self) -> bool:
         sent_at = trio.current_time()
         ttl_seconds = (await keep_alive(self._channel, self.id)).TTL
         self._renewed_at, self._life.deadline = sent_at, sent_at + ttl_seconds
@@ -149,13 +149,13 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
         raise lease.lost_error()
 
 
-async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, chance: Random) -> m.LeaseGrantResponse:
+async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, random: Random) -> m.LeaseGrantResponse:
     """Grant a lease with a client-chosen ID, so that it can be retried or revoked if the response is lost."""
-    grant = replace(grant, ID=chance.getrandbits(63) or 1)
+    grant = replace(grant, ID=random.getrandbits(63) or 1)
     try:
         return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)
     except trio.Cancelled:
-        await _revoke(channel, grant.ID, chance, seconds_max=_UNANSWERED_REVOKE_SECONDS)
+        await _revoke(channel, grant.ID, random, seconds_max=_CANCELLED_GRANT_REVOKE_SECONDS)
         raise
     except EtcdError as error:
         if error.message != _EXISTS:

@@ -77,7 +77,7 @@ class Link:
         self._grpc: GrpcConnection | None = None
         self._dial: _Dial | None = None
         self._kept: list[JsonConnection] = []
-        self._has_spoken = False  # the server has responded over HTTP/1.1 since the last failure
+        self._has_responded = False  # the server has responded over HTTP/1.1 since the last failure
         self._silence = SilenceWatch(self._is_alive, tasks)
         self.closed = False
 
@@ -118,9 +118,9 @@ class Link:
         except ServerSilent:
             raise
         except BROKEN as error:
-            if self.endpoint.tls and not self._has_spoken:
+            if self.endpoint.tls and not self._has_responded:
                 error.add_note(_MAYBE_REJECTED)
-            self._has_spoken = False
+            self._has_responded = False
             if kept is None or not repeatable:
                 raise
         finally:
@@ -190,14 +190,14 @@ class Link:
                 await self._tasks.start(connection.run)
                 self._grpc = connection
         except NoGrpc as error:
-            self._has_spoken = False
+            self._has_responded = False
             try:
                 if connection is not None and connection.is_silent and self.endpoint.tls:
                     error.add_note(_MAYBE_REJECTED)
                 elif connection is not None and (connection.is_silent or self._transport == "grpc"):
                     await self._refuse_wrong_scheme()  # otherwise the JSON fallback detects a wrong scheme
                 if connection is not None and connection.is_silent and self._transport == "grpc":
-                    raise CannotConnect(f"it is down, or it does not serve gRPC: {reason_of(error)}") from None
+                    raise CannotConnect(f"the server is down or does not serve gRPC: {reason_of(error)}") from None
                 self._note_no_grpc(error)
             except CannotConnect as failure:
                 dial.error = failure
@@ -215,7 +215,7 @@ class Link:
 
     def _note_no_grpc(self, error: NoGrpc) -> None:
         if self._transport == "grpc":
-            raise CannotConnect(f"it does not serve gRPC: {reason_of(error)}") from error
+            raise CannotConnect(f"the server does not serve gRPC: {reason_of(error)}") from error
         self._has_grpc = False
 
     # -- JSON
@@ -236,7 +236,7 @@ class Link:
         retried at another endpoint.
         """
         connection = await self._open_json()
-        if self._has_spoken and not must_greet:
+        if self._has_responded and not must_greet:
             return connection
         return await self._greet(connection, is_new=True) or await self._open_json()
 
@@ -248,7 +248,7 @@ class Link:
                 await connection.greet()
             is_usable = connection.reusable
         except trio.TooSlowError as error:
-            raise SaysNothing("it takes connections and says nothing") from error
+            raise SaysNothing("the server accepts connections but does not respond") from error
         except BROKEN as error:
             if not is_new:
                 return None
@@ -257,17 +257,17 @@ class Link:
                 error.add_note(_MAYBE_REJECTED)
             elif isinstance(error, ServerGone):
                 await self._refuse_wrong_scheme()
-                error.add_note("if it speaks TLS there, its URL begins with https://")
+                error.add_note("if the server uses TLS, use https://")
             raise CannotConnect(reason_of(error)) from error
         finally:
             if not is_usable:
                 await connection.discard()
-        self._has_spoken = True
+        self._has_responded = True
         return connection if is_usable else None
 
     async def _is_alive(self) -> bool:
         """Return False if a probe times out. A server that refuses connections may still finish its pending calls."""
-        self._has_spoken = False
+        self._has_responded = False
         kept = await self._take_kept()
         try:
             await self._put_back((kept and await self._greet(kept)) or await self._dial_json())
@@ -277,7 +277,7 @@ class Link:
 
     async def _open_json(self) -> JsonConnection:
         if self.closed:
-            raise CannotConnect("this client was closed meanwhile")
+            raise CannotConnect("this client was closed")
         try:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_stream(self.endpoint)
@@ -325,7 +325,7 @@ class _Watched:
 
 def reason_of(error: Exception) -> str:
     """Return an error's message, followed by its notes."""
-    text = str(error) or ("no answer in time" if isinstance(error, trio.TooSlowError) else type(error).__name__)
+    text = str(error) or ("timed out" if isinstance(error, trio.TooSlowError) else type(error).__name__)
     if type(error) is OSError:  # Trio wraps the errors of all attempted addresses
         causes = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error.__cause__,)
         text = ", ".join(dict.fromkeys(cause.strerror or "" for cause in causes if isinstance(cause, OSError))) or text

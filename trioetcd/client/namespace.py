@@ -36,7 +36,7 @@ class Namespace:
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[Messages]:
         async with self._caller.stream(self.enter(request)) as messages:
-            yield _Without(messages, self)
+            yield _StrippedStream(messages, self)
 
     def retry_deadline(self) -> float:
         return self._caller.retry_deadline()
@@ -127,7 +127,7 @@ class Namespace:
                 pair.key = pair.key[size:]
 
 
-class _Without:
+class _StrippedStream:
     """A response stream with the prefix stripped from its keys."""
 
     def __init__(self, messages: Messages, namespace: Namespace) -> None:

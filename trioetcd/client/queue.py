@@ -20,7 +20,7 @@ from trioetcd.client.errors import Compacted, LeaseLost
 from trioetcd.client.keys import LeaseId, Text, to_bytes
 from trioetcd.client.txn import create_revision_of, delete_op, mod_revision_of, put_op
 
-_ANSWER_SECONDS: Final = 2.0
+_CANCEL_GRACE_SECONDS: Final = 2.0
 """How long `get` defers cancellation while it removes an item."""
 
 
@@ -74,7 +74,7 @@ class Queue:
                 success=[delete_op(item.key), delete_op(claim)],
             )
             if not done.succeeded:
-                raise LeaseLost(f"the item {item.key!r} was taken out by others while it was worked on")
+                raise LeaseLost(f"the item {item.key!r} was changed or removed by another client during processing")
 
     async def _claim(self, lease: LeaseId) -> tuple[m.KeyValue, bytes]:
         while True:
@@ -129,5 +129,5 @@ class Queue:
 
 async def _lift(shield: trio.CancelScope) -> None:
     """Remove the shield after a grace period."""
-    await trio.sleep(_ANSWER_SECONDS)
+    await trio.sleep(_CANCEL_GRACE_SECONDS)
     shield.shield = False

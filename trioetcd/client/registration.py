@@ -34,7 +34,7 @@ class Registration:
         self._ttl = ttl
         self._changed = trio.Event()
         # Errors to retry. ResourceExhausted is added after the first write; until then it is raised to the caller.
-        self._passing: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
+        self._transient_errors: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
 
     def update(self, value: Text) -> None:
         """Change the value. It is written in the background."""
@@ -45,14 +45,14 @@ class Registration:
         """Maintain the key until cancelled. Calls `started` after the first successful write."""
         backoff = Backoff(self._random)
         while True:
-            with suppress(LeaseLost, LeaseNotFound, *self._passing):
+            with suppress(LeaseLost, LeaseNotFound, *self._transient_errors):
                 async with self._calls.lease(self._ttl) as lease:
                     while True:
                         await self._write(lease)
                         backoff.reset()
                         task_status.started()
                         task_status = trio.TASK_STATUS_IGNORED
-                        self._passing = (Unavailable, DeadlineExceeded, ResourceExhausted)
+                        self._transient_errors = (Unavailable, DeadlineExceeded, ResourceExhausted)
                         await self._changed.wait()
             await trio.sleep(backoff.next_seconds())
 
@@ -61,7 +61,7 @@ class Registration:
         backoff = Backoff(self._random)
         while True:
             self._changed = trio.Event()
-            with suppress(*self._passing):
+            with suppress(*self._transient_errors):
                 await self._calls.put(self._key, self._value, lease=lease)
                 return
             await trio.sleep(backoff.next_seconds())

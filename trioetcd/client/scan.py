@@ -22,7 +22,7 @@ class Scan:
         self, *, get: Callable[[m.RangeRequest], Awaitable[m.RangeResponse]], request: m.RangeRequest, page_size: int
     ) -> None:
         if page_size < 1:
-            raise ValueError(f"a page has at least one key, not {page_size}")
+            raise ValueError(f"page_size must be at least 1, not {page_size}")
         self._get = get
         self._request: m.RangeRequest | None = replace(request, limit=page_size)
         self._pairs: deque[m.KeyValue] = deque()
@@ -46,5 +46,5 @@ class Scan:
         if not self.revision and page.header is not None:
             self.revision = page.header.revision
         self._pairs.extend(page.kvs)
-        behind = page.kvs[-1].key + b"\0" if page.kvs else b""
-        self._request = replace(request, key=behind, revision=self.revision) if page.more and behind else None
+        next_key = page.kvs[-1].key + b"\0" if page.kvs else b""
+        self._request = replace(request, key=next_key, revision=self.revision) if page.more and next_key else None

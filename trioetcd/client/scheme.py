@@ -26,18 +26,18 @@ class WrongScheme(ConnectionError):
 
 async def refuse_wrong_scheme(endpoint: Endpoint, open_stream: OpenStream, *, seconds: float) -> None:
     """Probe the endpoint with the other scheme, and raise WrongScheme if it responds within `seconds`."""
-    answer = b""
+    response = b""
     with trio.move_on_after(seconds):
         try:
             async with await open_stream(endpoint._replace(tls=False)) as stream:
                 await stream.send_all(_REQUEST if endpoint.tls else _client_hello())
-                answer = bytes(await stream.receive_some())
+                response = bytes(await stream.receive_some())
         except (OSError, trio.BrokenResourceError):
             return  # neither scheme works; the server may be starting
-    if endpoint.tls and answer.startswith(b"HTTP/") and answer[8:12] != _BAD_REQUEST:
-        raise WrongScheme("the server does not speak TLS there: its URL begins with http://, not https://")
-    if not endpoint.tls and answer.startswith(_TLS_RECORDS):
-        raise WrongScheme("the server speaks TLS there: its URL begins with https://, not http://")
+    if endpoint.tls and response.startswith(b"HTTP/") and response[8:12] != _BAD_REQUEST:
+        raise WrongScheme("the server does not use TLS: use http://, not https://")
+    if not endpoint.tls and response.startswith(_TLS_RECORDS):
+        raise WrongScheme("the server uses TLS: use https://, not http://")
 
 
 def _client_hello() -> bytes:

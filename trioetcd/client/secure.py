@@ -44,7 +44,7 @@ class SecureConnector:
                 raise NoGrpc(str(error)) from error
             raise
         except ConnectionResetError as error:
-            error.add_note("if the server does not use TLS, its URL begins with http://")
+            error.add_note("if the server does not use TLS, use http://")
             raise
 
 

@@ -40,7 +40,7 @@ class SilenceWatch:
             finally:
                 del self._since[scope]
         if scope.cancelled_caught:
-            raise ServerSilent("the server takes connections and says nothing")
+            raise ServerSilent("the server accepts connections but does not respond")
 
     async def _run(self) -> None:
         """Check the pending calls periodically until none remain."""

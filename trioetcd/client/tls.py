@@ -22,6 +22,4 @@ class Tls:
 
     def __post_init__(self) -> None:
         if self.key is not None and self.cert is None:
-            raise ValueError(
-                f"key={str(self.key)!r} is given without cert: expected the certificate that it belongs to"
-            )
+            raise ValueError(f"key={str(self.key)!r} requires cert, the matching certificate")

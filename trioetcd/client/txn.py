@@ -56,7 +56,7 @@ class Operand(Generic[V]):
         elif isinstance(value, int):
             operand = {self._field: value}
         else:
-            raise TypeError(f"the {self._field} of a key is compared with an int, not {value!r:.60}")
+            raise TypeError(f"the {self._field} of a key must be compared with an int, not {value!r:.60}")
         return m.Compare(result=result, target=self._target, key=self._key, range_end=self._range_end, **operand)
 
 
@@ -118,7 +118,7 @@ def txn_request(
             raise TypeError(f'expected comparisons such as version_of("key") == 0, not {guard!r:.60}')
     for op in (*request.success, *request.failure):
         if not isinstance(op, m.RequestOp):
-            raise TypeError(f"expected what put_op, get_op, delete_op and txn_op make, not {op!r:.60}")
+            raise TypeError(f"expected an operation from put_op, get_op, delete_op or txn_op, not {op!r:.60}")
     return request
 
 

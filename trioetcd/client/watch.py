@@ -193,7 +193,7 @@ class Watch:
     async def _next_response(messages: Messages) -> m.WatchResponse:
         response: m.WatchResponse | None = await messages.receive()
         if response is None:
-            raise Unavailable(Code.UNAVAILABLE, "the server ended the watch's stream")
+            raise Unavailable(Code.UNAVAILABLE, "the server closed the watch stream")
         return response
 
     def _take(self, response: m.WatchResponse) -> None:

@@ -67,17 +67,17 @@ LINES: Final[dict[type, type[Any]]] = {
 def error_of_body(status: int, body: bytes) -> EtcdError:
     """Return the exception for a non-200 response."""
     try:
-        answer = json_codec.decode(ErrorBody, body)
+        parsed = json_codec.decode(ErrorBody, body)
     except json_codec.JsonError:
-        answer = ErrorBody()  # for example a stream error, a proxy's error page or a plain-text 404
+        parsed = ErrorBody()  # for example a stream error, a proxy's error page or a plain-text 404
     if body.startswith(_SPEAKS_TLS):
-        return ProtocolError(Code.UNKNOWN, "the server speaks TLS there: its URL begins with https://, not http://")
-    if answer.code:
-        return error_of(answer.code, answer.message or answer.error)
+        return ProtocolError(Code.UNKNOWN, "the server uses TLS: use https://, not http://")
+    if parsed.code:
+        return error_of(parsed.code, parsed.message or parsed.error)
     return _error_of_stream_body(body) or ProtocolError(
         Code.UNKNOWN,
-        f"the server answered HTTP {status} with {body[:200]!r}, expected an etcd error as JSON: is it a "
-        "member's URL for clients?",
+        f"the server returned HTTP {status} with {body[:200]!r} instead of an etcd JSON error; check that this is a "
+        "member's client URL",
     )
 
 

@@ -49,7 +49,7 @@ def parse_auth_token(text: str) -> TokenConfig:
     for option in options:
         name, separator, value = option.partition("=")
         if not separator or "=" in value or name in values:
-            raise ConfigError(f"--auth-token={text}: {option!r} is not NAME=VALUE, or is there twice")
+            raise ConfigError(f"--auth-token={text}: {option!r} is not NAME=VALUE, or is a duplicate")
         values[name] = value
     if kind == "simple":
         return SIMPLE
@@ -69,7 +69,7 @@ def _jwt(text: str, values: dict[str, str]) -> JwtTokens:
         raise ConfigError(f"--auth-token={text}: sign-method={method!r} is not one of {', '.join(SIGN_METHODS)}")
     private, public = (Path(path) if (path := values.get(name)) else None for name in ("priv-key", "pub-key"))
     if private is None and (public is None or method.startswith("HS")):
-        raise ConfigError(f"--auth-token={text}: there is no key; add priv-key=FILE")
+        raise ConfigError(f"--auth-token={text}: no key is set; add priv-key=FILE")
     ttl_seconds = duration_seconds(values.get("ttl") or _JWT_TTL)
     if ttl_seconds < 1:
         raise ConfigError(f"--auth-token={text}: ttl must be 1s or more")

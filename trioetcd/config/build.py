@@ -181,9 +181,7 @@ def _rotation(settings: Settings, outputs: tuple[str, ...]) -> Rotation | None:
     if not boolean(settings.text("enable-log-rotation")):
         return None
     if len(outputs) != 1 or outputs[0] in ("stderr", "stdout", "systemd/journal"):
-        raise ConfigError(
-            f"--enable-log-rotation needs one file in --log-outputs, which is {','.join(outputs)}; name a single file"
-        )
+        raise ConfigError(f"--enable-log-rotation requires a single file in --log-outputs, not {','.join(outputs)}")
     return parse_rotation(settings.text("log-rotation-config-json"))
 
 
@@ -203,7 +201,7 @@ def _cors_origins(settings: Settings) -> frozenset[str]:
     for origin in origins - ANY:
         parts = urlsplit(origin)
         if parts.scheme not in ("http", "https") or not parts.hostname or origin != f"{parts.scheme}://{parts.netloc}":
-            raise ConfigError(f"--cors={text}: {origin!r} is no origin; expected http://HOST:PORT,... or * for all")
+            raise ConfigError(f"--cors={text}: {origin!r} is not an origin; expected http://HOST:PORT,... or * for all")
     return origins
 
 
@@ -220,7 +218,7 @@ def _require_advertised_client_urls(settings: Settings) -> None:
         listening = _urls(settings, "listen-client-urls")
         example = settings.text("listen-client-urls")
         if any(url.is_unspecified for url in listening):
-            example = ",".join(f"http://HOST:{url.port}" for url in listening) + ", HOST being what clients can reach"
+            example = ",".join(f"http://HOST:{url.port}" for url in listening) + ", where clients can reach HOST"
         raise ConfigError(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly; "
             f"add --advertise-client-urls={example}"

@@ -53,7 +53,7 @@ def discovery_of(settings: Settings) -> Discovery | None:
     ways = {name: settings.text(name) for name in ("initial-cluster", "discovery-srv", "discovery-endpoints")}
     if sum(map(bool, ways.values())) > 1:
         given = " and ".join(f"--{name}" for name, text in ways.items() if text)
-        raise ConfigError(f"{given} are given, which both say who the members are; leave one of them")
+        raise ConfigError(f"{given} are mutually exclusive; use only one")
     if domain:
         return SrvDiscovery(
             domain=domain,
@@ -71,7 +71,7 @@ def _key_discovery(settings: Settings) -> KeyDiscovery:
     if not endpoints or not text("discovery-token"):
         problems.found.append("both --discovery-token and --discovery-endpoints must be set; add the other one")
     if bool(text("discovery-cert")) != bool(text("discovery-key")):
-        problems.found.append("--discovery-cert and --discovery-key go together; add the other one")
+        problems.found.append("--discovery-cert and --discovery-key must be used together")
     user, colon, password = text("discovery-user").partition(":")
     if user and not colon and not text("discovery-password"):
         problems.found.append(f"--discovery-user={user} has no password; add --discovery-password")

@@ -18,7 +18,7 @@ GATES: Final = {
 }
 WITHOUT_EFFECT: Final = frozenset({"FastLeaseKeepAlive", "PriorityRequest"})
 """Gates that are accepted and ignored, because they tune etcd's internal request scheduling."""
-NEVER: Final = {"SetMemberLocalAddr": "the system chooses the address that a member connects from"}
+NEVER: Final = {"SetMemberLocalAddr": "the operating system chooses the source address of peer connections"}
 
 
 def flags_of_gates(text: str, origin: str) -> list[tuple[str, str, str]]:
@@ -34,7 +34,7 @@ def flags_of_gates(text: str, origin: str) -> list[tuple[str, str, str]]:
             if name in GATES:
                 found.append((GATES[name], "true" if is_on else "false", where))
             elif name in NEVER and is_on:
-                raise ConfigError(f"it is not served here, {NEVER[name]}; leave it out to start")
+                raise ConfigError(f"not supported, because {NEVER[name]}; remove it")
             elif name not in WITHOUT_EFFECT and name not in NEVER:
                 raise ConfigError(_unknown(name))
     problems.raise_all()
@@ -44,5 +44,5 @@ def flags_of_gates(text: str, origin: str) -> list[tuple[str, str, str]]:
 def _unknown(name: str) -> str:
     known = sorted({*GATES, *WITHOUT_EFFECT, *NEVER})
     if meant := get_close_matches(name, known, n=1):
-        return f"there is no such gate; did you mean {meant[0]}?"
-    return f"there is no such gate; expected one of {', '.join(known)}"
+        return f"unknown feature gate; did you mean {meant[0]}?"
+    return f"unknown feature gate; expected one of {', '.join(known)}"

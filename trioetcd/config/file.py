@@ -88,7 +88,7 @@ def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Itera
         reason = " ".join(str(error).split())
         raise ConfigError(f"--config-file={path} cannot be read as YAML: {reason}") from error
     if document is None or document.tag == _NULL or document.value == []:
-        raise ConfigError(f"--config-file={path} is empty; expected `flag: value` lines, or leave out --config-file")
+        raise ConfigError(f"--config-file={path} is empty; expected `flag: value` lines, or omit --config-file")
     for key, node in _entries(document, "", path, warnings):
         origin = f"{key} in {path}"
         flag = BY_NAME.get(_KEYS.get(key, key))
@@ -106,9 +106,9 @@ def _decoded(content: bytes, path: str) -> str:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
         line = content[: error.start].count(b"\n") + 1
-        raise ConfigError(f"--config-file={path} is not in UTF-8 (line {line}); save it as UTF-8") from error
+        raise ConfigError(f"--config-file={path} is not valid UTF-8 (line {line}); save it as UTF-8") from error
     if "\0" in text:
-        raise ConfigError(f"--config-file={path} is not in UTF-8 (it has zero bytes); save it as UTF-8")
+        raise ConfigError(f"--config-file={path} is not valid UTF-8 (it contains NUL bytes); save it as UTF-8")
     return text.replace("\N{NO-BREAK SPACE}", " ")  # common in text copied from web pages
 
 
@@ -118,7 +118,7 @@ def _entries(node: yaml.Node, group: str, path: str, warnings: list[str]) -> Ite
         return
     if not isinstance(node, yaml.MappingNode):
         where = f"{group} in {path}" if group else path
-        raise ConfigError(f"{where}: expected `flag: value` lines, found {_what_it_is(node)}")
+        raise ConfigError(f"{where}: expected `flag: value` lines, found {_type_name(node)}")
     for key, value in _merged(node, f"{group}." if group else "", path, warnings).items():
         if key in _GROUPS:
             yield from _entries(value, key, path, warnings)
@@ -148,7 +148,7 @@ def _merged(node: yaml.MappingNode, prefix: str, path: str, warnings: list[str])
             continue
         key = f"{prefix}{key_node.value}"
         if (first := lines.setdefault(key, line)) != line:
-            raise ConfigError(f"{key} is in {path} twice, in lines {first} and {line}; leave one of them")
+            raise ConfigError(f"{key} appears twice in {path}, on lines {first} and {line}; remove one")
         entries[key] = value
     return entries
 
@@ -159,9 +159,9 @@ def _merge_sources(key: yaml.Node, value: yaml.Node, path: str) -> list[yaml.Map
     where = f"`<<` in {path}, line {key.start_mark.line + 1},"
     for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
         if not isinstance(source, yaml.MappingNode):
-            raise ConfigError(f"{where} merges {_what_it_is(source)}; expected a group or a list of groups")
+            raise ConfigError(f"{where} merges {_type_name(source)}; expected a mapping or a list of mappings")
         if source.start_mark.index < key.start_mark.index < source.end_mark.index:
-            raise ConfigError(f"{where} merges a group into itself; take it out")
+            raise ConfigError(f"{where} merges a mapping into itself; remove it")
         sources.append(source)
     return sources
 
@@ -173,7 +173,7 @@ def _text(flag: Flag, node: yaml.Node, origin: str, warnings: list[str]) -> str:
     if isinstance(node, yaml.MappingNode) and flag.name == "feature-gates":
         return ",".join(f"{name}={value.value}" for name, value in _merged(node, "", origin, warnings).items())
     if not isinstance(node, yaml.ScalarNode):
-        raise ConfigError(f"{origin} is {_what_it_is(node)}; expected {flag.kind.value}")
+        raise ConfigError(f"{origin} is {_type_name(node)}; expected {flag.kind.value}")
     text: str = node.value
     if node.tag == _NULL:
         return ""
@@ -201,7 +201,7 @@ def _whole_number(text: str) -> int | None:
     return None
 
 
-def _what_it_is(node: yaml.Node) -> str:
+def _type_name(node: yaml.Node) -> str:
     if isinstance(node, yaml.MappingNode):
-        return "a group"
-    return "a list" if isinstance(node, yaml.SequenceNode) else "a text"
+        return "a mapping"
+    return "a list" if isinstance(node, yaml.SequenceNode) else "a string"

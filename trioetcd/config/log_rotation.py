@@ -35,17 +35,15 @@ def parse_rotation(text: str) -> Rotation:
     try:
         settings: Any = orjson.loads(text or "{}")
     except ValueError as error:
-        raise ConfigError(f"--log-rotation-config-json={text} is no JSON: {error}") from error
+        raise ConfigError(f"--log-rotation-config-json={text} is not valid JSON: {error}") from error
     if not isinstance(settings, dict):
-        raise ConfigError(
-            f'--log-rotation-config-json={text} is no JSON object; expected {{"maxsize": 100}} or the like'
-        )
+        raise ConfigError(f'--log-rotation-config-json={text} is not a JSON object such as {{"maxsize": 100}}')
     defaults = Rotation()._asdict()
     for name, value in settings.items():
         if name not in defaults:
             raise ConfigError(f"--log-rotation-config-json has no key {name!r}; expected {', '.join(defaults)}")
         kind = type(defaults[name])
         if type(value) is not kind or (kind is int and value < 0):
-            expected = "a number from 0 on" if kind is int else "true or false"
+            expected = "a non-negative integer" if kind is int else "true or false"
             raise ConfigError(f"--log-rotation-config-json: {name} is {value!r}; expected {expected}")
     return Rotation(**settings)

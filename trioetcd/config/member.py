@@ -168,11 +168,11 @@ class MemberConfig:
         peers = [str(url) for url in self.listen_peer_urls if not url.is_secure]
         found = []
         if asks and clear:
-            found.append(f"{','.join(clear)} is in clear text: certificates and --client-cert-auth do not count there")
+            found.append(f"{','.join(clear)} does not use TLS, so certificates and --client-cert-auth are ignored")
         if self.enable_ui and not self.enable_grpc_gateway:
-            found.append("the page at /ui has no keys without --enable-grpc-gateway, through which it reads them")
+            found.append("the dashboard at /ui cannot show keys without --enable-grpc-gateway")
         if self.peer_tls.own is not None and peers:
-            found.append(f"{','.join(peers)} is in clear text: the certificates for peers do not count there")
+            found.append(f"{','.join(peers)} does not use TLS, so peer certificates are ignored")
         return tuple(found)
 
     @property
@@ -263,7 +263,7 @@ def contradictions(own_name: str, members: Sequence[InitialMember]) -> Iterator[
     if members and own_name not in dict(members):
         yield (
             f"couldn't find local name {own_name!r} in the initial cluster configuration "
-            f"(--initial-cluster names {', '.join(dict(members))}); make --name one of them"
+            f"(--initial-cluster names {', '.join(dict(members))}); set --name to one of them"
         )
     owners: dict[tuple[str, str, int], str] = {}
     for name, urls in members:
@@ -276,7 +276,7 @@ def _check_names(config: MemberConfig) -> Iterator[str]:
     if not config.name:
         yield "--name is empty; expected a name that no other member of the cluster has"
     if any(character in config.name for character in "=,/\0"):
-        yield f"--name={config.name!r} has one of the characters = , / that --initial-cluster cannot hold"
+        yield f"--name={config.name!r} must not contain '=', ',', '/' or NUL"
 
 
 def _check_timing(config: MemberConfig) -> Iterator[str]:

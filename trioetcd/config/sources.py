@@ -133,7 +133,7 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
             elif not _OF_KUBERNETES.fullmatch(name):
                 served = [one for one, flag in by_variable.items() if flag.standing is Standing.SERVED]
                 meant = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
-                warnings.append(f"the environment variable {variable} is not one of a flag and has no effect{meant}")
+                warnings.append(f"the environment variable {variable} matches no flag and has no effect{meant}")
     return found
 
 
@@ -177,7 +177,7 @@ def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> d
             what = [
                 f"{one.origin}" if flag.kind is Kind.SECRET else f"{one.origin}={one.text}" for one in (setting, before)
             ]
-            warnings.append(f"{what[0]} wins over {what[1]}")
+            warnings.append(f"{what[0]} overrides {what[1]}")
         values[flag.name] = setting
     return values
 
@@ -193,8 +193,7 @@ def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) ->
 
 def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
-        f"{setting.origin}{f'={setting.text}' if setting.text else ''} is not served here; leave it out to start. "
-        f"{FLAGS[name].help}"
+        f"{setting.origin}{f'={setting.text}' if setting.text else ''} is not supported; remove it. {FLAGS[name].help}"
         for name, setting in values.items()
         if FLAGS[name].standing is Standing.REFUSED and not is_default(FLAGS[name], setting.text)
     ]
@@ -202,7 +201,7 @@ def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
 
 def _ignored(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
-        f"{setting.origin}={setting.text} has no effect here. {FLAGS[name].help}"
+        f"{setting.origin}={setting.text} has no effect. {FLAGS[name].help}"
         for name, setting in values.items()
         if FLAGS[name].standing is Standing.IGNORED and not is_default(FLAGS[name], setting.text)
     ]

@@ -1,4 +1,4 @@
-"""The flags of TLS, for clients (`--cert-file`) and between members (`--peer-cert-file`): their values and rules."""
+"""TLS settings for client (`--cert-file`) and peer (`--peer-cert-file`) connections, and their validation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.config.errors import Problems
 TlsVersion = Literal["TLS1.2", "TLS1.3"]
 TLS_VERSIONS: Final[tuple[TlsVersion, ...]] = ("TLS1.2", "TLS1.3")
 
-# Names of Go, which are IANA's, and of OpenSSL. Go names the ChaCha20 ones with and without their hash.
+# Maps Go's (IANA) names to OpenSSL's. Go accepts the ChaCha20 suites with or without the hash suffix.
 CIPHER_SUITES: Final = {
     "TLS_RSA_WITH_RC4_128_SHA": "RC4-SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA": "DES-CBC3-SHA",
@@ -42,11 +42,11 @@ CIPHER_SUITES: Final = {
 CIPHER_SUITES_OF_1_3: Final = frozenset(
     {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 )
-"""Suites that may be named, but are always on where TLS 1.3 is: the same as with Go."""
+"""Accepted in `--cipher-suites`, but always enabled with TLS 1.3, as in Go."""
 
 
 class NamedFile(NamedTuple):
-    """A file and who named it: `--cert-file`, a variable, a parameter."""
+    """A path and the flag, variable or parameter that set it, for error messages."""
 
     origin: str
     path: Path
@@ -56,7 +56,7 @@ class NamedFile(NamedTuple):
 
 
 class KeyPair(NamedTuple):
-    """A certificate, with those that signed it behind it, and its key."""
+    """A certificate chain and its private key."""
 
     certificate: NamedFile
     key: NamedFile
@@ -64,29 +64,29 @@ class KeyPair(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """TLS at one kind of port, and of the connections that a member makes to such ports.
+    """The TLS settings for either client or peer connections, both incoming and outgoing.
 
-    Without `own` and `is_automatic` nothing can be listened for at https URLs.
+    Listening on https URLs requires `own` or `is_automatic`.
     """
 
     own: KeyPair | None = None
     dialling: KeyPair | None = None
-    """The certificate that a member shows when it is the client; None is `own`."""
+    """The client certificate for outgoing connections; None uses `own`."""
     trusted_ca: NamedFile | None = None
-    """The CAs that the other side's certificate is verified with. If this is set, clients must have a certificate."""
+    """The CA bundle for verifying remote certificates. Setting it makes client certificates mandatory."""
     client_cert_auth: bool = False
-    """Clients must have a certificate; over gRPC its common name is their user, unless they send a token."""
+    """Whether to require client certificates. For gRPC requests without a token, the common name is the user."""
     revoked: NamedFile | None = None
     allowed_names: tuple[str, ...] = ()
-    """The common names that the other side's certificate may have; empty is any."""
+    """The allowed common names of remote certificates; empty allows all."""
     allowed_hostnames: tuple[str, ...] = ()
-    """Host names or addresses; the other side's certificate must be valid for one of them. Empty is any."""
+    """Remote certificates must be valid for one of these hosts or addresses; empty allows all."""
     checks_address: bool = False
-    """True if a client's certificate that names addresses or hosts must name the client's own address."""
+    """Whether a client certificate's SANs, if it has any, must match the client's address."""
     is_automatic: bool = False
     self_signed_years: int = 1
     cipher_suites: tuple[str, ...] = ()
-    """By Go's names; empty leaves the choice to OpenSSL."""
+    """The cipher suites by their Go names; empty uses OpenSSL's defaults."""
     min_version: TlsVersion = "TLS1.2"
     max_version: TlsVersion | None = None
 
@@ -97,7 +97,7 @@ class TlsConfig:
         if self.allowed_names and self.allowed_hostnames:
             yield (
                 "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive "
-                f"(cn={','.join(self.allowed_names)}, hostname={','.join(self.allowed_hostnames)}); give one of them"
+                f"(cn={','.join(self.allowed_names)}, hostname={','.join(self.allowed_hostnames)}); use only one"
             )
         if self.max_version is not None and self.min_version > self.max_version:
             yield (
@@ -118,14 +118,14 @@ class TlsConfig:
         if self.cipher_suites and self.min_version == "TLS1.3":
             yield (
                 "--cipher-suites: cipher suites cannot be configured when only TLS1.3 is enabled; "
-                "leave them out, or give --tls-min-version=TLS1.2"
+                "remove the flag, or set --tls-min-version=TLS1.2"
             )
         if self.cipher_suites and CIPHER_SUITES_OF_1_3.issuperset(self.cipher_suites) and self.max_version == "TLS1.2":
-            yield ("--cipher-suites names none of TLS1.2, which --tls-max-version asks for; add one")
+            yield ("--cipher-suites has no TLS1.2 suite, which --tls-max-version requires; add one")
 
     @property
     def has_certificate(self) -> bool:
-        """True if https URLs can be listened at."""
+        """True if a server certificate is configured or will be generated."""
         return self.own is not None or self.is_automatic
 
 

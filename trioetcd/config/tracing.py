@@ -26,5 +26,5 @@ def check_tracing(config: TracingConfig) -> TracingConfig:
         raise ConfigError(f"--distributed-tracing-address={config.address} is not HOST:PORT, such as localhost:4317")
     if not 0 <= config.samples_per_million <= _MILLION:
         rate = config.samples_per_million
-        raise ConfigError(f"--distributed-tracing-sampling-rate={rate}: expected a number of calls in a million")
+        raise ConfigError(f"--distributed-tracing-sampling-rate={rate}: expected 0 to 1000000 samples per million")
     return config

@@ -11,7 +11,7 @@ from typing import Final
 
 from trioetcd.config.flag import Flag, Kind, Standing
 
-_BBOLT: Final = "The database here is LevelDB, not bbolt."
+_BBOLT: Final = "The storage engine is LevelDB, not bbolt."
 _NO_PROXY: Final = "There is no v2 proxy."
 _GO_FLAG: Final = "etcd ignores it, too."
 
@@ -28,24 +28,28 @@ def _row(standing: Standing, name: str, default: str, reason: str) -> Flag:
 REFUSED: Final = tuple(
     _row(Standing.REFUSED, *row)
     for row in (
-        ("discovery", "", "Discovery over etcd's v2 API is gone from etcd 3.7; name the members in --initial-cluster."),
-        ("discovery-proxy", "", "It is for --discovery, which is gone from etcd 3.7."),
-        ("proxy", "off", "etcd's v2 proxy is gone from etcd 3.6; clients can be given all members' URLs."),
+        (
+            "discovery",
+            "",
+            "Discovery over etcd's v2 API was removed in etcd 3.7; name the members in --initial-cluster.",
+        ),
+        ("discovery-proxy", "", "It applies to --discovery, which was removed in etcd 3.7."),
+        ("proxy", "off", "etcd's v2 proxy was removed in etcd 3.6; clients can be given all members' URLs."),
         # Flags from etcd 2.3 to 3.4, which etcd 3.5 also rejects.
-        ("addr", "", "Gone since etcd 3.0; use --advertise-client-urls."),
-        ("bind-addr", "", "Gone since etcd 3.0; use --listen-client-urls."),
-        ("peer-addr", "", "Gone since etcd 3.0; use --initial-advertise-peer-urls."),
-        ("peer-bind-addr", "", "Gone since etcd 3.0; use --listen-peer-urls."),
-        ("peers", "", "Gone since etcd 2.0; use --initial-cluster."),
-        ("peers-file", "", "Gone since etcd 2.0; use --initial-cluster."),
-        ("ca-file", "", "Gone since etcd 3.4; use --trusted-ca-file and --client-cert-auth."),
-        ("peer-ca-file", "", "Gone since etcd 3.4; use --peer-trusted-ca-file and --peer-client-cert-auth."),
-        ("debug", "false", "Gone since etcd 3.5; use --log-level=debug."),
-        ("log-output", "", "Gone since etcd 3.5; use --log-outputs."),
-        ("log-package-levels", "", "Gone since etcd 3.5; use --log-level."),
-        ("experimental-v3demo", "false", "Gone since etcd 3.0, where the v3 API is always on."),
-        ("experimental-gRPC-addr", "", "Gone since etcd 3.0; gRPC is served at --listen-client-urls."),
-        ("experimental-auto-compaction-retention", "0", "Gone since etcd 3.0; use --auto-compaction-retention."),
+        ("addr", "", "Removed in etcd 3.0; use --advertise-client-urls."),
+        ("bind-addr", "", "Removed in etcd 3.0; use --listen-client-urls."),
+        ("peer-addr", "", "Removed in etcd 3.0; use --initial-advertise-peer-urls."),
+        ("peer-bind-addr", "", "Removed in etcd 3.0; use --listen-peer-urls."),
+        ("peers", "", "Removed in etcd 2.0; use --initial-cluster."),
+        ("peers-file", "", "Removed in etcd 2.0; use --initial-cluster."),
+        ("ca-file", "", "Removed in etcd 3.4; use --trusted-ca-file and --client-cert-auth."),
+        ("peer-ca-file", "", "Removed in etcd 3.4; use --peer-trusted-ca-file and --peer-client-cert-auth."),
+        ("debug", "false", "Removed in etcd 3.5; use --log-level=debug."),
+        ("log-output", "", "Removed in etcd 3.5; use --log-outputs."),
+        ("log-package-levels", "", "Removed in etcd 3.5; use --log-level."),
+        ("experimental-v3demo", "false", "Removed in etcd 3.0, where the v3 API is always on."),
+        ("experimental-gRPC-addr", "", "Removed in etcd 3.0; gRPC is served at --listen-client-urls."),
+        ("experimental-auto-compaction-retention", "0", "Removed in etcd 3.0; use --auto-compaction-retention."),
     )
 )
 
@@ -53,26 +57,26 @@ IGNORED: Final = tuple(
     _row(Standing.IGNORED, *row)
     for row in (
         ("backend-bbolt-freelist-type", "map", _BBOLT),
-        ("backend-batch-interval", "0s", "The database is written after each entry of the log, not at intervals."),
-        ("backend-batch-limit", "0", "The database is written after each entry of the log, not at intervals."),
-        ("raft-read-timeout", "5s", "The time limits of connections between members are fixed."),
-        ("raft-write-timeout", "5s", "The time limits of connections between members are fixed."),
-        ("logger", "zap", "The lines of the log are those of zap in any case."),
-        ("experimental-enable-v2v3", "", "The v2 API has keys of its own."),
-        ("v2-deprecation", "", "The v2 store stays."),
+        ("backend-batch-interval", "0s", "Database writes are batched automatically."),
+        ("backend-batch-limit", "0", "Database writes are batched automatically."),
+        ("raft-read-timeout", "5s", "Peer connection timeouts are fixed."),
+        ("raft-write-timeout", "5s", "Peer connection timeouts are fixed."),
+        ("logger", "zap", "Logs always use zap's format."),
+        ("experimental-enable-v2v3", "", "The v2 API has its own key space."),
+        ("v2-deprecation", "", "The v2 store is always retained."),
         ("proxy-failure-wait", "5000", _NO_PROXY),
         ("proxy-refresh-interval", "30000", _NO_PROXY),
         ("proxy-dial-timeout", "1000", _NO_PROXY),
         ("proxy-write-timeout", "5000", _NO_PROXY),
         ("proxy-read-timeout", "0", _NO_PROXY),
-        ("experimental-compaction-batch-limit", "1000", "A compaction lets others have their turn by itself."),
-        ("experimental-compaction-sleep-interval", "10ms", "A compaction lets others have their turn by itself."),
-        ("experimental-downgrade-check-time", "5s", "A downgrade is noticed when it is applied."),
+        ("experimental-compaction-batch-limit", "1000", "Compaction yields to requests automatically."),
+        ("experimental-compaction-sleep-interval", "10ms", "Compaction yields to requests automatically."),
+        ("experimental-downgrade-check-time", "5s", "A downgrade is detected when it is applied."),
         ("experimental-txn-mode-write-with-shared-buffer", "true", _BBOLT),
-        ("experimental-stop-grpc-service-on-defrag", "false", "A member serves while it is defragmented."),
-        ("experimental-bootstrap-defrag-threshold-megabytes", "0", "LevelDB gives back room by itself."),
-        ("discovery-keepalive-time", "2s", "The connection to a discovery's cluster is short."),
-        ("discovery-keepalive-timeout", "6s", "The connection to a discovery's cluster is short."),
+        ("experimental-stop-grpc-service-on-defrag", "false", "Defragmentation does not block requests."),
+        ("experimental-bootstrap-defrag-threshold-megabytes", "0", "LevelDB reclaims space automatically."),
+        ("discovery-keepalive-time", "2s", "The discovery connection is short-lived."),
+        ("discovery-keepalive-timeout", "6s", "The discovery connection is short-lived."),
         ("cluster-active-size", "", _GO_FLAG),
         ("cluster-remove-delay", "", _GO_FLAG),
         ("cluster-sync-interval", "", _GO_FLAG),

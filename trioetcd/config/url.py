@@ -87,7 +87,7 @@ def parse_url(text: str) -> Url:
     scheme, separator, rest = stripped.partition("://")
     scheme = scheme.lower()
     if not separator or scheme not in SCHEMES:
-        raise ConfigError(f"URL {stripped!r} has no scheme that is known; expected http://HOST:PORT")
+        raise ConfigError(f"URL {stripped!r} has a missing or unknown scheme; expected http://HOST:PORT")
     if scheme in SCHEMES_OF_PATHS:
         return Url(scheme, _socket_path(stripped, rest), 0)
     return Url(scheme, *_host_and_port(stripped, rest.removesuffix("/")))
@@ -127,21 +127,21 @@ def same_urls(
 
 def _socket_path(text: str, path: str) -> str:
     if not path or any(character in path for character in "?#\0"):
-        raise ConfigError(f"URL {text!r} names no socket; expected unix:///DIRECTORY/FILE")
+        raise ConfigError(f"URL {text!r} has no valid socket path; expected unix:///DIRECTORY/FILE")
     return path
 
 
 def _host_and_port(text: str, rest: str) -> tuple[str, int]:
     """Parse `rest`, the part after the scheme. `text` is the full URL, for error messages."""
     if any(character in rest for character in "/?#"):
-        raise ConfigError(f"URL {text!r} has something behind its port; expected http://HOST:PORT, without a path")
+        raise ConfigError(f"URL {text!r} must not have a path, query or fragment; expected http://HOST:PORT")
     if "@" in rest:
-        raise ConfigError(f"URL {text!r} holds a user name; expected http://HOST:PORT")
+        raise ConfigError(f"URL {text!r} must not contain a user name; expected http://HOST:PORT")
     try:
         parts = urlsplit(f"//{rest}")
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise ConfigError(f"URL {text!r} cannot be read ({error}); expected http://HOST:PORT") from error
+        raise ConfigError(f"URL {text!r} cannot be parsed ({error}); expected http://HOST:PORT") from error
     if port is None or (host is None and not rest.startswith(":")):
         raise ConfigError(f'URL {text!r} does not have the form "host:port"; expected http://HOST:PORT')
     return host or "", port

@@ -42,13 +42,13 @@ def expanded(path: str) -> str:
     try:
         return str(Path(path).expanduser())
     except RuntimeError as error:
-        raise ConfigError(f"{path!r}: there is no home directory for `~`; give the whole path") from error
+        raise ConfigError(f"{path!r}: there is no home directory for `~`; use an absolute path") from error
 
 
 def integer(text: str) -> int:
     """Parse a signed 64-bit decimal integer."""
     if not _INTEGER.fullmatch(text) or not -(2**63) <= int(text) < 2**63:
-        raise ConfigError(f"{text!r} is not a whole number of at most 64 bits")
+        raise ConfigError(f"{text!r} is not a 64-bit integer")
     return int(text)
 
 

@@ -35,10 +35,10 @@ from trioetcd.testing.network import MemoryNetwork
 T = TypeVar("T")
 
 _PEER_PORT, _CLIENT_PORT = 2380, 2379
-_LOOK_SECONDS = 0.05
+_POLL_SECONDS = 0.05
 
 # Errors after which a membership change can be retried.
-_NOT_YET = {
+_TRANSIENT_ERRORS = {
     kind.message for kind in (ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY, ErrorKind.MEMBER_NOT_ENOUGH_STARTED)
 }
 
@@ -194,9 +194,9 @@ class MemoryCluster:
                 try:
                     return await call()
                 except EtcdError as error:
-                    if error.message not in _NOT_YET:
+                    if error.message not in _TRANSIENT_ERRORS:
                         raise
-                await trio.sleep(_LOOK_SECONDS)
+                await trio.sleep(_POLL_SECONDS)
         raise AssertionError("the cluster was not healthy enough for the change within 30 s")
 
     # -- cluster state and faults
@@ -240,7 +240,9 @@ class MemoryCluster:
 
         Raises AssertionError on timeout, or if the digests differ.
         """
-        await self.wait_for(self._is_level, "members that have applied the same", timeout_seconds=timeout_seconds)
+        await self.wait_for(
+            self._is_converged, "all members to apply the leader's log", timeout_seconds=timeout_seconds
+        )
         digests = {member.name: member.digest() for member in self.running}
         assert len(set(digests.values())) == 1, f"members that have applied the same log differ: {digests}"
         return digests.popitem()[1]
@@ -249,9 +251,9 @@ class MemoryCluster:
         """Poll `look` every 50 ms and return its first truthy result. Raises AssertionError on timeout."""
         with trio.move_on_after(timeout_seconds):
             while not (seen := look()):  # noqa: ASYNC110 # an arbitrary condition has no event to wait for
-                await trio.sleep(_LOOK_SECONDS)
+                await trio.sleep(_POLL_SECONDS)
             return seen
-        raise AssertionError(f"waited {timeout_seconds} s for {what} in vain: {self.describe()}")
+        raise AssertionError(f"timed out after {timeout_seconds} s waiting for {what}: {self.describe()}")
 
     def describe(self) -> str:
         """Describe the state of every member in one line."""
@@ -272,7 +274,7 @@ class MemoryCluster:
         """Undo all partitions."""
         self.network.heal()
 
-    def _is_level(self) -> bool:
+    def _is_converged(self) -> bool:
         leader = self.leader()
         if leader is None:
             return False

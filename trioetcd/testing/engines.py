@@ -1,10 +1,8 @@
-"""The engine of a simulated machine: in memory, with a tail of batches that a crash may take.
+"""An in-memory storage engine whose unsynced batches can be lost in a crash.
 
-    name on the disk --> store: what is durable, the batches after that, and the state with all of them
-
-Names (`db`, `db.snap-INDEX`, `db.old`) are small files of a `MemoryFileSystem`, so that a swap of engines is renames
-that a crash can lose, reorder, or come between; the bytes are here. A batch is durable with the next synced write. A
-crash loses those after some point, as LevelDB loses the tail of its log, never one from between.
+Each engine directory (`db`, `db.snap-INDEX`, `db.old`) is represented by a small file on a `MemoryFileSystem`, which
+refers to data held here. Swapping engines therefore uses renames that a crash can lose, reorder or interrupt. A batch
+becomes durable with the next synced write. As in LevelDB, a crash only loses a suffix of the batches.
 """
 
 from __future__ import annotations
@@ -25,12 +23,12 @@ _TOKEN_BYTES: Final = 8
 
 
 class _Store:
-    """The bytes of one engine. live = durable with all of `unsynced`."""
+    """The data of one engine. `live` is `durable` with all `unsynced` batches applied."""
 
     def __init__(self) -> None:
         self.durable: dict[bytes, bytes] = {}
         self.unsynced: list[Batch] = []
-        self.synced = 0  # batches, since it was made
+        self.synced = 0  # the total number of durable batches
         self.live = MemoryEngine()
 
     def write(self, batch: Batch, *, sync: bool) -> None:
@@ -40,7 +38,7 @@ class _Store:
             self._keep(len(self.unsynced))
 
     def crash(self, random: Random, mode: CrashMode) -> None:
-        """Lose the batches after some point."""
+        """Discard a suffix of the unsynced batches."""
         survivors = {CrashMode.DROP: 0, CrashMode.KEEP: len(self.unsynced)}
         self._keep(survivors.get(mode, random.randint(0, len(self.unsynced))))
         self.unsynced.clear()
@@ -48,7 +46,7 @@ class _Store:
         self.live.write(list(self.durable.items()))
 
     def keep_until(self, end: int) -> None:
-        """Make the batches before this one durable."""
+        """Make the first `end` batches durable."""
         self._keep(max(end - self.synced, 0))
 
     def _keep(self, count: int) -> None:
@@ -63,11 +61,10 @@ class _Store:
 
 
 class MemoryEngineFolder:
-    """An `EngineFolder` on the directory of a `MemoryFileSystem`.
+    """An `EngineFolder` in a directory of a `MemoryFileSystem`.
 
-    `random` draws where a crash cuts. Call `crash` together with the file system's own. Engines and receivers that
-    were opened before it are dead; what they are asked to do then raises what the file system's
-    `before_operation` raises, so a simulated machine that is off stays as it was.
+    `random` selects the batches that survive a crash. Call `crash` together with the file system's `crash`. Engines
+    opened before a crash raise errors afterwards, so a powered-off machine cannot change its data.
     """
 
     def __init__(self, *, filesystem: FileSystem, directory: Path, random: Random) -> None:
@@ -81,30 +78,30 @@ class MemoryEngineFolder:
         self.boots = 0
 
     def open(self, *, create: bool) -> StoredEngine:
-        """See `EngineFolder`."""
+        """Open the current engine. Raises EngineDamage if it is missing and `create` is False."""
         if not self._filesystem.exists(self._current):
             if not create:
-                raise EngineDamage(self._current, "there is none")
+                raise EngineDamage(self._current, "it does not exist")
             self.put_aside(self._current, _Store())
         return StoredEngine(folder=self, path=self._current, store=self._find(self._current))
 
     def receive(self, index: int) -> StoreReceiver:
-        """See `EngineFolder`."""
+        """Start receiving the snapshot at `index`."""
         return StoreReceiver(folder=self, path=self._received(index))
 
     def has_received(self, index: int) -> bool:
-        """See `EngineFolder`."""
+        """Return True if the snapshot at `index` has been received completely."""
         return self._filesystem.exists(self._received(index))
 
     def open_received(self, index: int) -> StoredEngine:
-        """See `EngineFolder`."""
+        """Open the received snapshot at `index`."""
         return StoredEngine(folder=self, path=self._received(index), store=self._find(self._received(index)))
 
     def discard_copy(self) -> None:
         """A store stays readable when it is renamed, so `open_received` makes no copy."""
 
     def swap_in(self, index: int) -> None:
-        """See `EngineFolder`: the steps are those of `LevelEngineFolder`."""
+        """Replace the current engine with a received snapshot, using the same steps as `LevelEngineFolder`."""
         received = self._received(index)
         if self._filesystem.exists(received):
             if self._filesystem.exists(self._current):
@@ -116,30 +113,30 @@ class MemoryEngineFolder:
         self.discard_passed(index)
 
     def discard_passed(self, index: int) -> None:
-        """See `EngineFolder`."""
+        """Delete received snapshots up to and including `index`."""
         for name in self._filesystem.list_directory(self._directory):
             if name.startswith("db.snap-") and name <= self._received(index).name:
                 self._remove(self._directory / name)
 
     def discard_received(self) -> None:
-        """See `EngineFolder`."""
+        """Delete all received snapshots."""
         for name in self._filesystem.list_directory(self._directory):
             if name.startswith("db.snap-"):
                 self._remove(self._directory / name)
 
     def crash(self, mode: CrashMode) -> None:
-        """Lose the tails of all engines, as `mode` says; to be called after the file system's `crash`."""
+        """Apply `mode` to the unsynced batches of all engines. Call this after the file system's `crash`."""
         self.boots += 1
         for store in self._stores.values():
             store.crash(self._random, mode)
 
     def remove(self) -> None:
-        """Take the engine in use away, as an operator's mistake or a lost disk does."""
+        """Delete the current engine, simulating an operator error or a lost disk."""
         self._remove(self._current)
         self._filesystem.sync_directory(self._directory)
 
     def put_aside(self, path: Path, store: _Store) -> None:
-        """Give a store its name, durably."""
+        """Durably link a store to `path`."""
         self._stores_made += 1
         self._stores[self._stores_made] = store
         part = path.with_suffix(".part")
@@ -169,7 +166,7 @@ class MemoryEngineFolder:
 
 
 class StoredEngine:
-    """An `Engine` whose bytes outlive it, as those of a folder on a disk do."""
+    """An `Engine` whose data persists after it is closed."""
 
     def __init__(self, *, folder: MemoryEngineFolder, path: Path, store: _Store) -> None:
         self._folder = folder
@@ -179,21 +176,17 @@ class StoredEngine:
         self._closed = False
 
     def get(self, key: bytes, /) -> bytes | None:
-        """See `Engine`."""
         return self._live().get(key)
 
     def range(self, start: bytes, end: bytes | None, /, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `Engine`."""
         pairs = self._live().range(start, end)
         return reversed(list(pairs)) if reverse else pairs
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
-        """See `Engine`."""
         self._live()
         self._store.write(batch, sync=sync)
 
     def barrier(self) -> Callable[[], None]:
-        """See `Engine`."""
         self._live()
         end = self._store.synced + len(self._store.unsynced)
 
@@ -204,36 +197,32 @@ class StoredEngine:
         return make_durable
 
     def large_batch(self) -> MemoryBatch:
-        """See `Engine`."""
         return MemoryBatch(self.write)
 
     def view(self) -> View:
-        """See `Engine`."""
         return self._live().view()
 
     def size_bytes(self) -> int:
-        """See `Engine`."""
         return self._live().size_bytes()
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
         return self._live().range_bytes(start, end)
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """See `Engine`: nothing to give back."""
+        """There is no disk space to reclaim."""
 
     def check_files(self) -> None:
-        """See `Engine`: there are none."""
+        """There are no files to check."""
 
     def settle(self) -> None:
         """There is no background work."""
 
     def release_removed(self) -> None:
-        """See `Engine`: there are no files."""
+        """There are no files to release."""
 
     let_go = release_removed  # its name in 0.1.0
 
     def close(self) -> None:
-        """See `Engine`."""
         self._closed = True
 
     def _live(self) -> MemoryEngine:
@@ -245,7 +234,7 @@ class StoredEngine:
 
 
 class StoreReceiver:
-    """A `Receiver` whose result gets its name when it is whole."""
+    """A `Receiver` that links its store into the directory once the transfer is complete."""
 
     def __init__(self, *, folder: MemoryEngineFolder, path: Path) -> None:
         self._folder = folder
@@ -254,15 +243,13 @@ class StoreReceiver:
         self._reader = TransferReader()
 
     def feed(self, data: bytes) -> None:
-        """See `Receiver`."""
         for pairs in self._reader.feed(data):
             self._store.write(pairs, sync=False)
 
     def finish(self) -> None:
-        """See `Receiver`."""
         self._reader.finish()
         self._store.write([], sync=True)
         self._folder.put_aside(self._path, self._store)
 
     def abort(self) -> None:
-        """See `Receiver`: it has no name yet, so there is nothing to remove."""
+        """An incomplete store has no file to remove."""

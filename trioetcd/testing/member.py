@@ -1,4 +1,4 @@
-"""One member on a simulated machine: the production tree over a disk, a network and a clock that a test controls."""
+"""A member running the production code on a simulated disk, network and clock."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from trioetcd.testing.engines import MemoryEngineFolder
 from trioetcd.testing.network import MemoryHost, MemoryListener, MemoryNetwork
 
 START_OF_TIME: Final = 1_700_000_000.0
-"""The time of day, in seconds since 1970, at which Trio's clock is at 0."""
+"""The Unix time that corresponds to 0 on Trio's clock."""
 
 STALL_SECONDS_MIN: Final = 0.0
 """The lowest `disk_seconds` at which `stall_disk` works."""
 
 
 class PowerLost(Exception):
-    """Raised in whatever a machine was about to do to its disk when it went off."""
+    """Raised by a disk operation on a machine that has lost power."""
 
 
 _DEATH: Final = (PowerLost, OSError, DiskFailure, EngineDamage, StartRefused)
@@ -43,20 +43,20 @@ _DEATH: Final = (PowerLost, OSError, DiskFailure, EngineDamage, StartRefused)
 
 
 class MemoryMember:
-    """A member and its machine, which outlives it: `start`, `stop` and `kill` it as often as you like.
+    """A member on a simulated machine. Its disk persists across `start`, `stop` and `kill`.
 
     Attributes:
-        config: how it was configured; assign another one between two starts.
-        filesystem: its disk, with all that can be done to one (`fail_sync`, `flip_bit`, `capacity_bytes`, ...).
-        engines: its engine's place on that disk.
-        before_operation: called with a word on each operation that changes the disk, before it is done. It may call
-            `power_off`: the operation is then not done.
-        may_fail: whether an error that ends the member is kept in `failure` instead of ending the whole cluster.
-        failure: that error.
-        disk_seconds: the fsync latency. It may be changed while the member runs.
-        thread_seconds: extra latency of blocking work other than WAL writes, such as engine writes.
-        audit: the lines of its audit log, if its configuration has an `audit_log`.
-        wall_offset_seconds: how far its time of day is off; nothing else of its clock is.
+        config: The configuration. It can be replaced while the member is down.
+        filesystem: The disk, with fault injection such as `fail_sync`, `flip_bit` and `capacity_bytes`.
+        engines: The storage engine's directory on that disk.
+        before_operation: Called with a description before each operation that modifies the disk. If it calls
+            `power_off`, the operation does not happen.
+        may_fail: If True, a fatal error is stored in `failure` instead of stopping the cluster.
+        failure: The fatal error, if any.
+        disk_seconds: The fsync latency. It can be changed while the member runs.
+        thread_seconds: Extra latency of blocking work other than WAL writes, such as engine writes.
+        audit: The audit log lines, if `audit_log` is configured.
+        wall_offset_seconds: The wall clock skew. The monotonic clock is not affected.
     """
 
     def __init__(
@@ -101,11 +101,11 @@ class MemoryMember:
             filesystem=self.filesystem, directory=self.config.data_dir / "member", random=self._random
         )
 
-    # -- its life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Start it; return when it serves clients. Raises `StartRefused`, as the command would print it."""
-        assert self._run is None, f"{self.name} runs already"
+        """Start the member and wait until it serves clients. Raises `StartRefused` if it cannot start."""
+        assert self._run is None, f"{self.name} is already running"
         self._off = False
         self._run = run = _Run()
         try:
@@ -120,33 +120,33 @@ class MemoryMember:
             self._id = self._run.view.parts.leadership.member_id
 
     def wipe(self) -> None:
-        """Give it an empty disk, as when a machine is replaced by a new one. It must be down."""
-        assert self._run is None, f"{self.name} runs: kill it before its disk is taken away"
+        """Replace the disk with an empty one. The member must be down."""
+        assert self._run is None, f"{self.name} is running: kill it before wiping its disk"
         self._new_disk()
 
     async def stop(self) -> None:
-        """Stop it in order, as SIGTERM does; return when it has ended."""
+        """Shut the member down gracefully, like SIGTERM, and wait for it to exit."""
         run = self._running
         run.stop.set()
         await run.ended.wait()
 
     async def cancel(self) -> None:
-        """End it by a cancellation, as when the program around it fails: at once, but its files are closed."""
+        """Cancel the member, as a failing host program would. It stops immediately but closes its files."""
         run = self._running
         run.scope.cancel()
         await run.ended.wait()
 
     async def kill(self, mode: CrashMode = CrashMode.DROP) -> None:
-        """End it as `kill -9` and a power failure at once do; return when nothing of it is left.
+        """Simulate a power failure and wait for the member's tasks to exit.
 
-        What was not synced is lost as `mode` says, open connections break, and no task does anything in order.
+        Connections break, there is no graceful shutdown, and `mode` determines which unsynced data survives.
         """
         run = self._running
         self.power_off(mode)
         await run.ended.wait()
 
     def power_off(self, mode: CrashMode = CrashMode.DROP) -> None:
-        """As `kill`, at once, without waiting for its tasks to notice. May be called in `before_operation`."""
+        """Like `kill`, but without waiting for the tasks to exit. Can be called from `before_operation`."""
         run = self._running
         self._write_wal_without_sync()
         run.killed = self._off = True
@@ -157,7 +157,7 @@ class MemoryMember:
         self._disk_free.set()
 
     async def wait_ended(self) -> None:
-        """Return when it does not run (any more)."""
+        """Wait until the member is down."""
         if self._run is not None:
             await self._run.ended.wait()
 
@@ -167,71 +167,71 @@ class MemoryMember:
             self._disk_free = trio.Event()
 
     def release_disk(self) -> None:
-        """Let what waits for the disk go on."""
+        """Undo `stall_disk`."""
         self._disk_free.set()
 
-    # -- what it shows
+    # -- inspection
 
     @property
     def is_running(self) -> bool:
-        """True if it serves: it has started, and has neither ended nor been killed."""
+        """True if the member has started and has not exited or been killed."""
         return self._run is not None and self._run.view is not None and not self._run.killed
 
     @property
     def is_down(self) -> bool:
-        """True if nothing of it is left, so that it may be started."""
+        """True if all of the member's tasks have exited, so that it can be started."""
         return self._run is None
 
     @property
     def is_leader(self) -> bool:
-        """True if it runs, and leads as far as it knows."""
+        """True if the member is running and considers itself the leader."""
         return self.is_running and self.parts.leadership.is_leader
 
     @property
     def id(self) -> int:
-        """Its member ID, also while it is down, once it has run."""
+        """The member ID. It is available after the first start, even while the member is down."""
         self._remember_id()
         assert self._id is not None, f"{self.name} has not run yet"
         return self._id
 
     @property
     def view(self) -> MemberView:
-        """The view that its front ends have."""
+        """The `MemberView` that the front ends use."""
         view = self._running.view
-        assert view is not None, f"{self.name} is only starting"
+        assert view is not None, f"{self.name} is still starting"
         return view
 
     @property
     def parts(self) -> Parts:
-        """The parts of the running member."""
+        """The running member's internal components."""
         return self.view.parts
 
     @property
     def services(self) -> Services:
-        """The services of the API, without a front end. A call that waits in one when it is killed waits for ever."""
+        """The API services, bypassing the front ends. A call that is pending when the member is killed hangs."""
         return self.view.services
 
     @property
     def client(self) -> Client:
-        """A client of this member alone, over the network, from a host called `client`. A new one at each start."""
+        """A client connected only to this member. Each start creates a new client."""
         client = self._running.client
-        assert client is not None, f"{self.name} is only starting"
+        assert client is not None, f"{self.name} is still starting"
         return client
 
     @property
     def client_url(self) -> str:
-        """URL at which clients reach it."""
+        """The URL at which the member listens for clients."""
         return str(self.config.listen_client_urls[0])
 
     def digest(self) -> str:
-        """A hash of all that is replicated, as of what it has applied."""
+        """Return a hash of the replicated state at the applied index."""
         return self.parts.machine.digest()
 
-    # -- within
+    # -- internals
 
     @property
     def _running(self) -> _Run:
-        assert self._run is not None, f"{self.name} does not run"
+        assert self._run is not None, f"{self.name} is not running"
         return self._run
 
     async def _live(self, run: _Run, *, task_status: trio.TaskStatus[None]) -> None:
@@ -252,7 +252,7 @@ class MemoryMember:
             self._run = None
             run.ended.set()
         if not started.called:
-            task_status.started()  # killed before it served: that is what was asked for
+            task_status.started()  # being killed during startup is not an error
 
     def _environment(self) -> Environment:
         return Environment(
@@ -277,7 +277,7 @@ class MemoryMember:
         if not self._off and self.before_operation is not None:
             self.before_operation(what)
         if self._off:
-            raise PowerLost(f"{self.name} went off before: {what}")
+            raise PowerLost(f"{self.name} lost power before: {what}")
         self._syncs += what.startswith("sync ")
 
     def _wall_seconds(self) -> float:
@@ -321,7 +321,7 @@ class MemoryMember:
 
 
 class _Run:
-    """The state of one run, from a start to its end."""
+    """The state of one run, from start to exit."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -333,7 +333,7 @@ class _Run:
 
 
 class _Started(trio.TaskStatus[MemberView]):
-    """Takes the view of a member that has started, and passes the news on."""
+    """A task status that stores the member's view before forwarding `started`."""
 
     def __init__(self, *, run: _Run, task_status: trio.TaskStatus[None]) -> None:
         self._run = run
@@ -360,7 +360,7 @@ class _Listening:
 def open_client(
     network: MemoryNetwork, endpoints: Sequence[str], random: Random, **options: Any
 ) -> AbstractAsyncContextManager[Client]:
-    """`trioetcd.client.connect` over a network in memory, from a host called `client`."""
+    """Call `trioetcd.client.connect` on a simulated network, from a host named `client`."""
     dial = partial(_dial, network.host("client"))
     return connect(endpoints, open_stream=dial, random=random, **{"retry_seconds": 0.0} | options)
 

@@ -1,12 +1,12 @@
-"""A network in memory: hosts that listen at URLs and dial them, and the faults that networks have.
+"""An in-memory network with fault injection.
 
     network = MemoryNetwork()
     listener = network.host("b").listen("http://b:2380")
     stream = await network.host("a").dial("http://b:2380")
 
-Bytes arrive in order, or not at all. Between two hosts that are partitioned nothing gets through in the
-directions that are cut: connections stay open and silent, as behind a switch that drops packets, and dials wait for
-ever. What was sent meanwhile arrives when the partition is healed, as TCP would have it. `drop_connections` resets.
+Bytes are delivered in order. A partition acts like a switch that drops packets: connections stay open but deliver
+nothing, and connection attempts hang. As with TCP, the pending data arrives when the partition heals. Use
+`drop_connections` to reset connections instead.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from typing import Final
 import trio
 
 _BUFFER_BYTES: Final = 256 * 1024
-"""The size of each direction's buffer, as of a socket's: a sender waits while it is full."""
+"""The buffer size in each direction. A sender blocks while the buffer is full."""
 
 
 class MemoryNetwork:
-    """Hosts by name, what they listen at, and the connections between them."""
+    """A simulated network of named hosts, their listeners and their connections."""
 
     def __init__(self) -> None:
         self._listeners: dict[str, MemoryListener] = {}
@@ -38,17 +38,17 @@ class MemoryNetwork:
         """Simulates latency. Called for each send with the source, the target, and a function to call on arrival."""
 
     def host(self, name: str) -> MemoryHost:
-        """The network as one host sees it."""
+        """Return the named host's interface to the network."""
         return MemoryHost(network=self, name=name)
 
     def partition(self, a: str, b: str, *, one_way: bool = False) -> None:
-        """Let nothing through from host `a` to host `b`, nor back unless `one_way`."""
+        """Block traffic between two hosts; with `one_way`, only from `a` to `b`."""
         self._cut.add((a, b))
         if not one_way:
             self._cut.add((b, a))
 
     def heal(self) -> None:
-        """Undo all partitions; what was held back arrives."""
+        """Undo all partitions and deliver the pending data."""
         self._cut.clear()
         self._deliver()
 
@@ -66,14 +66,14 @@ class MemoryNetwork:
             pipe.wake()
 
     def drop_connections(self, a: str, b: str) -> None:
-        """Reset every connection between two hosts: both ends see it broken."""
+        """Reset all connections between two hosts."""
         for connection in self._connections:
             if connection.hosts == {a, b}:
                 connection.reset()
         self._forget_closed()
 
     def power_off(self, name: str) -> None:
-        """A host is gone: its connections are reset, and nobody listens at its URLs any more."""
+        """Reset a host's connections and remove its listeners."""
         for connection in self._connections:
             if name in connection.hosts:
                 connection.reset()
@@ -81,11 +81,11 @@ class MemoryNetwork:
         self._listeners = {url: listener for url, listener in self._listeners.items() if listener.host != name}
 
     def is_cut(self, a: str, b: str) -> bool:
-        """True if nothing gets from host `a` to host `b`."""
+        """Return True if traffic from host `a` to host `b` is blocked."""
         return (a, b) in self._cut or a in self._paused or b in self._paused
 
     def listen(self, name: str, url: str) -> MemoryListener:
-        """Listen at a URL; raises OSError when another does."""
+        """Listen at a URL. Raises OSError if it is already in use."""
         if url in self._listeners:
             raise OSError(f"{url} is already in use: listen somewhere else, or close the other listener")
         listener = MemoryListener(network=self, host=name, url=url)
@@ -93,13 +93,13 @@ class MemoryNetwork:
         return listener
 
     async def dial(self, name: str, url: str) -> MemoryStream:
-        """Connect; raises OSError when nobody listens, and waits while the hosts are partitioned."""
+        """Connect to a URL, waiting while the hosts are partitioned. Raises OSError if it has no listener."""
         self.dials += 1
         await trio.lowlevel.checkpoint()
         while True:
             listener = self._listeners.get(url)
             if listener is None:
-                raise ConnectionRefusedError(f"nobody listens at {url}")
+                raise ConnectionRefusedError(f"no listener at {url}")
             if not (self.is_cut(name, listener.host) or self.is_cut(listener.host, name)):
                 break
             await self._changed.park()
@@ -110,7 +110,7 @@ class MemoryNetwork:
         return connection.client
 
     def close_listener(self, url: str) -> None:
-        """Nobody listens at `url` any more."""
+        """Remove the listener at `url`."""
         self._listeners.pop(url, None)
 
     def _pipes(self) -> Iterator[_Pipe]:
@@ -122,7 +122,7 @@ class MemoryNetwork:
 
 
 class MemoryHost:
-    """One host's view: it listens and dials under its name. It is a `Dialer`."""
+    """One host's interface to the network. Implements `Dialer`."""
 
     def __init__(self, *, network: MemoryNetwork, name: str) -> None:
         self._network = network
@@ -138,7 +138,7 @@ class MemoryHost:
 
 
 class MemoryListener(trio.abc.Listener["MemoryStream"]):
-    """Takes the place of a listening socket."""
+    """A simulated listening socket."""
 
     def __init__(self, *, network: MemoryNetwork, host: str, url: str) -> None:
         self.host = host
@@ -158,7 +158,7 @@ class MemoryListener(trio.abc.Listener["MemoryStream"]):
         return await self._take.receive()
 
     async def aclose(self) -> None:
-        """Stop listening: dials are refused from now on, and connections that nobody accepted are reset."""
+        """Stop listening, and reset the connections that have not been accepted."""
         self._network.close_listener(self._url)
         with suppress(trio.WouldBlock, trio.ClosedResourceError):  # a second close does nothing
             while True:
@@ -168,15 +168,15 @@ class MemoryListener(trio.abc.Listener["MemoryStream"]):
 
 
 class _Pipe:
-    """One direction: bytes that were sent and not yet received, and the tasks that wait at either end."""
+    """One direction of a connection: its buffered bytes and waiting tasks."""
 
     def __init__(self, network: MemoryNetwork, source: str, target: str) -> None:
         self._network = network
         self._source = source
         self._target = target
         self.data = bytearray()
-        self.ended = False  # the sender said that nothing more comes
-        self.closed = False  # the receiver is gone
+        self.ended = False  # the sender has sent EOF
+        self.closed = False  # the receiver has closed
         self.broken = False
         self.changed = trio.lowlevel.ParkingLot()
         self.on_change: Callable[[], None] | None = None
@@ -206,7 +206,7 @@ class _Pipe:
 
     @property
     def is_held(self) -> bool:
-        """True if what was sent does not arrive now."""
+        """True if delivery is currently blocked."""
         return self._network.is_cut(self._source, self._target)
 
     def wake(self) -> None:
@@ -229,11 +229,10 @@ class _Connection:
 
     @property
     def is_closed(self) -> bool:
-        """True if both ends are closed, or it was reset."""
+        """True if both ends are closed or the connection was reset."""
         return all(pipe.broken or (pipe.ended and pipe.closed) for pipe in self.pipes)
 
     def reset(self) -> None:
-        """Break both directions; what was under way is lost."""
         self.server.reset()
 
 
@@ -267,7 +266,7 @@ class MemoryStream(trio.abc.HalfCloseableStream):
             await self._sends.changed.park()
 
     def send_nowait(self, data: bytes | memoryview) -> int:
-        """Hand over what there is room for, as a socket does that is not waited for."""
+        """Send as much as fits in the buffer, and return the number of bytes sent."""
         pipe = self._sends
         self._raise_if_unsendable()
         if size := min(pipe.room, len(data)):
@@ -275,7 +274,7 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         return size
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Wait for data; empty when the other side ended."""
+        """Wait for data. Return `b""` at EOF."""
         await trio.lowlevel.checkpoint()
         pipe = self._receives
         while True:
@@ -291,7 +290,7 @@ class MemoryStream(trio.abc.HalfCloseableStream):
             await pipe.changed.park()
 
     async def peek(self, size: int) -> bytes:
-        """Wait for so many bytes, and leave them to be received; fewer when no more come."""
+        """Wait for `size` bytes and return them without consuming them. Return fewer at EOF."""
         await trio.lowlevel.checkpoint()
         pipe = self._receives
         while pipe.is_held or not (len(pipe.data) >= size or pipe.has_eof or pipe.broken or self._closed):
@@ -299,20 +298,20 @@ class MemoryStream(trio.abc.HalfCloseableStream):
         return bytes(pipe.data[:size])
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Wait until there is room."""
+        """Wait until the send buffer has space."""
         await trio.lowlevel.checkpoint()
         while not (self._closed or self._sends.broken or self._sends.room):
             await self._sends.changed.park()
 
     async def send_eof(self) -> None:
-        """End this side's sending."""
+        """Close the sending direction."""
         self._raise_if_closed()
         self._sends.ended = True
         self._sends.wake()
         await trio.lowlevel.checkpoint()
 
     async def aclose(self) -> None:
-        """Close this end; the other sees the end of the data, and cannot send any more."""
+        """Close the stream. The peer receives EOF, and its further sends fail."""
         self._closed = True
         self._sends.ended = True
         self._receives.closed = True

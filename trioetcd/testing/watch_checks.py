@@ -59,7 +59,7 @@ def check_filter(record: WatchRecord, _: History) -> Iterator[str]:
     """Check that every event matches the request."""
     for event in record.events():
         if not record.wants(event):
-            yield f"an event that was not asked for: {event}"
+            yield f"event does not match the request: {event}"
 
 
 def check_ordered(record: WatchRecord, _: History) -> Iterator[str]:
@@ -75,7 +75,7 @@ def check_unique(record: WatchRecord, _: History) -> Iterator[str]:
     for event in record.events():
         identity = (_rev(event), _kv(event).key, event.type)
         if identity in seen:
-            yield f"told twice: {identity}"
+            yield f"received twice: {identity}"
         seen.add(identity)
 
 
@@ -88,16 +88,16 @@ def check_atomic(record: WatchRecord, _: History) -> Iterator[str]:
 
 def check_bookmarkable(record: WatchRecord, _: History) -> Iterator[str]:
     """Check that a progress notification covers all earlier responses and no later events."""
-    progress = told = 0
+    progress = received = 0
     for response in record.responses:
         if response.events:
             if _rev(response.events[0]) <= progress:
                 yield f"revision {_rev(response.events[0])} came after progress at {progress}"
-            told = _rev(response.events[-1])
+            received = _rev(response.events[-1])
         elif not response.canceled:
             revision = 0 if response.header is None else response.header.revision
-            if revision < max(progress, told):
-                yield f"progress at {revision} came after {max(progress, told)}"
+            if revision < max(progress, received):
+                yield f"progress at {revision} came after {max(progress, received)}"
             if revision < record.first_revision - 1:
                 yield f"progress at {revision} is before the start at {record.first_revision}"
             progress = revision
@@ -115,9 +115,9 @@ def check_reliable(record: WatchRecord, history: History) -> Iterator[str]:
     """Check that the events equal the matching history, up to the last event or progress notification."""
     reached = max((_reached(response) for response in record.responses), default=0)
     wanted = [event for event in history if record.first_revision <= _rev(event) <= reached and record.wants(event)]
-    told = [(event.type, event.kv) for event in record.events()]
-    if told != [(event.type, event.kv) for event in wanted]:
-        yield f"told {[_rev(event) for event in record.events()]}, wanted {[_rev(event) for event in wanted]}"
+    received = [(event.type, event.kv) for event in record.events()]
+    if received != [(event.type, event.kv) for event in wanted]:
+        yield f"received {[_rev(event) for event in record.events()]}, wanted {[_rev(event) for event in wanted]}"
 
 
 def _reached(response: m.WatchResponse) -> int:
@@ -131,7 +131,7 @@ def check_is_create(record: WatchRecord, _: History) -> Iterator[str]:
     for event in record.events():
         kv = _kv(event)
         if event.type == m.EventType.PUT and (kv.version == 1) != (kv.create_revision == kv.mod_revision):
-            yield f"neither created nor changed: {kv}"
+            yield f"version and revisions are inconsistent: {kv}"
 
 
 def check_prev_kv(record: WatchRecord, history: History) -> Iterator[str]:
@@ -140,7 +140,7 @@ def check_prev_kv(record: WatchRecord, history: History) -> Iterator[str]:
     for event in record.events():
         expected = truth.get((_rev(event), _kv(event).key, event.type))
         if event.prev_kv is not None and (not record.request.prev_kv or event.prev_kv != expected):
-            yield f"before revision {_rev(event)} was {expected}, told {event.prev_kv}"
+            yield f"prev_kv at revision {_rev(event)}: expected {expected}, received {event.prev_kv}"
 
 
 CHECKS: Final[tuple[Check, ...]] = (

@@ -14,7 +14,7 @@ from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 _HISTORY_SECONDS: Final = 10.0
-_LOOK_SECONDS: Final = 0.01
+_POLL_SECONDS: Final = 0.01
 
 
 class WatchRecorder:
@@ -57,7 +57,7 @@ async def true_history(member: MemoryMember) -> list[m.Event]:
         await nursery.start(watcher.run)
         with trio.fail_after(_HISTORY_SECONDS):
             while not watcher.has_reached(member.parts.machine.store.revision):  # noqa: ASYNC110 # virtual time
-                await trio.sleep(_LOOK_SECONDS)
+                await trio.sleep(_POLL_SECONDS)
         nursery.cancel_scope.cancel()
     return watcher.record.events()
 

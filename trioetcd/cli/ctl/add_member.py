@@ -21,7 +21,7 @@ RETRY_SECONDS: Final = 1.0
 Tell = Callable[[str], None]
 """A progress callback. It may be called repeatedly with the same message."""
 
-_NOT_YET: Final = frozenset(
+_TRANSIENT_ERRORS: Final = frozenset(
     kind.message
     for kind in (
         *(ErrorKind.UNHEALTHY, ErrorKind.LEARNER_NOT_READY, ErrorKind.MEMBER_NOT_ENOUGH_STARTED),
@@ -49,8 +49,8 @@ async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> A
             if set(one.peerURLs).intersection(peer_urls):
                 if one.name:
                     raise Refusal(
-                        f"member {one.ID:x} ({one.name}) has the peer URL {one.peerURLs[0]} and has started: give "
-                        f"the new one a URL of its own, or, if the data of {one.name} is lost, run: "
+                        f"member {one.ID:x} ({one.name}) already uses the peer URL {one.peerURLs[0]}; choose a "
+                        f"different URL or, if {one.name} has lost its data, run: "
                         f"trioetcd member replace {one.ID:x} {','.join(peer_urls)}"
                     )
                 return Added(one, members)
@@ -58,9 +58,9 @@ async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> A
             added = await client.call(m.MemberAddRequest(peerURLs=[*peer_urls], isLearner=True))
             return Added(added.member, tuple(added.members))
         except EtcdError as error:
-            if error.message not in _NOT_YET:
+            if error.message not in _TRANSIENT_ERRORS:
                 raise
-            tell(f"the cluster takes no new member yet ({error.message})")
+            tell(f"waiting for the cluster to accept a new member ({error.message})")
         await trio.sleep(RETRY_SECONDS)
 
 
@@ -71,13 +71,13 @@ async def promote(client: Client, member_id: int, tell: Tell) -> None:
             await client.call(m.MemberPromoteRequest(ID=member_id))
             return
         except MemberNotFound as error:
-            raise Refusal(f"member {member_id:x} was removed from the cluster meanwhile") from error
+            raise Refusal(f"member {member_id:x} was removed from the cluster before its promotion") from error
         except EtcdError as error:
             if error.message == ErrorKind.MEMBER_NOT_LEARNER.message:  # already promoted
                 return
-            if error.message not in _NOT_YET and not isinstance(error, Unavailable):
+            if error.message not in _TRANSIENT_ERRORS and not isinstance(error, Unavailable):
                 raise
-            tell(f"it gets the log of the others; not a voter yet ({error.message})")
+            tell(f"waiting for the learner to catch up ({error.message})")
         await trio.sleep(RETRY_SECONDS)
 
 
@@ -90,7 +90,7 @@ async def remove(client: Client, member_id: int, tell: Tell) -> None:
         except MemberNotFound:
             return
         except EtcdError as error:
-            if error.message not in _NOT_YET:
+            if error.message not in _TRANSIENT_ERRORS:
                 raise
             tell(f"member {member_id:x} cannot be removed yet ({error.message})")
         await trio.sleep(RETRY_SECONDS)

@@ -117,7 +117,7 @@ class CtlCommand(click.Command):
         match error:
             case click.NoSuchOption():
                 meant = f"; did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
-                value = "" if error.option_name.startswith("--") else "; a value that begins with - follows --"
+                value = "" if error.option_name.startswith("--") else "; put -- before a value that starts with a dash"
                 return Unreadable(f"unknown flag: {error.option_name}{meant}{value}", Exit.ERROR, ctx)
             case click.BadOptionUsage():
                 return Unreadable(f"flag needs an argument: {error.option_name}", Exit.ERROR, ctx)

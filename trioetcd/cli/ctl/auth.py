@@ -69,15 +69,15 @@ def _ask_password(call: Call, name: str, *, interactive: bool) -> str:
 
 
 _interactive = click.option(
-    "--interactive", type=bool, default=True, help="Ask on the terminal; false reads a line of standard input."
+    "--interactive", type=bool, default=True, help="Prompt for the password; if false, read it from stdin."
 )
 
 
 @user.command("add", needs="user add command requires user name as its argument")
 @click.argument("name")
 @_interactive
-@click.option("--new-user-password", default="", help="The password.")
-@click.option("--no-password", is_flag=True, help="Known by a client certificate alone.")
+@click.option("--new-user-password", default="", help="Password of the new user.")
+@click.option("--no-password", is_flag=True, help="Allow only client certificate authentication.")
 @connected
 async def add_user(call: Call, name: str, new_user_password: str, *, interactive: bool, no_password: bool) -> None:
     """Add a user, given as NAME or NAME:PASSWORD."""
@@ -103,7 +103,7 @@ async def delete_user(call: Call, name: str) -> None:
 
 @user.command("get", needs="user get command requires user name as its argument")
 @click.argument("name")
-@click.option("--detail", is_flag=True, help="Print what the roles permit.")
+@click.option("--detail", is_flag=True, help="Also show each role's permissions.")
 @connected
 async def get_user(call: Call, name: str, *, detail: bool) -> None:
     """Show the roles of the user NAME."""
@@ -190,8 +190,8 @@ async def list_roles(call: Call) -> None:
     call.display.show(await call.client.call(m.AuthRoleListRequest()))
 
 
-_prefix = click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-_from_key = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
+_prefix = click.option("--prefix", is_flag=True, help="Select all keys that start with KEY.")
+_from_key = click.option("--from-key", is_flag=True, help="Select all keys greater than or equal to KEY.")
 
 
 @role.command(

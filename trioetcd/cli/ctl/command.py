@@ -149,7 +149,7 @@ async def _run(settings: Settings, seconds: float | None, function: Callable[[Ca
         with call.deadline:
             await function(call)
         if call.deadline.cancelled_caught:
-            raise Refusal(f"no answer within {seconds:g}s (--command-timeout){await _cause(client, settings)}")
+            raise Refusal(f"no response within {seconds:g}s (--command-timeout){await _cause(client, settings)}")
 
 
 async def _cause(client: Client, settings: Settings) -> str:
@@ -167,7 +167,7 @@ async def _cause(client: Client, settings: Settings) -> str:
         except EtcdError:
             return ""
         if not status.leader:
-            return ": the cluster has no leader; start the members that are away, since more than half have to run"
+            return ": the cluster has no leader; a majority of its members must be running and connected"
     return ""
 
 

@@ -20,7 +20,7 @@ from trioetcd.cli.leading import LeadingOption
 from trioetcd.client import Client, EtcdError, PermissionDenied
 
 _cluster = click.option(
-    "--cluster", cls=LeadingOption, is_flag=True, help="Ask every member of the cluster, not those of --endpoints."
+    "--cluster", cls=LeadingOption, is_flag=True, help="Use all cluster members instead of only --endpoints."
 )
 
 
@@ -51,7 +51,7 @@ async def health(call: Call, *, cluster: bool) -> None:
     found: dict[str, Health] = {}
 
     async def look(one: str) -> None:
-        found[one] = await _look(call, one)
+        found[one] = await _check_health(call, one)
 
     async with trio.open_nursery() as nursery:
         for one in endpoints:
@@ -61,7 +61,7 @@ async def health(call: Call, *, cluster: bool) -> None:
         raise Refusal("unhealthy cluster")
 
 
-async def _look(call: Call, one: str) -> Health:
+async def _check_health(call: Call, one: str) -> Health:
     started = trio.current_time()
 
     def took() -> str:
@@ -111,7 +111,7 @@ async def status(call: Call, *, cluster: bool) -> None:
 
 @endpoint.command(ignores_more=True)
 @_cluster
-@click.option("--rev", type=int, default=0, help="The revision to hash. The default is the newest.")
+@click.option("--rev", type=int, default=0, help="Revision to hash. Defaults to the latest.")
 @unbounded
 async def hashkv(call: Call, rev: int, *, cluster: bool) -> None:
     """Show the hash of each endpoint's key-value history."""

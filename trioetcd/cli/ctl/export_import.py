@@ -45,7 +45,7 @@ class _Count:
 
 @command("export")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), default="-")
-@click.option("--prefix", default="", help="Leave out keys that do not begin with this.")
+@click.option("--prefix", default="", help="Export only keys with this prefix.")
 @unbounded
 async def export(call: Call, file: Path, prefix: str) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
@@ -120,7 +120,7 @@ def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
                 except LineError as error:
                     raise Refusal(f"line {number}: {error}", Exit.INVALID_INPUT) from error
     except UnicodeDecodeError as error:
-        raise Refusal(f"the text is not UTF-8: {error.reason}; save it as UTF-8", Exit.INVALID_INPUT) from error
+        raise Refusal(f"the input is not UTF-8: {error.reason}; save it as UTF-8", Exit.INVALID_INPUT) from error
 
 
 async def _grant(client: Client, line: LeaseLine) -> None:

@@ -62,17 +62,17 @@ def read_line(text: str) -> LeaseLine | KeyLine:
     try:
         fields = json.loads(text)
     except ValueError as error:
-        raise LineError(f"it is not JSON: {error}") from error
+        raise LineError(f"invalid JSON: {error}") from error
     if not isinstance(fields, dict):
-        raise LineError("it is not an object")
+        raise LineError("expected a JSON object")
     is_lease = "ttl" in fields
     if unknown := sorted(fields.keys() - (_LEASE_FIELDS if is_lease else _KEY_FIELDS)):
-        raise LineError(f"it has an unknown field {unknown[0]!r}")
+        raise LineError(f"unknown field {unknown[0]!r}")
     lease = _lease_id(fields.get("lease", "0"))
     if not is_lease:
         return KeyLine(_bytes_of(fields, "key"), _bytes_of(fields, "value"), lease)
     if type(fields["ttl"]) is not int or fields["ttl"] < 1 or not lease:
-        raise LineError("a lease has an ID and a ttl of a second at least")
+        raise LineError("a lease needs a nonzero ID and a ttl of at least 1 second")
     return LeaseLine(lease, fields["ttl"])
 
 
@@ -80,7 +80,7 @@ def _lease_id(text: Any) -> int:
     try:
         number = int(text, 16)
     except (TypeError, ValueError) as error:
-        raise LineError(f"its lease {text!r} is not a hexadecimal number") from error
+        raise LineError(f"lease {text!r} is not a hexadecimal number") from error
     return number - 2**64 if number >= 2**63 else number
 
 
@@ -88,13 +88,13 @@ def _bytes_of(fields: dict[str, Any], name: str) -> bytes:
     encoded = f"{name}_base64"
     given = [one for one in (name, encoded) if one in fields]
     if len(given) != 1:
-        raise LineError(f"it has both {name!r} and {encoded!r}" if given else f"it has no {name!r}")
+        raise LineError(f"{name!r} and {encoded!r} are mutually exclusive" if given else f"missing field {name!r}")
     text = fields[given[0]]
     if not isinstance(text, str):
-        raise LineError(f"its {given[0]!r} is not a text")
+        raise LineError(f"{given[0]!r} is not a string")
     if given[0] == name:
         return text.encode("utf-8", "surrogatepass")
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error as error:
-        raise LineError(f"its {encoded!r} is not base64: {error}") from error
+        raise LineError(f"{encoded!r} is not base64: {error}") from error

@@ -77,21 +77,21 @@ def range_request(key: str, range_end: str | None, options: dict[str, Any]) -> m
 @command(needs="get command needs one argument as key and an optional argument as range_end", ignores_more=True)
 @click.argument("key", shell_complete=complete_key)
 @click.argument("range_end", required=False)
-@click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-@click.option("--from-key", is_flag=True, help="All keys from KEY on.")
-@click.option("--limit", type=int, default=0, help="At most so many.")
-@click.option("--rev", type=int, default=0, help="As it was at this revision.")
-@click.option("--order", type=_ORDERS, default="", help="ASCEND or DESCEND.")
-@click.option("--sort-by", type=_TARGETS, default="", help="What to sort by.")
-@click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable, or serializable.")
-@click.option("--keys-only", is_flag=True, help="No values.")
-@click.option("--count-only", is_flag=True, help="Only the count; with --write-out=fields.")
-@click.option("--print-value-only", is_flag=True, help="Only values; with --write-out=simple.")
+@click.option("--prefix", is_flag=True, help="Select all keys that start with KEY.")
+@click.option("--from-key", is_flag=True, help="Select all keys greater than or equal to KEY.")
+@click.option("--limit", type=int, default=0, help="Maximum number of keys to return.")
+@click.option("--rev", type=int, default=0, help="Read at this revision.")
+@click.option("--order", type=_ORDERS, default="", help="Sort order.")
+@click.option("--sort-by", type=_TARGETS, default="", help="Field to sort by.")
+@click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable (l) or serializable (s).")
+@click.option("--keys-only", is_flag=True, help="Omit the values.")
+@click.option("--count-only", is_flag=True, help="Print only the number of keys. Requires --write-out=fields.")
+@click.option("--print-value-only", is_flag=True, help="Print only the values. Requires --write-out=simple.")
 @click.option("--stream", is_flag=True, hidden=True)  # accepted for compatibility; the output is the same
-@click.option("--min-create-rev", type=int, default=0, help="Created at this revision or later.")
-@click.option("--max-create-rev", type=int, default=0, help="Created at this revision or before.")
-@click.option("--min-mod-rev", type=int, default=0, help="Written at this revision or later.")
-@click.option("--max-mod-rev", type=int, default=0, help="Written at this revision or before.")
+@click.option("--min-create-rev", type=int, default=0, help="Minimum create revision.")
+@click.option("--max-create-rev", type=int, default=0, help="Maximum create revision.")
+@click.option("--min-mod-rev", type=int, default=0, help="Minimum modification revision.")
+@click.option("--max-mod-rev", type=int, default=0, help="Maximum modification revision.")
 @connected
 async def get(call: Call, key: str, range_end: str | None, **options: Any) -> None:
     """Get KEY, or the keys from KEY up to RANGE_END."""
@@ -129,9 +129,9 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
 @click.argument("key", shell_complete=complete_key)
 @click.argument("value", required=False, shell_complete=complete_value)
 @click.option("--lease", default="0", help="The lease to attach the key to (hexadecimal).")
-@click.option("--prev-kv", is_flag=True, help="Print what the key was before.")
-@click.option("--ignore-value", is_flag=True, help="Keep the value.")
-@click.option("--ignore-lease", is_flag=True, help="Keep the lease.")
+@click.option("--prev-kv", is_flag=True, help="Print the previous key-value pair.")
+@click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")
+@click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
 @connected
 async def put(call: Call, key: str, value: str | None, **options: Any) -> None:
     """Set KEY to VALUE.
@@ -152,10 +152,10 @@ def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> 
 @command("del", needs="del command needs one argument as key and an optional argument as range_end")
 @click.argument("key", shell_complete=complete_key)
 @click.argument("range_end", required=False)
-@click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-@click.option("--from-key", is_flag=True, help="All keys from KEY on.")
-@click.option("--range", "is_range", is_flag=True, help="Delete a range without a wait of two seconds.")
-@click.option("--prev-kv", is_flag=True, help="Print what was deleted.")
+@click.option("--prefix", is_flag=True, help="Select all keys that start with KEY.")
+@click.option("--from-key", is_flag=True, help="Select all keys greater than or equal to KEY.")
+@click.option("--range", "is_range", is_flag=True, help="Delete a range without the two-second warning.")
+@click.option("--prev-kv", is_flag=True, help="Print the deleted key-value pairs.")
 @connected
 async def delete(call: Call, key: str, range_end: str | None, **options: Any) -> None:
     """Delete KEY, or the keys from KEY up to RANGE_END."""
@@ -174,13 +174,13 @@ async def delete(call: Call, key: str, range_end: str | None, **options: Any) ->
 
 @command(needs="compaction command needs 1 argument")
 @click.argument("text", metavar="REVISION")
-@click.option("--physical", is_flag=True, help="Wait until the history is gone from the member's disk.")
+@click.option("--physical", is_flag=True, help="Wait until the history is removed from the member's disk.")
 @connected
 async def compaction(call: Call, text: str, *, physical: bool) -> None:
     """Discard the history before REVISION."""
     try:
         revision = int(text)
     except ValueError as error:
-        raise Refusal(f"{text!r} is no revision: expected a number") from error
+        raise Refusal(f"{text!r} is not a revision: expected a number") from error
     await call.client.compact(revision, physical=physical)
     click.echo(f"compacted revision {revision}")

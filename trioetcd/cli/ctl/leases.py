@@ -43,7 +43,7 @@ async def revoke(call: Call, text: str) -> None:
 
 @lease.command(needs="lease timetolive command needs lease ID as argument")
 @click.argument("text", metavar="LEASE")
-@click.option("--keys", is_flag=True, help="Print the keys that are attached to it.")
+@click.option("--keys", is_flag=True, help="Also list the attached keys.")
 @connected
 async def timetolive(call: Call, text: str, *, keys: bool) -> None:
     """Show the remaining TTL of LEASE (hexadecimal)."""
@@ -59,7 +59,7 @@ async def list_leases(call: Call) -> None:
 
 @lease.command("keep-alive", needs="lease keep-alive command needs lease ID as argument")
 @click.argument("text", metavar="LEASE")
-@click.option("--once", is_flag=True, help="Renew it once.")
+@click.option("--once", is_flag=True, help="Renew the lease once and exit.")
 @unbounded
 async def keep_alive(call: Call, text: str, *, once: bool) -> None:
     """Keep LEASE (hexadecimal) alive until interrupted."""

@@ -35,7 +35,7 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 
 @command(needs="lock takes a lock name argument and an optional command to execute", before_command=1)
 @click.option(
-    "--ttl", type=int, default=10, show_default=True, help="Seconds until the lock is free when this process is gone."
+    "--ttl", type=int, default=10, show_default=True, help="Seconds until the lock expires if this process dies."
 )
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
@@ -70,7 +70,7 @@ async def lock(call: Call, name: str, command: tuple[str, ...], ttl: int) -> Non
 @command(needs="elect takes one election name argument and an optional proposal argument")
 @click.argument("name")
 @click.argument("proposal", required=False)
-@click.option("-l", "--listen", is_flag=True, help="Print each leader; do not stand.")
+@click.option("-l", "--listen", is_flag=True, help="Print each new leader instead of campaigning.")
 @unbounded
 async def elect(call: Call, name: str, proposal: str | None, *, listen: bool) -> None:
     """Campaign in the election NAME with the value PROPOSAL until interrupted, or observe it with --listen."""

@@ -47,7 +47,7 @@ async def read_metrics(settings: Settings, endpoint: str) -> Reading:
         finally:
             await connection.aclose()
     if answer.status != 200:
-        raise OSError(f"/metrics was answered with {answer.status}")
+        raise OSError(f"/metrics returned HTTP {answer.status}")
     return _parse(answer.body.decode(), trio.current_time())
 
 

@@ -37,8 +37,8 @@ def _urls(text: str) -> list[str]:
 @member.command(needs="member name not provided")
 @click.argument("name")
 @click.argument("more", nargs=-1)
-@click.option("--peer-urls", default="", help="Where its peers will reach it, separated by commas.")
-@click.option("--learner", is_flag=True, help="Without a vote, until it is promoted.")
+@click.option("--peer-urls", default="", help="Comma-separated peer URLs of the new member.")
+@click.option("--learner", is_flag=True, help="Add the member as a non-voting learner.")
 @connected
 async def add(call: Call, name: str, more: tuple[str, ...], peer_urls: str, *, learner: bool) -> None:
     """Add the member NAME, and print how to start it."""
@@ -77,7 +77,7 @@ async def remove(call: Call, member_text: str) -> None:
 
 @member.command(needs="member ID is not provided")
 @click.argument("member_text", metavar="MEMBER")
-@click.option("--peer-urls", default="", help="Where its peers reach it from now on, separated by commas.")
+@click.option("--peer-urls", default="", help="New peer URLs, separated by commas.")
 @connected
 async def update(call: Call, member_text: str, peer_urls: str) -> None:
     """Change the peer URLs of MEMBER (hexadecimal)."""
@@ -109,7 +109,7 @@ async def promote(call: Call, member_text: str) -> None:
 
 
 @member.command("list", ignores_more=True)
-@click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable, or serializable.")
+@click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable (l) or serializable (s).")
 @connected
 async def list_members(call: Call, consistency: str) -> None:
     """List the cluster's members."""

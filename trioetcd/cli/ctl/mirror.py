@@ -35,26 +35,26 @@ from trioetcd.client.backoff import Backoff
 
 _REPORT_SECONDS: Final = 30
 _BATCH_BYTES: Final = 256 << 10  # for the initial copy; well below the 1.5 MiB request limit
-_PASSING: Final = (Unavailable, DeadlineExceeded, NoSpace)
+_TRANSIENT_ERRORS: Final = (Unavailable, DeadlineExceeded, NoSpace)
 """Transient errors. `_TOO_MANY` is also transient, but can only be identified by its message."""
 _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
 
 
 @command("make-mirror", needs="make-mirror takes one destination argument")
 @click.argument("destination")
-@click.option("--prefix", default="", help="Copy the keys that begin with this.")
-@click.option("--rev", type=int, default=0, help="Copy what happens from this revision on, and no state before it.")
+@click.option("--prefix", default="", help="Mirror only keys with this prefix.")
+@click.option("--rev", type=int, default=0, help="Skip the initial copy and mirror changes from this revision.")
 @click.option(
-    "--max-txn-ops", type=click.IntRange(min=1), default=128, show_default=True, help="Writes in one transaction."
+    "--max-txn-ops", type=click.IntRange(min=1), default=128, show_default=True, help="Maximum writes per transaction."
 )
-@click.option("--dest-prefix", default="", help="What the keys begin with over there.")
-@click.option("--no-dest-prefix", is_flag=True, help="Leave --prefix out over there.")
-@click.option("--dest-user", default="", help="NAME[:PASSWORD] over there.")
-@click.option("--dest-password", default="", help="The password over there.")
-@click.option("--dest-cacert", default="", help="Verify servers over there by this CA bundle (PEM).")
-@click.option("--dest-cert", default="", help="Show servers over there this client certificate (PEM).")
-@click.option("--dest-key", default="", help="The key of --dest-cert (PEM).")
-@click.option("--dest-insecure-transport", type=bool, default=True, help="False: DESTINATION without a scheme is TLS.")
+@click.option("--dest-prefix", default="", help="Replace --prefix with this prefix at the destination.")
+@click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix at the destination.")
+@click.option("--dest-user", default="", help="NAME[:PASSWORD] for the destination.")
+@click.option("--dest-password", default="", help="Password for --dest-user.")
+@click.option("--dest-cacert", default="", help="CA bundle for verifying the destination (PEM).")
+@click.option("--dest-cert", default="", help="Client certificate for the destination (PEM).")
+@click.option("--dest-key", default="", help="Private key for --dest-cert (PEM).")
+@click.option("--dest-insecure-transport", type=bool, default=True, help="If false, DESTINATION defaults to TLS.")
 @unbounded
 async def make_mirror(call: Call, destination: str, **options: Any) -> None:
     """Mirror keys to the cluster at DESTINATION until interrupted.
@@ -100,7 +100,7 @@ class Target:
 
     async def _write_together(self, ops: Sequence[m.RequestOp]) -> None:
         try:
-            await self._try_until_taken(ops)
+            await self._write_with_retries(ops)
         except InvalidArgument:  # the destination may have a lower size or operation limit
             if len(ops) == 1:
                 raise
@@ -108,22 +108,22 @@ class Target:
             await self._write_together(ops[:middle])
             await self._write_together(ops[middle:])
 
-    async def _try_until_taken(self, ops: Sequence[m.RequestOp]) -> None:
+    async def _write_with_retries(self, ops: Sequence[m.RequestOp]) -> None:
         """Retry a transaction until it is acknowledged. Its operations are idempotent."""
-        is_told = False
+        has_warned = False
         while True:
             try:
                 await self._client.txn(success=ops)
             except EtcdError as error:
-                if not (isinstance(error, _PASSING) or error.message == _TOO_MANY):
+                if not (isinstance(error, _TRANSIENT_ERRORS) or error.message == _TOO_MANY):
                     raise
-                if not is_told:
-                    click.echo(f"the destination refuses, trying again: {escape_text(error.message)}", err=True)
-                    is_told = True
+                if not has_warned:
+                    click.echo(f"cannot write to the destination, retrying: {escape_text(error.message)}", err=True)
+                    has_warned = True
                 await trio.sleep(self._backoff.next_seconds())
                 continue
-            if is_told:
-                click.echo("the destination takes writes again", err=True)
+            if has_warned:
+                click.echo("the destination is accepting writes again", err=True)
                 self._backoff.reset()
             return
 
@@ -145,7 +145,7 @@ class Copy:
             if revision <= 1:
                 revision = await self._copy_state() + 1
         except EtcdError as error:
-            raise Refusal(f"{error.message}; the state is not copied whole: begin anew") from error
+            raise Refusal(f"{error.message}; the initial copy is incomplete, so run the command again") from error
         async with self._source.watch(self._prefix, prefix=True, start_revision=revision) as watch:
             try:
                 async for events in watch.revisions():
@@ -154,11 +154,11 @@ class Copy:
                     revision = watch.next_revision
             except Compacted as error:
                 raise Refusal(
-                    f"{error.message}: changes from revision {revision} on are gone. Copy the state anew, without "
-                    "--rev; keys that were deleted since then have to be deleted at the destination"
+                    f"{error.message}: cannot resume at revision {revision}. Run again without --rev for a full copy, "
+                    "and manually remove from the destination any keys that were deleted in the meantime"
                 ) from error
             except EtcdError as error:
-                raise Refusal(f"{error.message}; to go on from here, add --rev={revision}") from error
+                raise Refusal(f"{error.message}; to resume, add --rev={revision}") from error
 
     async def _copy_state(self) -> int:
         scan = self._source.scan(self._prefix, prefix=True)

@@ -15,15 +15,15 @@ class Progress:
     """A status line on stderr that is updated in place. It is disabled unless stderr is a terminal."""
 
     def __init__(self) -> None:
-        self._is_seen = sys.stderr.isatty()
-        self._told_at = trio.current_time()
+        self._is_terminal = sys.stderr.isatty()
+        self._updated_at = trio.current_time()
 
     def tell(self, line: str) -> None:
         """Update the line, at most once per `_INTERVAL_SECONDS`."""
-        if self._is_seen and trio.current_time() - self._told_at > _INTERVAL_SECONDS:
-            self._told_at = trio.current_time()
+        if self._is_terminal and trio.current_time() - self._updated_at > _INTERVAL_SECONDS:
+            self._updated_at = trio.current_time()
             click.echo(f"\r{line} ", nl=False, err=True)
 
     def clear(self) -> None:
-        if self._is_seen:
+        if self._is_terminal:
             click.echo("\r" + " " * 40 + "\r", nl=False, err=True)

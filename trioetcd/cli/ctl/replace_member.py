@@ -45,22 +45,22 @@ async def replace(call: Call, old: str, peer_urls: list[str]) -> None:
     if leaving is not None and (reason := await _reason_to_go_first(call, leaving, peer_urls)):
         if len([one for one in members if not one.isLearner]) == 1:
             raise Refusal(
-                f"{old} is the only voter, and {reason}: both have to run for a while, so that nothing is lost"
+                f"{old} is the only voter, and {reason}: it must be running until the new member has copied its data"
             )
         await remove(client, leaving.ID, tell)
-        tell(f"removed {leaving.ID:x} ({leaving.name}), as {reason}")
+        tell(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
         leaving = None
     added = await add_learner(client, peer_urls, tell)
-    tell(f"{added.member.ID:x} is a member, and a learner yet")
+    tell(f"added {added.member.ID:x} as a learner")
     endpoints = ",".join(url for one in added.members for url in one.clientURLs if leaving is None or one != leaving)
     tell(
-        "start it on its machine, if it does not run yet:\n"
+        "start the new member on its host, unless it is already running:\n"
         f"  trioetcd join {shlex.quote(endpoints or ','.join(call.settings.endpoints))} --name NAME "
         f"--initial-advertise-peer-urls {shlex.quote(','.join(peer_urls))} ...\n"
-        "at the address of a former member, that one's command does it as well, with an empty data directory"
+        "if it reuses the old member's address, the old start command also works with an empty data directory"
     )
     await _wait_started(call, added.member.ID)
-    tell("it has started")
+    tell("the new member has started")
     await promote(client, added.member.ID, tell)
     tell(f"{added.member.ID:x} is a voter")
     if leaving is not None:
@@ -73,17 +73,18 @@ async def _reason_to_go_first(call: Call, leaving: m.Member, peer_urls: list[str
     is_same_place = bool(set(leaving.peerURLs).intersection(peer_urls))
     if not leaving.clientURLs:
         return "it has never started"
-    if not await _answers(call, leaving):
-        return f"it does not answer at {','.join(leaving.clientURLs)}"
+    if not await _is_reachable(call, leaving):
+        return f"it does not respond at {','.join(leaving.clientURLs)}"
     if is_same_place:
         raise Refusal(
-            f"{leaving.name} ({leaving.ID:x}) runs at {','.join(leaving.peerURLs)}: give the new member another URL, "
-            f"or stop {leaving.name} first if its data is to be given up"
+            f"{leaving.name} ({leaving.ID:x}) is still running at {','.join(leaving.peerURLs)}: give the new member "
+            "another URL, "
+            f"or stop {leaving.name} first to discard its data"
         )
     return ""
 
 
-async def _answers(call: Call, member: m.Member) -> bool:
+async def _is_reachable(call: Call, member: m.Member) -> bool:
     with trio.move_on_after(ANSWER_SECONDS):
         try:
             async with open_client(call.settings, member.clientURLs) as client:
@@ -100,11 +101,11 @@ def _find(members: tuple[m.Member, ...], old: str, peer_urls: list[str]) -> m.Me
     if len(found) == 1:
         return found[0]
     if found:
-        raise bad_arguments(f"{len(found)} members are named {old}: give the ID, which `trioetcd member list` prints")
+        raise bad_arguments(f"{len(found)} members are named {old}: use an ID from `trioetcd member list`")
     if any(set(one.peerURLs).intersection(peer_urls) for one in members):
         return None
     names = ", ".join(f"{one.ID:x} ({one.name or 'not started'})" for one in members)
-    raise bad_arguments(f"no member is {old}; there are {names}. To add one: trioetcd join")
+    raise bad_arguments(f"member {old} not found; the members are {names}. To add a member, use trioetcd join")
 
 
 async def _wait_started(call: Call, member_id: int) -> None:

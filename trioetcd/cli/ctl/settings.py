@@ -73,28 +73,28 @@ def _option(*names: str, **settings: Any) -> LeadingOption:
 
 
 OPTIONS: Final = (
-    _option("--endpoints", default="127.0.0.1:2379", help="The members to ask: HOST:PORT or URL, separated by commas."),
+    _option("--endpoints", default="127.0.0.1:2379", help="Comma-separated endpoints (HOST:PORT or URL)."),
     _option(
         "-w",
         "--write-out",
         default="simple",
         type=FORMATS,
-        help="The output's format.",
+        help="Output format.",
     ),
     _option("--hex", is_flag=True, help="Print bytes as \\xNN and IDs in hexadecimal."),
-    _option("--command-timeout", default="5s", type=Duration(), help="The deadline of short commands."),
-    _option("--dial-timeout", default="2s", type=Duration(), help="How long a connection may take to open."),
-    _option("--user", default="", help="NAME[:PASSWORD]; asks for a password that is not given."),
-    _option("--password", default="", help="The password, when --user has none."),
-    _option("--auth-jwt-token", default="", help="A token, in the place of --user."),
-    _option("-d", "--discovery-srv", default="", help="The domain whose SRV records name the members."),
-    _option("--discovery-srv-name", default="", help="A suffix of the service's name in those records."),
-    _option("--insecure-discovery", type=bool, default=True, help="False: leave out members without TLS there."),
-    _option("--cacert", default="", help="Verify servers by this CA bundle (PEM)."),
-    _option("--cert", default="", help="Show servers this client certificate (PEM)."),
-    _option("--key", default="", help="The key of --cert (PEM)."),
+    _option("--command-timeout", default="5s", type=Duration(), help="Timeout for short-running commands."),
+    _option("--dial-timeout", default="2s", type=Duration(), help="Connection timeout."),
+    _option("--user", default="", help="NAME[:PASSWORD]. Prompts if no password is given."),
+    _option("--password", default="", help="Password for --user."),
+    _option("--auth-jwt-token", default="", help="Auth token to use instead of --user."),
+    _option("-d", "--discovery-srv", default="", help="Discover endpoints from the SRV records of this domain."),
+    _option("--discovery-srv-name", default="", help="Suffix of the SRV service name."),
+    _option("--insecure-discovery", type=bool, default=True, help="Accept discovered endpoints that do not use TLS."),
+    _option("--cacert", default="", help="CA bundle for verifying servers (PEM)."),
+    _option("--cert", default="", help="Client certificate (PEM)."),
+    _option("--key", default="", help="Private key for --cert (PEM)."),
     _option("--insecure-skip-tls-verify", is_flag=True, help="Do not verify the server's certificate."),
-    _option("--insecure-transport", type=bool, default=True, help="False: endpoints without a scheme speak TLS."),
+    _option("--insecure-transport", type=bool, default=True, help="If false, endpoints default to TLS."),
     # Accepted and ignored: these configure Go's gRPC client.
     _option("--keepalive-time", default="2s", type=Duration(), hidden=True),
     _option("--keepalive-timeout", default="6s", type=Duration(), hidden=True),
@@ -168,7 +168,7 @@ def ask_password(prompt: str) -> str:
         return typed
     line = sys.stdin.readline()
     if not line:
-        raise bad_arguments(f"{prompt}: none was given, and standard input is at its end")
+        raise bad_arguments(f"{prompt}: reached the end of standard input without reading a password")
     return line.rstrip("\r\n")
 
 
@@ -187,7 +187,7 @@ def tls_of(
 ) -> Tls | ssl.SSLContext | None:
     """Build the TLS settings, or return None if endpoints default to plaintext. Raises `Refusal` if invalid."""
     if bool(cert) != bool(key):
-        raise bad_arguments("--cert and --key go together: the certificate and its key")
+        raise bad_arguments("--cert and --key must be used together")
     if not skips_verify:
         from trioetcd.client import Tls  # noqa: PLC0415 # keeps --help fast
 

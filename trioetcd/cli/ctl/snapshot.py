@@ -31,7 +31,7 @@ class _SnapshotGroup(CtlGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args[0] in ("status", "restore"):
-            raise Unreadable(f"it is `trioetcd utl snapshot {args[0]}`, which needs no cluster", Exit.ERROR)
+            raise Unreadable(f"use `trioetcd utl snapshot {args[0]}` instead", Exit.ERROR)
         return super().resolve_command(ctx, args)
 
 
@@ -42,8 +42,8 @@ def snapshot() -> None:
 
 @snapshot.command(needs="snapshot save expects one argument <filename>")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--every", type=Duration(), help="Go on saving at this interval, until interrupted.")
-@click.option("--keep", type=click.IntRange(min=1), default=None, help="With --every: remove all but so many.")
+@click.option("--every", type=Duration(), help="Save a snapshot at this interval until interrupted.")
+@click.option("--keep", type=click.IntRange(min=1), default=None, help="Number of snapshots to keep with --every.")
 @unbounded
 async def save(call: Call, file: Path, every: float | None, keep: int | None) -> None:
     """Save a snapshot of a member to FILE.
@@ -55,7 +55,7 @@ async def save(call: Call, file: Path, every: float | None, keep: int | None) ->
     """
     if every is None:
         if keep is not None:
-            raise bad_arguments("--keep is for --every")
+            raise bad_arguments("--keep requires --every")
         await _save(call, file)
         return
     while True:
@@ -106,7 +106,5 @@ async def _receive(client: Client, file: BufferedIOBase) -> str:
             progress.tell(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
     progress.clear()
     if tail != digest.digest():
-        raise Refusal(
-            "the snapshot is damaged: its SHA-256 is not that of its bytes; nothing was saved", Exit.INTERRUPTED
-        )
+        raise Refusal("the snapshot is damaged: its SHA-256 does not match; nothing was saved", Exit.INTERRUPTED)
     return pieces.version

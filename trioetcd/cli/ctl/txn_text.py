@@ -46,7 +46,7 @@ _TARGETS: Final = {
 
 
 @command(needs="txn command does not accept argument")
-@click.option("-i", "--interactive", is_flag=True, help="Say what is expected.")
+@click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
 @unbounded
 async def txn(call: Call, *, interactive: bool) -> None:
     """Read a transaction from standard input and execute it.
@@ -95,7 +95,7 @@ def parse_compare(line: str) -> m.Compare:
         try:
             value = int(text, 16 if field == "lease" else 10)
         except ValueError as error:
-            raise _invalid(f"invalid txn compare request: {line}; {match[4]} is no number") from error
+            raise _invalid(f"invalid txn compare request: {line}; {match[4]} is not a number") from error
     operand: dict[str, Any] = {field: value}
     return m.Compare(result=_RESULTS[match[3]], target=target, key=unquote(match[2]), **operand)
 
@@ -156,7 +156,9 @@ def _part(source: TextIO) -> Iterator[str]:
     while True:
         line = source.readline()
         if not line:
-            raise _invalid("the input ended within a transaction: each of its three parts ends with an empty line")
+            raise _invalid(
+                "unexpected end of input: each of the transaction's three sections must end with an empty line"
+            )
         if not (line := line.strip()):
             return
         yield line

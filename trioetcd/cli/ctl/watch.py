@@ -42,11 +42,11 @@ class WatchCommand(CtlCommand):
 @click.command(cls=WatchCommand, ignores_more=True)
 @click.argument("key", required=False, shell_complete=complete_key)
 @click.argument("range_end", required=False)
-@click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-@click.option("--rev", type=int, default=0, help="Begin at this revision.")
-@click.option("--prev-kv", is_flag=True, help="Print what keys were before.")
-@click.option("--progress-notify", is_flag=True, help="Print how far the server is, now and then.")
-@click.option("-i", "--interactive", is_flag=True, help="Read lines `watch [OPTIONS] KEY` from standard input.")
+@click.option("--prefix", is_flag=True, help="Select all keys that start with KEY.")
+@click.option("--rev", type=int, default=0, help="Start watching at this revision.")
+@click.option("--prev-kv", is_flag=True, help="Also print the previous key-value pair of each event.")
+@click.option("--progress-notify", is_flag=True, help="Print periodic progress notifications.")
+@click.option("-i", "--interactive", is_flag=True, help="Read `watch [OPTIONS] KEY` lines from standard input.")
 @unbounded
 async def watch(call: Call, key: str | None, range_end: str | None, **options: Any) -> None:
     """Print the events of KEY, or of the keys from KEY up to RANGE_END: `watch KEY [RANGE_END] [-- COMMAND ...]`.

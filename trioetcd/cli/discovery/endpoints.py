@@ -1,4 +1,4 @@
-"""Finds the members' client URLs by the SRV records of a domain, for the gateway and the gRPC proxy.
+"""Discovers client URLs from a domain's SRV records, for the gateway and the gRPC proxy.
 
 _etcd-client-ssl._tcp.example.com.   SRV  0 0 2379 m1.example.com.     https://m1.example.com:2379
 _etcd-client._tcp.example.com.       SRV  0 0 2379 m1.example.com.     http://m1.example.com:2379
@@ -36,10 +36,10 @@ async def discover_endpoints(
     client = TlsClient(TlsConfig(trusted_ca=authorities), log=log)
     records = [one for one in records if one.url.scheme == "https" and await _is_verified(one.url, client, log)]
     if not records:
-        by_whom = "this machine" if authorities is None else str(authorities)
+        trusted = "the system CAs" if authorities is None else str(authorities)
         raise StartRefused(
-            f"--discovery-srv={discovery.domain} found no member with TLS that {by_whom} verifies; add "
-            "--insecure-discovery to take others"
+            f"--discovery-srv={discovery.domain} found no member with TLS verified by {trusted}; add "
+            "--insecure-discovery to accept unverified members"
         )
     return records
 
@@ -49,7 +49,9 @@ async def _is_verified(url: Url, client: TlsClient, log: Logger) -> bool:
         with trio.fail_after(_VERIFY_SECONDS):
             stream = await client.secure(await connect(url.host, url.port), host=url.host)
     except (OSError, trio.TooSlowError) as error:
-        log.warning("a discovered endpoint is left out", endpoint=str(url), error=str(error) or "too slow")
+        log.warning(
+            "skipping a discovered endpoint that cannot be verified", endpoint=str(url), error=str(error) or "timed out"
+        )
         return False
     await trio.aclose_forcefully(stream)
     return True

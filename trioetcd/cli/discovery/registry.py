@@ -62,7 +62,7 @@ async def _join(
     await client.put(own, ",".join(f"{config.name}={url}" for url in urls))
     found = await client.get(f"{registry}/members/", prefix=True)
     keys = {kv.key: (kv.create_revision, kv.value) for kv in found.kvs}
-    assert found.header is not None, "answers to reads have one"
+    assert found.header is not None, "every range response has a header"
     async with client.watch(f"{registry}/members/", prefix=True, start_revision=found.header.revision + 1) as watch:
         while len(keys) < size:
             log.info("waiting for members", discovery_token=discovery.token, size=size, found=len(keys))
@@ -81,7 +81,7 @@ async def _size(client: Client, registry: str, discovery: KeyDiscovery) -> int:
         return int(text)
     found_text = f"the key {key} is {text!r}" if text else f"there is no key {key}"
     raise StartRefused(
-        f"--discovery-token={discovery.token}: {found_text}; say how many members the cluster will have: "
+        f"--discovery-token={discovery.token}: {found_text}; set the cluster size with: "
         f"trioetcd put {key} 3 --endpoints {','.join(discovery.endpoints)}"
     )
 
@@ -89,8 +89,8 @@ async def _size(client: Client, registry: str, discovery: KeyDiscovery) -> int:
 def _refuse_full(own: bytes, keys: Keys, size: int, discovery: KeyDiscovery) -> None:
     if own not in _first(keys, size) and len(_first(keys, size)) == size:
         raise StartRefused(
-            f"--discovery-token={discovery.token}: the cluster has its {size} members, and this is none of them; "
-            "add it to the cluster that runs (trioetcd join), or take a new token for a new cluster"
+            f"--discovery-token={discovery.token}: the cluster already has its {size} members; use trioetcd join to "
+            "add this member, or a new token to create a new cluster"
         )
 
 
@@ -103,11 +103,11 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
     try:
         members = parse_initial_cluster(text)
     except ConfigError as error:
-        raise StartRefused(f"--discovery-token={discovery.token}: a key below it is no member's: {error}") from error
+        raise StartRefused(f"--discovery-token={discovery.token}: invalid member registration: {error}") from error
     if len(members) != size:
         raise StartRefused(
             f"--discovery-token={discovery.token}: {size} members registered under {len(members)} names ({text}); give "
-            "each a --name of its own, and take a new token"
+            "each member a unique --name, and use a new token"
         )
     return members
 

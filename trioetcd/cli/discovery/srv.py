@@ -37,7 +37,7 @@ async def find_members(
     config: MemberConfig, discovery: SrvDiscovery, *, log: Logger
 ) -> tuple[tuple[InitialMember, ...], str]:
     """Return the members and this member's initial name. Raises `StartRefused` if its record does not appear."""
-    refusal = StartRefused("no SRV record was looked for")
+    refusal = StartRefused("the SRV lookup timed out")
     with trio.move_on_after(PATIENCE_SECONDS):
         while True:
             try:
@@ -61,8 +61,8 @@ async def _own_url(config: MemberConfig, discovery: SrvDiscovery, urls: Sequence
         if any(same_urls([url], [own], addresses=addresses) for own in advertised):
             return url
     raise StartRefused(
-        f"none of the SRV records of {discovery.domain} ({join_urls(tuple(urls))}) is "
-        f"--initial-advertise-peer-urls={join_urls(advertised)}; add a record for this member, or make them the same"
+        f"none of the SRV records of {discovery.domain} ({join_urls(tuple(urls))}) matches "
+        f"--initial-advertise-peer-urls={join_urls(advertised)}; add a record for this member, or correct the flag"
     )
 
 
@@ -141,7 +141,7 @@ def _make_resolver(discovery: SrvDiscovery) -> dns.asyncresolver.Resolver:
     try:
         resolver = dns.asyncresolver.Resolver(configure=discovery.nameserver is None)
     except dns.resolver.NoResolverConfiguration as error:
-        raise StartRefused(f"no DNS server is configured here ({error}); add --discovery-srv-nameserver") from error
+        raise StartRefused(f"no DNS server is configured ({error}); add --discovery-srv-nameserver") from error
     if discovery.nameserver is not None:
         resolver.nameservers = [discovery.nameserver.address]
         resolver.port = discovery.nameserver.port

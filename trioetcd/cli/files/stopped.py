@@ -34,17 +34,17 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember
 
 @click.command("check")
 @click.argument("directory", type=click.Path(path_type=Path))
-@click.option("--wal-dir", type=click.Path(path_type=Path), help="Its write-ahead log, when not in the data directory.")
+@click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @explained()
 def check(directory: Path, wal_dir: Path | None) -> None:
     """Verify the files of the stopped member in DIRECTORY. Exits with 1 if any file is damaged."""
     member = stopped_member(directory, wal_dir)
-    is_whole = True
+    is_intact = True
     with member.held():
         for finding in member.check():
-            is_whole = is_whole and not finding.fault
+            is_intact = is_intact and not finding.fault
             click.echo(f"{'DAMAGED' if finding.fault else 'ok':8}{finding.part:10}{finding.fault or finding.text}")
-    sys.exit(not is_whole)
+    sys.exit(not is_intact)
 
 
 # -- recover
@@ -85,7 +85,7 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     clusters = {one.log.cluster_id for one in candidates}
     if len(clusters) > 1:
         names = ", ".join(f"{one.data_dir} of {one.log.cluster_id:x}" for one in candidates)
-        raise click.ClickException(f"these are members of several clusters: {names}")
+        raise click.ClickException(f"the data directories belong to different clusters: {names}")
     for one in candidates:
         own = next((each for each in one.members if each.id == one.log.member_id), None)
         yield (
@@ -99,12 +99,12 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
     if 2 * len(here) > len(voters):
-        yield f"{len(here)} of {len(voters)} are here, a majority. Start them as they are: nothing is lost."
+        yield f"{len(here)} of {len(voters)} voters survive, a majority. Start them normally: nothing is lost."
         return
     yield (
-        f"{len(here)} of {len(voters)} are here, no majority. The longest log is that of {best.data_dir}. What was "
-        f"acknowledged up to entry {best.log.contents.hard_state.commit} is in it. Of later writes, those that only "
-        "the other members have are lost."
+        f"{len(here)} of {len(voters)} voters survive, which is not a majority. The most up-to-date log is in "
+        f"{best.data_dir}. It contains all acknowledged writes up to entry {best.log.contents.hard_state.commit}. "
+        "Later writes are lost if they reached only the other members."
     )
     directory = shlex.quote(str(best.data_dir))
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
@@ -136,6 +136,6 @@ def _description(entry: Entry) -> str:
     if entry.type is not EntryType.NORMAL:
         return repr(decode_conf_change(entry.data))
     if not entry.data:
-        return "a leader begins its term"
+        return "empty entry from a new leader"
     proposal = decode_proposal(entry.data)
     return "; ".join(f"{one.username + ': ' if one.username else ''}{one.op!r}" for one in proposal.requests)

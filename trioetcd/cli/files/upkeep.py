@@ -52,10 +52,10 @@ def migrate(data_dir: Path, *, target: str, wait_seconds: float) -> None:
         raise click.ClickException(f'cannot create migration plan: version "{target}.0" is not supported')
     if version is not None and wanted < _minor(version.rpartition(".")[0]):
         raise click.ClickException(
-            f"the cluster of {data_dir} is of version {version}, and does not go back. For etcd {target}: "
+            f"the cluster of {data_dir} is at version {version} and cannot be downgraded in place. For etcd {target}: "
             f"`trioetcd utl export {data_dir} etcd.snap`, then `etcdutl snapshot restore etcd.snap` of that version"
         )
-    click.echo(f"nothing to migrate: a start takes {data_dir} as it is", err=True)
+    click.echo(f"nothing to migrate: {data_dir} can be used unchanged", err=True)
 
 
 def _minor(version: str) -> tuple[int, int]:

@@ -31,16 +31,16 @@ def when_free(enter: Callable[[], AbstractContextManager[T]], seconds: float) ->
 
 async def _enter(stack: ExitStack, enter: Callable[[], AbstractContextManager[T]], seconds: float) -> T:
     give_up_at = trio.current_time() + seconds
-    is_told = False
+    has_warned = False
     while True:
         try:
             return stack.enter_context(enter())
         except (DirectoryInUse, SourceInUse) as error:
             if trio.current_time() >= give_up_at:
                 raise
-            if not is_told:
+            if not has_warned:
                 reason = in_use(error) if isinstance(error, DirectoryInUse) else str(error)
-                limit = "" if seconds == inf else f" for {seconds:g}s at most"
+                limit = "" if seconds == inf else f" up to {seconds:g}s"
                 click.echo(f"{reason}; waiting{limit} (--timeout)", err=True)
-                is_told = True
+                has_warned = True
         await trio.sleep(_INTERVAL_SECONDS)

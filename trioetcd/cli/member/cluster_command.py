@@ -27,7 +27,7 @@ class _ClusterCommand(ServeCommand):
     type=click.Path(path_type=Path, file_okay=False),
     default=Path("trioetcd-cluster"),
     show_default=True,
-    help="Where its data and logs are; the same folder goes on with the same cluster.",
+    help="Directory for data and logs. Reuse it to restart the same cluster.",
 )
 @click.pass_context
 def cluster(context: click.Context, /, size: int, folder: Path, **parameters: Any) -> None:
@@ -35,6 +35,6 @@ def cluster(context: click.Context, /, size: int, folder: Path, **parameters: An
 
     Flags of `trioetcd serve` are applied to every member: trioetcd cluster 3 --enable-ui
     """
-    from trioetcd.cli.member.local_cluster import run_cluster  # noqa: PLC0415 # help does not need it
+    from trioetcd.cli.member.local_cluster import run_cluster  # noqa: PLC0415 # keeps --help fast
 
     context.exit(run_cluster(size, folder, given_flags(parameters)))

@@ -24,6 +24,6 @@ def show(context: click.Context, /, **parameters: Any) -> None:
     --config-file, but omits passwords. If the configuration is invalid, errors are printed to standard error and the
     exit code is 1.
     """
-    from trioetcd.cli.member.config_listing import write_configuration  # noqa: PLC0415 # help does not need it
+    from trioetcd.cli.member.config_listing import write_configuration  # noqa: PLC0415 # keeps --help fast
 
     context.exit(write_configuration(given_flags(parameters), os.environ))

@@ -60,7 +60,7 @@ async def run_joining(
             nursery.cancel_scope.cancel()
     except BaseException:
         if added is not None and not status.is_up.is_set():
-            await _take_back(cluster, added, log)
+            await _undo_add(cluster, added, log)
         raise
 
 
@@ -78,7 +78,7 @@ class _Status:
 
 async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio.Event, log: Logger) -> Added | None:
     added: Added | None = None
-    log.info("asking the cluster to take this member", endpoints=list(cluster.endpoints))
+    log.info("requesting to join the cluster", endpoints=list(cluster.endpoints))
     async with trio.open_nursery() as waiting:
         waiting.start_soon(cancel_at, stop, waiting.cancel_scope)
         try:
@@ -87,9 +87,9 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
         except Refusal as refusal:
             raise StartRefused(str(refusal)) from refusal
         except (EtcdError, ValueError) as error:
-            hint = "; give --user NAME:PASSWORD" if str(error) == ErrorKind.USER_EMPTY.message else ""
+            hint = "; use --user NAME:PASSWORD" if str(error) == ErrorKind.USER_EMPTY.message else ""
             where = ",".join(cluster.endpoints)
-            raise StartRefused(f"the cluster at {where} did not take this member: {error}{hint}") from error
+            raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
         waiting.cancel_scope.cancel()
     return added
 
@@ -99,15 +99,13 @@ async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
     own = {str(url) for url in config.initial_advertise_peer_urls}
     for one in members:
         if one.name == config.name and not own.intersection(one.peerURLs):
-            raise Refusal(
-                f"--name={config.name} is the name of member {one.ID:x} already; give this one another --name"
-            )
+            raise Refusal(f"--name={config.name} is already used by member {one.ID:x}; choose a different --name")
     others = [parse_url(url) for one in members for url in one.peerURLs if not own.intersection(one.peerURLs)]
     local = [url for url in config.initial_advertise_peer_urls if url.is_loopback]
     if local and not any(url.is_loopback for url in others):
         raise Refusal(
-            f"the other members cannot reach {local[0]}; give --initial-advertise-peer-urls a URL that they can, and "
-            "--listen-peer-urls one that takes their connections"
+            f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
+            "an address that they can reach"
         )
     added = await add_learner(client, sorted(own), log.info)
     log.info("this member was added to the cluster as a learner", member_id=f"{added.member.ID:x}")
@@ -145,20 +143,24 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
                 own = next((one for one in members if urls.intersection(one.peerURLs)), None)
                 if own is not None and own.isLearner:
                     await promote(client, own.ID, tell)
-                    log.info("this member is a voter now", member_id=f"{own.ID:x}")
+                    log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
             return
         except (EtcdError, Refusal) as error:
-            tell(f"not known to be a voter yet: {error}")
+            tell(f"cannot confirm the promotion, retrying: {error}")
         await trio.sleep(RETRY_SECONDS)
 
 
-async def _take_back(cluster: Cluster, added: Added, log: Logger) -> None:
+async def _undo_add(cluster: Cluster, added: Added, log: Logger) -> None:
     """Remove a member that was added but failed to start, so that the cluster does not wait for it."""
     with trio.CancelScope(shield=True), trio.move_on_after(5):
         try:
             async with cluster.connect() as client:
                 await remove(client, added.member.ID, log.info)
         except EtcdError as error:
-            log.warning("the member stays added", member_id=f"{added.member.ID:x}", error=error.message)
+            log.warning(
+                "the member failed to start and could not be removed",
+                member_id=f"{added.member.ID:x}",
+                error=error.message,
+            )
         else:
-            log.info("the member did not start, and was removed again", member_id=f"{added.member.ID:x}")
+            log.info("the member failed to start and was removed", member_id=f"{added.member.ID:x}")

@@ -64,13 +64,13 @@ def run_cluster(size: int, folder: Path, flags: Mapping[str, str]) -> int:
 def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitStack) -> Sequence[_Member]:
     """Load or create the members' configuration files. New ports stay reserved until `reserved` is closed."""
     if refused := sorted(_OWN.intersection(flags)):
-        raise ConfigError(f"--{refused[0]} differs between members; give flags that are the same for all")
+        raise ConfigError(f"--{refused[0]} differs between members and cannot be set for the entire cluster")
     names = [f"m{number}" for number in range(1, size + 1)]
     files = [folder / f"{name}.yaml" for name in names]
     found = sorted(folder.glob("m*.yaml"))
     if found and found != files:
         raise ConfigError(
-            f"{folder} has a cluster of {len(found)}: run `trioetcd cluster {len(found)}`, or give another --folder"
+            f"{folder} has a cluster of {len(found)}: run `trioetcd cluster {len(found)}`, or use another --folder"
         )
     requested = gather(flags, {})
     for file in found:
@@ -123,7 +123,7 @@ def _free_ports(count: int, reserved: ExitStack) -> Sequence[tuple[int, int]]:
                     client, peer = (_hold(port, held, reserved) for port in usual)
                     chosen.append((client, peer))
     if len(chosen) < count:
-        raise ConfigError(f"no {2 * count} ports are free on 127.0.0.1")
+        raise ConfigError(f"cannot find {2 * count} free ports on 127.0.0.1")
     return chosen
 
 
@@ -152,8 +152,8 @@ async def _run(members: Sequence[_Member]) -> int:
             for member in members:
                 processes[member.name] = await _start(member)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_tell_when_ready, members, processes)
-                nursery.start_soon(_report_ends, members, processes, nursery.cancel_scope)
+                nursery.start_soon(_report_ready, members, processes)
+                nursery.start_soon(_report_exits, members, processes, nursery.cancel_scope)
                 async for _ in signals:
                     is_stopped = True
                     nursery.cancel_scope.cancel()
@@ -190,14 +190,14 @@ async def _start(member: _Member) -> trio.Process:
     return await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
-async def _report_ends(
+async def _report_exits(
     members: Sequence[_Member], processes: Mapping[str, trio.Process], scope: trio.CancelScope
 ) -> None:
     """Report each member that exits, and cancel `scope` once all have exited."""
 
     async def report(member: _Member) -> None:
         code = await processes[member.name].wait()
-        click.echo(f"{member.name} has ended ({code}); to start it again: trioetcd serve --config-file {member.file}")
+        click.echo(f"{member.name} exited with code {code}; to restart it: trioetcd serve --config-file {member.file}")
 
     async with trio.open_nursery() as nursery:
         for member in members:
@@ -205,7 +205,7 @@ async def _report_ends(
     scope.cancel()
 
 
-async def _tell_when_ready(members: Sequence[_Member], processes: Mapping[str, trio.Process]) -> None:
+async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio.Process]) -> None:
     with trio.move_on_after(START_SECONDS) as patience:
         for member in members:
             async with connect([member.client_url], retry_seconds=START_SECONDS) as client:
@@ -220,5 +220,7 @@ async def _tell_when_ready(members: Sequence[_Member], processes: Mapping[str, t
         pid = processes[member.name].pid
         click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.file.with_suffix('.log')}")
     if patience.cancelled_caught:
-        click.echo(f"not all of them serve after {START_SECONDS:g} s; their logs say why")
-    click.echo(f"\nexport ETCDCTL_ENDPOINTS={','.join(member.client_url for member in members)}\nCtrl+C stops all")
+        click.echo(f"some members are not ready after {START_SECONDS:g} s; check their logs")
+    click.echo(
+        f"\nexport ETCDCTL_ENDPOINTS={','.join(member.client_url for member in members)}\nCtrl+C stops all members"
+    )

@@ -117,10 +117,10 @@ def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFil
         if not reasons or None in reasons:
             log.critical("the member failed", exc_info=error)
             raise
-        told = [*filter(None, dict.fromkeys(reasons))]
+        messages = [*filter(None, dict.fromkeys(reasons))]
         if progress.is_up:  # after startup, operators expect the reason in the log
-            log.critical("the member ended", reason="; ".join(told))
-        return _refuse(*told)
+            log.critical("the member exited with an error", reason="; ".join(messages))
+        return _refuse(*messages)
     log.info("stopped", name=config.name)
     return 0
 
@@ -218,7 +218,7 @@ def _require_unix() -> None:
 def _require_descriptors(limit: int) -> None:
     if client_connections_max(limit) < 1:
         raise ConfigError(
-            f"the limit of open files is {limit}, of which a member keeps {RESERVED_FOR_MEMBER} for itself; "
+            f"the open file limit is {limit}, but a member reserves {RESERVED_FOR_MEMBER} for internal use; "
             "raise it (ulimit -n 4096) to start"
         )
 

@@ -34,7 +34,7 @@ def explained_bus_errors(explain: Callable[[], str], log: Logger) -> Iterator[No
     def end(_: int) -> None:
         set_handler(signal.SIGBUS, None)  # restore the default, so that a second fault is fatal
         signal.alarm(_SECONDS_MAX)
-        log.critical("a file that is mapped into memory cannot be read (SIGBUS)", reason=explain())
+        log.critical("cannot read a memory-mapped file (SIGBUS)", reason=explain())
         os._exit(EXIT_CODE)
 
     handler = _HANDLER(end)

@@ -30,7 +30,7 @@ async def answer_signals(
         task_status.started()
         async for number in signals:
             if number == signal.SIGUSR1:
-                log.warning("the tasks of this process", tasks=tasks().decode())
+                log.warning("task tree", tasks=tasks().decode())
             else:
                 _reopen(files, log)
 
@@ -40,9 +40,9 @@ def _reopen(files: Sequence[LogFile], log: Logger) -> None:
         try:
             file.reopen()
         except OSError as error:
-            log.error("a file cannot be opened anew; the one before is used", file=str(file.path), error=str(error))
+            log.error("cannot reopen a log file; keeping the previous one", file=str(file.path), error=str(error))
         else:
-            log.info("received SIGHUP; opened the file anew", file=str(file.path))
+            log.info("received SIGHUP; reopened the log file", file=str(file.path))
 
 
 async def tend_log_files(files: Sequence[LogFile], log: Logger) -> None:

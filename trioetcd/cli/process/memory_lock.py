@@ -17,5 +17,5 @@ def lock_memory() -> None:
     if ctypes.CDLL(None, use_errno=True).mlockall(_FLAGS):
         raise StartRefused(
             f"--memory-mlock: this process may not lock its memory ({os.strerror(ctypes.get_errno())}); raise the "
-            "limit (ulimit -l unlimited, LimitMEMLOCK=infinity in a unit file), or leave the flag out"
+            "limit (ulimit -l unlimited, LimitMEMLOCK=infinity in a unit file), or remove the flag"
         )

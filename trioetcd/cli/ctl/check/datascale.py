@@ -37,10 +37,10 @@ _SCALES: Final = {
 
 
 @command(ignores_more=True)
-@click.option("--load", type=LOAD, default="s", show_default=True, help="How much is written.")
-@click.option("--prefix", default="/etcdctl-check-datascale/", show_default=True, help="What the keys begin with.")
-@click.option("--auto-compact", is_flag=True, help="Drop the history at the end.")
-@click.option("--auto-defrag", is_flag=True, help="Give back the room at the end.")
+@click.option("--load", type=LOAD, default="s", show_default=True, help="Workload size.")
+@click.option("--prefix", default="/etcdctl-check-datascale/", show_default=True, help="Prefix of the test keys.")
+@click.option("--auto-compact", is_flag=True, help="Compact the history after the test.")
+@click.option("--auto-defrag", is_flag=True, help="Defragment after the test.")
 @unbounded
 async def datascale(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
     """Write keys and report how much memory they use.

@@ -24,7 +24,7 @@ class _CheckGroup(CtlGroup):
 
             return "DIRECTORY", check_files, args
         if "/" in args[0]:
-            raise Unreadable(f"{args[0]}: there is no such directory", Exit.ERROR, ctx)
+            raise Unreadable(f"{args[0]}: no such directory", Exit.ERROR, ctx)
         return super().resolve_command(ctx, args)
 
 

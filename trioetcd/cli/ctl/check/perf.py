@@ -27,7 +27,7 @@ _DEVIATION_SECONDS_MAX: Final = 0.1
 
 
 class _Load(NamedTuple):
-    puts_a_second: int
+    puts_per_second: int
     clients: int
 
 
@@ -35,10 +35,10 @@ _LOADS: Final = {"s": _Load(150, 50), "m": _Load(1000, 200), "l": _Load(8000, 50
 
 
 @command(ignores_more=True)
-@click.option("--load", type=LOAD, default="s", show_default=True, help="How much is written.")
-@click.option("--prefix", default="/etcdctl-check-perf/", show_default=True, help="What the keys begin with.")
-@click.option("--auto-compact", is_flag=True, help="Drop the history at the end.")
-@click.option("--auto-defrag", is_flag=True, help="Give back the room at the end.")
+@click.option("--load", type=LOAD, default="s", show_default=True, help="Workload size.")
+@click.option("--prefix", default="/etcdctl-check-perf/", show_default=True, help="Prefix of the test keys.")
+@click.option("--auto-compact", is_flag=True, help="Compact the history after the test.")
+@click.option("--auto-defrag", is_flag=True, help="Defragment after the test.")
 @unbounded
 async def perf(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
     """Check that the cluster sustains a steady write load.
@@ -74,13 +74,13 @@ class _Writer:
         free = trio.Semaphore(self._load.clients)
         progress = Progress()
         async with trio.open_nursery() as nursery:
-            for number in range(_SECONDS * self._load.puts_a_second):
-                await trio.sleep_until(started + number / self._load.puts_a_second)
+            for number in range(_SECONDS * self._load.puts_per_second):
+                await trio.sleep_until(started + number / self._load.puts_per_second)
                 if trio.current_time() > started + _SECONDS:
                     break
                 await free.acquire()
                 nursery.start_soon(self._put, free)
-                progress.tell(f"{number // self._load.puts_a_second} of {_SECONDS} s")
+                progress.tell(f"{number // self._load.puts_per_second} of {_SECONDS} s")
         progress.clear()
         return trio.current_time() - started
 
@@ -99,7 +99,7 @@ class _Writer:
         rate = int(len(self._durations) / seconds) + 1
         slowest = max(self._durations, default=float("inf"))
         deviation = statistics.pstdev(self._durations) if self._durations else float("inf")
-        keeps_up = rate / self._load.puts_a_second > 0.9
+        keeps_up = rate / self._load.puts_per_second > 0.9
         is_even, is_quick = deviation <= _DEVIATION_SECONDS_MAX, slowest <= _SLOWEST_SECONDS_MAX
         for message, count in self._errors.items():
             click.echo(f"FAIL: ERROR({escape_line(message)}) -> {count}")

@@ -90,7 +90,7 @@ class Display:
                 self._unsupported()
             case _:
                 for one in found:
-                    self._tell_health(one)
+                    self._print_health(one)
 
     def show_statuses(self, found: Sequence[AtEndpoint]) -> None:
         self._show_each(found, "Status", _STATUS_HEAD, [_status_row(one.endpoint, one.response) for one in found])
@@ -138,7 +138,7 @@ class Display:
         else:
             self.lines(lines)
 
-    def _tell_health(self, one: Health) -> None:
+    def _print_health(self, one: Health) -> None:
         if not one.error:
             self.line(f"{one.endpoint} is healthy: successfully committed proposal: took = {one.took}")
         else:

@@ -11,7 +11,7 @@ from trioetcd.api.go_text import lease_text, quote
 
 def of(response: Any, *, is_hex: bool) -> list[str] | None:
     """Format a response, or return None if this format does not support its type."""
-    if type(response) in _HEADER_ALONE:
+    if type(response) in _HEADER_ONLY:
         return [*_header(response, is_hex)]
     lines = _LINES.get(type(response))
     return None if lines is None else [*_header(response, is_hex), *lines(response, is_hex)]
@@ -169,7 +169,7 @@ _LINES: Final[dict[type, Callable[[Any, bool], Iterator[str]]]] = {
     m.AuthRoleGetResponse: _role,
     m.AuthRoleListResponse: _roles,
 }
-_HEADER_ALONE: Final = frozenset(
+_HEADER_ONLY: Final = frozenset(
     {
         m.LeaseRevokeResponse,
         m.AuthRoleAddResponse,
