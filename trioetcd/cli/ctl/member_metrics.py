@@ -43,12 +43,12 @@ async def read_metrics(settings: Settings, endpoint: str) -> Reading:
         stream = await network(settings.tls, has_grpc=False)(place)
         connection = ClientConnection(stream, host=place.authority)
         try:
-            answer = await connection.request("GET", "/metrics")
+            response = await connection.request("GET", "/metrics")
         finally:
             await connection.aclose()
-    if answer.status != 200:
-        raise OSError(f"/metrics returned HTTP {answer.status}")
-    return _parse(answer.body.decode(), trio.current_time())
+    if response.status != 200:
+        raise OSError(f"/metrics returned HTTP {response.status}")
+    return _parse(response.body.decode(), trio.current_time())
 
 
 def _parse(text: str, at: float) -> Reading:

@@ -159,7 +159,7 @@ def write_snapshot(pairs: Iterable[tuple[bytes, bytes]], file: BufferedIOBase) -
 
 @contextmanager
 def _pairs(source: Path, *, wal_directory: Path | None, check_hash: bool) -> Iterator[Iterable[tuple[bytes, bytes]]]:
-    """The pairs of the engine of a stopped member, or of a snapshot."""
+    """Provide the engine's key-value pairs from a stopped member or a snapshot."""
     if source.is_dir():
         member = stopped_member(source, wal_directory)
         with member.held(), member.open_newest_state() as machine:

@@ -1,4 +1,4 @@
-"""`trioetcd utl`: work on files, without a member. The commands, flags and outputs are those of `etcdutl`."""
+"""`trioetcd utl`: offline tools with the commands, flags and output of `etcdutl`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Group(FlagsAnywhere, CtlGroup):
-    """A group that ends as etcdutl does when the command line cannot be read."""
+    """A group that uses etcdutl's exit codes for usage errors."""
 
     leading = ()
 
@@ -34,13 +34,13 @@ class _Group(FlagsAnywhere, CtlGroup):
             return super().invoke(ctx)
         except click.UsageError as error:
             if isinstance(error, Unreadable):
-                raise  # it says itself how it ends
+                raise  # it already has a specific exit code
             error.show()
             ctx.exit(Exit.ERROR)
 
 
 def _common_options(command: F) -> F:
-    """The options that all of etcdutl's commands take, whether or not they do something with them."""
+    """Add the options that every etcdutl command accepts, even if it ignores them."""
     for option in (
         click.option(
             "--timeout",
@@ -48,29 +48,35 @@ def _common_options(command: F) -> F:
             type=Duration(),
             default="10s",
             show_default=True,
-            help="How long to wait for files that a process has in use; 0 is no limit.",
+            help="How long to wait for locked files; 0 means no limit.",
         ),
-        click.option(
-            "-w", "--write-out", type=FORMATS, default="simple", show_default=True, help="The output's format."
-        ),
+        click.option("-w", "--write-out", type=FORMATS, default="simple", show_default=True, help="Output format."),
     ):
         command = option(command)
     return command
 
 
 def member_options(command: F) -> F:
-    """Options of commands that make a member's data directory: those of `serve` that have a say in it."""
+    """Add the `serve` flags that affect a newly created data directory."""
     for option in (
         click.option(
-            "--initial-advertise-peer-urls", default="http://localhost:2380", show_default=True, help="Its URLs."
+            "--initial-advertise-peer-urls",
+            default="http://localhost:2380",
+            show_default=True,
+            help="The new member's peer URLs.",
         ),
         click.option(
-            "--initial-cluster-token", default="etcd-cluster", show_default=True, help="Keeps clusters apart."
+            "--initial-cluster-token",
+            default="etcd-cluster",
+            show_default=True,
+            help="Unique token for the new cluster.",
         ),
-        click.option("--initial-cluster", default="", help="All members: NAME=URL,... The default is this one alone."),
-        click.option("--wal-dir", default="", help="Its write-ahead log, when not in the data directory."),
-        click.option("--data-dir", default="", help="Its data directory. The default is NAME.trioetcd."),
-        click.option("--name", default="default", show_default=True, help="The name of the member that is made."),
+        click.option(
+            "--initial-cluster", default="", help="All members, as NAME=URL,... Defaults to only this member."
+        ),
+        click.option("--wal-dir", default="", help="WAL directory, if outside the data directory."),
+        click.option("--data-dir", default="", help="Data directory to create. Defaults to NAME.trioetcd."),
+        click.option("--name", default="default", show_default=True, help="Name of the new member."),
     ):
         command = option(command)
     return command
@@ -78,12 +84,12 @@ def member_options(command: F) -> F:
 
 @click.group(cls=_Group)
 def utl() -> None:
-    """Work on a member's files, without a member."""
+    """Work offline with snapshots and data directories."""
 
 
 @utl.group(cls=_Group)
 def snapshot() -> None:
-    """Look at snapshots, and make members from them."""
+    """Inspect and restore snapshots."""
 
 
 # Each command imports its implementation when it runs, so that no other command waits for storage to load.
@@ -93,9 +99,9 @@ def snapshot() -> None:
 @click.argument("file", type=click.Path(path_type=Path))
 @_common_options
 def status(file: Path, *, write_out: str, wait_seconds: float) -> None:
-    """Read FILE through: its hash, revision, keys, size, version.
+    """Show a snapshot's hash, revision, key count and size.
 
-    The version is that of etcd whose format it has; etcd notes it from 3.6 on.
+    The storage version is also shown if FILE records it, as etcd 3.6 and later do.
     """
     from trioetcd.cli.files.snapshot_files import describe  # noqa: PLC0415 # see above
 
@@ -106,17 +112,18 @@ def status(file: Path, *, write_out: str, wait_seconds: float) -> None:
 @click.argument("file", type=click.Path(path_type=Path))
 @_common_options
 @member_options
-@click.option("--skip-hash-check", is_flag=True, help="Take a file whose SHA-256 is missing or wrong.")
-@click.option("--bump-revision", type=click.IntRange(min=0), default=0, help="Go on so many revisions later.")
-@click.option("--mark-compacted", is_flag=True, help="Give up the history, as --bump-revision needs.")
+@click.option("--skip-hash-check", is_flag=True, help="Accept a file whose SHA-256 is missing or wrong.")
+@click.option("--bump-revision", type=click.IntRange(min=0), default=0, help="Increase the revision by this amount.")
+@click.option("--mark-compacted", is_flag=True, help="Mark all history as compacted. Required by --bump-revision.")
 @click.option("--initial-memory-map-size", type=click.IntRange(min=0), hidden=True)  # there is no memory map
 def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compacted: bool, **settings: Any) -> None:
-    """Make a new member's data directory from FILE.
+    """Create a new member's data directory from FILE.
 
-    Every member of the new cluster is made so, from the same FILE; then they are started, with the same flags.
+    Restore every member of the new cluster from the same FILE, then start each with the flags used to restore it.
 
-    Clients that know revisions from after the snapshot (Kubernetes does) need --bump-revision, more than there can have
-    been, with --mark-compacted: they are told to begin anew, and no revision means two things.
+    If clients such as Kubernetes have seen revisions newer than the snapshot, use --mark-compacted and a
+    --bump-revision larger than the number of writes since the snapshot. Clients then resynchronize, and no revision is
+    reused.
     """
     if bool(bump_revision) != mark_compacted:
         raise Unreadable(
@@ -132,12 +139,12 @@ def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compa
 
 @utl.command(needs="hashkv takes one argument <filename>", needs_code=Exit.ERROR)
 @click.argument("source", metavar="FILENAME", type=click.Path(path_type=Path))
-@click.option("--rev", type=click.IntRange(min=0), default=0, help="Hash the keys as of this revision, not the newest.")
+@click.option("--rev", type=click.IntRange(min=0), default=0, help="Revision to hash. Defaults to the latest.")
 @_common_options
 def hashkv(source: Path, *, rev: int, write_out: str, wait_seconds: float) -> None:
-    """Hash the keys with their history, as `endpoint hashkv` does.
+    """Hash the key-value history, like `endpoint hashkv`.
 
-    FILENAME is a snapshot, or the data directory of a stopped member, of trioetcd or etcd. It is not changed.
+    FILENAME is a snapshot, or the data directory of a stopped trioetcd or etcd member. It is not modified.
     """
     from trioetcd.cli.files.hash_kv import hash_files  # noqa: PLC0415 # see above
 
@@ -148,9 +155,9 @@ def hashkv(source: Path, *, rev: int, write_out: str, wait_seconds: float) -> No
 @click.option("--data-dir", type=click.Path(path_type=Path), required=True, help="The member's data directory.")
 @_common_options
 def defrag(data_dir: Path, *, wait_seconds: float, **_: str) -> None:
-    """Give back the room of what was deleted.
+    """Reclaim disk space in a stopped member's database.
 
-    The member must not run; `trioetcd defrag` does so while it does.
+    For a running member, use `trioetcd defrag`.
     """
     from trioetcd.cli.files.upkeep import defragment  # noqa: PLC0415 # see above
 
@@ -159,41 +166,41 @@ def defrag(data_dir: Path, *, wait_seconds: float, **_: str) -> None:
 
 @utl.command(needs_code=Exit.ERROR, ignores_more=True)
 @click.option("--data-dir", type=click.Path(path_type=Path), required=True, help="The member's data directory.")
-@click.option("--target-version", required=True, help="The version of etcd to go to: X.Y, 3.5 or later.")
-@click.option("--force", is_flag=True, hidden=True)  # there is no failure of a migration to pass over
+@click.option("--target-version", required=True, help="Target etcd version as X.Y (3.5 or later).")
+@click.option("--force", is_flag=True, hidden=True)  # accepted for compatibility
 @_common_options
 def migrate(data_dir: Path, *, target_version: str, wait_seconds: float, **_: object) -> None:
-    """Say how a member's files go to another etcd version.
+    """Check a data directory against a target etcd version.
 
-    The files of a stopped member have one format for all versions, so nothing is changed.
+    The storage format does not depend on the etcd version, so no files are modified.
     """
-    from trioetcd.cli.files.upkeep import migrate as tell  # noqa: PLC0415 # see above
+    from trioetcd.cli.files.upkeep import migrate as check_target  # noqa: PLC0415 # see above
 
-    tell(data_dir, target=target_version, wait_seconds=wait_seconds)
+    check_target(data_dir, target=target_version, wait_seconds=wait_seconds)
 
 
 @utl.command(ignores_more=True)
 @_common_options
 def version(**_: object) -> None:
-    """Print the version, and what it runs on."""
-    from trioetcd.cli.main import print_versions  # noqa: PLC0415 # which imports this
+    """Print version and platform information."""
+    from trioetcd.cli.main import print_versions  # noqa: PLC0415 # avoids a circular import
 
     print_versions("etcdutl")
 
 
 @utl.group(cls=_Group)
 def wal() -> None:
-    """Look at the write-ahead log of a stopped member."""
+    """Inspect the write-ahead log of a stopped member."""
 
 
 @wal.command()
 @click.argument("directory", type=click.Path(path_type=Path))
-@click.option("--wal-dir", type=click.Path(path_type=Path), help="Its write-ahead log, when not in the data directory.")
-@click.option("--start-index", type=int, default=0, help="Leave out entries before this one.")
+@click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
+@click.option("--start-index", type=int, default=0, help="Index of the first entry to print.")
 def dump(directory: Path, wal_dir: Path | None, start_index: int) -> None:
-    """Print the log of the stopped member in DIRECTORY.
+    """Print the WAL of the stopped member in DIRECTORY.
 
-    A line has an entry's index, term and request.
+    Each line shows an entry's index, term and requests.
     """
     from trioetcd.cli.files.stopped import dump_log  # noqa: PLC0415 # see above
 
@@ -203,10 +210,12 @@ def dump(directory: Path, wal_dir: Path | None, start_index: int) -> None:
 @utl.command("import")
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @member_options
-@click.option("--source-wal-dir", type=click.Path(path_type=Path), help="etcd's log, when not in its data directory.")
-@click.option("--skip-hash-check", is_flag=True, help="Take a file without SHA-256, such as a copy of member/snap/db.")
+@click.option("--source-wal-dir", type=click.Path(path_type=Path), help="etcd's WAL directory, if it is separate.")
+@click.option(
+    "--skip-hash-check", is_flag=True, help="Accept a file without a SHA-256, such as a copy of member/snap/db."
+)
 def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash_check: bool, **settings: str) -> None:
-    """Make a new member's data directory from etcd's files.
+    """Create a member's data directory from etcd's files.
 
     SOURCE is a snapshot, or the data directories of a stopped etcd cluster, of which the most up-to-date is used. Keys
     and their history, leases, alarms, users and roles are imported. Create every new member from the same SOURCE.
@@ -221,8 +230,8 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
 @utl.command("export")
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--wal-dir", type=click.Path(path_type=Path), help="The member's log, when not in its data directory.")
-@click.option("--skip-hash-check", is_flag=True, help="Take a snapshot whose SHA-256 is missing or wrong.")
+@click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
+@click.option("--skip-hash-check", is_flag=True, help="Accept a snapshot whose SHA-256 is missing or wrong.")
 def export(sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_hash_check: bool) -> None:
     """Write FILE, a snapshot for `etcdutl snapshot restore`.
 
