@@ -9,7 +9,7 @@ PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PYTEST := $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile $(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help serve test test-all lint format check simulate mutants bench clean
+.PHONY: help serve test test-all lint format check simulate mutants bench docs clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -45,6 +45,9 @@ mutants: .venv/ready-to-develop ## Check that the simulator finds each planted b
 bench: .venv/ready-to-develop ## Compare trioetcd with etcd on realistic workloads. Requires Go.
 	$(BIN)/python -m bench workloads
 
+docs: .venv/ready-to-document ## Build the documentation in site/ and check its links.
+	$(BIN)/mkdocs build
+
 clean: ## Remove .venv. Data directories are kept.
 	rm -rf .venv
 
@@ -61,4 +64,9 @@ clean: ## Remove .venv. Data directories are kept.
 .venv/ready-to-develop: .venv/ready
 	$(PIP) install --upgrade "pip>=25.1"
 	$(PIP) install --constraint constraints.txt --group test --group lint --group bench
+	touch $@
+
+.venv/ready-to-document: .venv/ready
+	$(PIP) install --upgrade "pip>=25.1"
+	$(PIP) install --constraint constraints.txt --group docs
 	touch $@

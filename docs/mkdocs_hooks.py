@@ -1,0 +1,37 @@
+"""MkDocs hooks that let the same Markdown work in the repository and on the site."""
+
+import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+
+ROOT = Path(__file__).parent.parent
+PUBLISHED = (
+    "README.md",
+    "CONTRIBUTING.md",
+    "LICENSE",
+    "bench/*.md",
+    "bench/*.svg",
+    "docs/**/*.md",
+    "docs/images/*",
+    "examples/*.md",
+    "examples/*.py",
+    "trioetcd/**/*.md",
+)
+
+
+def on_files(files: Files, config: MkDocsConfig) -> Files:
+    """Publish files at their paths in the repository, so that relative links can leave `docs/`."""
+    theme_files = [file for file in files if file.src_dir != config.docs_dir]
+    published = [
+        File(path.relative_to(ROOT).as_posix(), str(ROOT), config.site_dir, config.use_directory_urls)
+        for pattern in PUBLISHED
+        for path in sorted(ROOT.glob(pattern))
+    ]
+    return Files([*theme_files, *published])
+
+
+def on_page_markdown(markdown: str, **_: object) -> str:
+    """Remove the tags that tests use to select code blocks, which Python-Markdown cannot parse."""
+    return re.sub(r"^(```\w+) \w+$", r"\1", markdown, flags=re.MULTILINE)

@@ -1,0 +1,73 @@
+# Build with `make docs`. Paths in `nav` are relative to the repository root; see docs/mkdocs_hooks.py.
+site_name: trioetcd
+strict: true
+use_directory_urls: false
+hooks: [docs/mkdocs_hooks.py]
+
+theme:
+  name: readthedocs
+  highlightjs: false # it is loaded from a CDN
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+markdown_extensions:
+  - toc: {permalink: true}
+  - pymdownx.highlight: {noclasses: true}
+  - pymdownx.superfences
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            filters: ["!^_"]
+            inherited_members: true
+            members_order: source
+            show_bases: false
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+
+nav:
+  - Overview: README.md
+  - Getting started:
+      - docs/INSTALLATION.md
+      - docs/GUARANTEES.md
+      - docs/DIFFERENCES.md
+  - Operations:
+      - docs/OPERATING.md
+      - docs/CONFIGURATION.md
+      - docs/COMMANDS.md
+      - docs/MONITORING.md
+      - docs/SECURITY.md
+      - docs/TLS.md
+      - docs/UPGRADING.md
+      - docs/MIGRATION.md
+      - docs/STANDBY.md
+      - docs/KUBERNETES.md
+      - docs/PROXY.md
+      - docs/V2.md
+  - Python:
+      - docs/CLIENT.md
+      - docs/RECIPES.md
+      - docs/PYTEST.md
+      - docs/EMBEDDING.md
+      - examples/README.md
+  - API reference:
+      - Modules: docs/API.md
+      - docs/reference/client.md
+      - docs/reference/messages.md
+      - docs/reference/server.md
+      - docs/reference/testing.md
+  - Development:
+      - CONTRIBUTING.md
+      - docs/ARCHITECTURE.md
+      - docs/TESTING.md
+      - trioetcd/raft/DESIGN.md
+      - bench/RESULTS.md
