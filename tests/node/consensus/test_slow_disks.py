@@ -145,3 +145,10 @@ async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_
         await survivor.start()
         assert await cluster.wait_leader() is survivor
         await put(survivor)
+
+
+@pytest.mark.parametrize(("size", "fsync_seconds"), [(1, 2.5), (3, 1.1)])
+async def test_a_candidate_does_not_time_out_during_its_own_fsync(autojump_clock, size, fsync_seconds):
+    async with MemoryCluster(size, disk_seconds=fsync_seconds, start=False) as cluster:
+        await cluster.start_all()
+        assert await cluster.wait_leader(timeout_seconds=60)

@@ -241,7 +241,9 @@ class RaftDriver:
 
     def tick(self) -> None:
         """Advance the core's clock, and time out overdue requests."""
-        self._raw_node.tick()
+        # A campaign starts only after its vote is durable. If that time counted, a slow disk would restart it forever.
+        if self._leadership.has_leader or self._wal_writer.writing is None:
+            self._raw_node.tick()
         self._proposals.expire()
         self._proposals.note_unapplied(self._wal_writer.hard_state.commit - self._applier.applied_index)
         self._reads.tick()
