@@ -13,6 +13,7 @@ import trio
 from tests.node.faults import Faults
 from tests.simulation import watchers
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
+from tests.simulation.monitor import Monitor
 from tests.simulation.workload import ALL_KEYS, Workload
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
@@ -27,10 +28,13 @@ _RETRY_SECONDS = 0.3
 
 
 class Operations(Faults):
-    def __init__(self, cluster: MemoryCluster, random: Random, clients: Clients, workload: Workload) -> None:
+    def __init__(
+        self, cluster: MemoryCluster, random: Random, clients: Clients, workload: Workload, monitor: Monitor
+    ) -> None:
         super().__init__(cluster, random)
         self._clients = clients
         self._workload = workload
+        self._monitor = monitor
         self._reconfiguring = trio.Lock()
 
     async def _call(self, member: MemoryMember, request: object) -> object:
@@ -50,13 +54,22 @@ class Operations(Faults):
         await self._write_steadily(member, 45, 0.9 * min(member.disk_seconds, 0.1))
 
     async def fall_behind(self, member: MemoryMember, seconds: float) -> None:
-        """Make a member miss enough writes to need a snapshot, and keep writing while it installs it."""
+        """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
         other = self._random.choice(self._cluster.others(member) or [member])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
             await self.isolate(member, seconds)
             await self.drop(member)
-            await self._random.choice([self.slow_engine, self.kill_during_io, self.flood])(member, 0.5)
+            sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
+            await self._random.choice(sequels)(member, seconds)
+
+    async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
+        await self.kill(self._cluster.leader() or member, seconds)
+
+    async def _kill_on_install(self, member: MemoryMember, seconds: float) -> None:
+        with trio.move_on_after(2):
+            await self._monitor.wait_for("snapshot received")
+        await self.kill_during_io(member, seconds)
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""

@@ -25,12 +25,18 @@ BUGS = [
     Bug("vote-not-synced", "rawnode", "bool(entries) or ballot_changed", "bool(entries)"),
     Bug("vote-requested-before-sync", "driver", "message.type in _VOTE_REQUESTS", "False"),
     Bug("vote-for-stale-log", "election", "not core.log.is_up_to_date(message.index, message.log_term)", "False"),
-    Bug("ack-during-fsync", "driver", "if self._wal_writer.is_idle:", "if self._wal_writer.pending is None:"),
+    Bug(
+        "ack-during-fsync",
+        "core",
+        "self.messages_after_save.append(response)",
+        "(self.messages if may_wait else self.messages_after_save).append(response)",
+    ),
     Bug(
         "single-member-replies-before-fsync",
         "driver",
-        "if self._wal_writer.is_idle:",
-        "if self._wal_writer.is_idle or self._reads.may_read_now():",
+        "persist(run_in_wal_thread)",
+        "persist((lambda work: trio.lowlevel.spawn_system_task(run_in_wal_thread, work) and trio.sleep(0)) "
+        "if self._reads.may_read_now() else run_in_wal_thread)",
     ),
     Bug("heartbeat-commits-unmatched", "heartbeat", "min(progress.match, committed)", "committed"),
     Bug("read-without-quorum", "reads", "if lease or core.tracker", "if True or core.tracker"),

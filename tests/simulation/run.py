@@ -37,7 +37,7 @@ _SETTINGS = {
     "max_wals": 1,
     "max_snapshots": 1,
 }
-_LIMITS = {"node.consensus.proposals.BATCH_BYTES_MAX": 3000}  # an entry must fit into half of a small WAL segment
+_LIMITS = {"trioetcd.node.consensus.proposals.BATCH_BYTES_MAX": 3000}  # half of a WAL segment must hold an entry
 _SECONDS_MAX = 120
 
 
@@ -63,7 +63,7 @@ def run_world(world: World, *, log: Logger | None = None, instrument: trio.abc.I
         stack.enter_context(simulation.monitor.attached())
         stack.enter_context(patch.dict(WatchStream.__init__.__kwdefaults__, events_max=world.watch_queue))
         for name, value in (_LIMITS | world.limits).items():
-            stack.enter_context(patch(f"trioetcd.{name}", value))
+            stack.enter_context(patch(name, value))
         if gc.isenabled():
             gc.disable()  # finalizers would run at moments that depend on earlier runs
             stack.callback(gc.enable)
@@ -124,7 +124,7 @@ class _Simulation:
         world, cluster = self._world, self._cluster
         self._clients = Clients(world, cluster, self._model, self._health, nursery)
         self._workload = Workload(world, self._clients, self._model)
-        self._operations = Operations(cluster, self._random, self._clients, self._workload)
+        self._operations = Operations(cluster, self._random, self._clients, self._workload, self.monitor)
         watchers = [Watcher(self._clients, self._model, Random(f"{world.seed} watcher {n}")) for n in range(3)]
         async with trio.open_nursery() as watching:
             watching.start_soon(watchers[0].run_resuming, [member.client_url for member in cluster.members])

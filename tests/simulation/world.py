@@ -41,7 +41,7 @@ class World:
     has_proxy: bool
     watch_queue: int
     settings: dict[str, Any]  # for `MemoryCluster`
-    limits: dict[str, float]  # module constants below `trioetcd`, lowered so that a small load reaches them
+    limits: dict[str, float]  # module constants, lowered so that a small load reaches them
     schedule: dict[int, Fault] = field(repr=False)
 
 
@@ -49,18 +49,19 @@ def draw_world(seed: int) -> World:
     random = Random(f"{seed} world")
     choice = random.choice
     limits = {
-        "node.consensus.proposals.BATCH_REQUESTS_MAX": choice([1, 3]),
-        "node.consensus.applier.SLICE_ENTRIES_MAX": 2,
-        "node.consensus.write_behind.BUFFER_BYTES_MAX": 8000,
-        "node.consensus.write_behind.FLUSH_SECONDS": choice([0.001, 1.0]),
-        "node.maintenance.defragment.OBSOLETE_BYTES_MIN": 1,
-        "node.parts._MESSAGE_BYTES_MAX": 1000,
-        "node.parts._INFLIGHT_MESSAGES_MAX": 8,
-        "storage.machine._FLUSH_STEP_KEYS": 2,
-        "storage.mvcc.compaction._STEP_BYTES": 100,
-        "storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
-        "storage.mvcc.watch_hub._CHANGES_PER_STEP": 2,
-        "storage.mvcc.watch_hub._BYTES_PER_SLICE": 500,
+        "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": choice([1, 3]),
+        "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": 2,
+        "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": 8000,
+        "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": choice([0.001, 1.0]),
+        "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": 1,
+        "trioetcd.node.upkeep.purge.INTERVAL_SECONDS": 0.5,
+        "trioetcd.node.parts._MESSAGE_BYTES_MAX": 1000,
+        "trioetcd.node.parts._INFLIGHT_MESSAGES_MAX": 8,
+        "trioetcd.storage.machine._FLUSH_STEP_KEYS": 2,
+        "trioetcd.storage.mvcc.compaction._STEP_BYTES": 100,
+        "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
+        "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_STEP": 2,
+        "trioetcd.storage.mvcc.watch_hub._BYTES_PER_SLICE": 500,
     }
     return World(
         seed=seed,
