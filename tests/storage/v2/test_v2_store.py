@@ -89,7 +89,7 @@ def test_a_restart_finds_what_was_there(seed: int, engine: MemoryEngine, machine
             assert whole(again.v2) == whole(machine.v2)
             assert again.digest() == machine.digest()
             assert again.v2.tree.next_expiry == machine.v2.tree.next_expiry or machine.v2.tree.has_garbage
-            assert again.used_bytes == machine.used_bytes or machine.v2.tree.has_garbage
+            assert again.v2.tree.size_bytes == machine.v2.tree.size_bytes or machine.v2.tree.has_garbage
             machine = chance.choice((machine, again))
     while machine.v2.tree.has_garbage:
         do(machine, sync())
