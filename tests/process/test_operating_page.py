@@ -135,7 +135,8 @@ def test_a_lost_quorum_comes_back_with_the_members_or_without(page: Page, first:
     page.kill("m1", "m2", "m3")  # the last two for good
     advice = page.run(".venv/bin/trioetcd recover m1.trioetcd")
     assert "1 of 3 voters survive, which is not a majority" in advice
-    copy, start = (line.strip() for line in advice.splitlines() if line.startswith("  "))
+    copy, start, setting = (line.strip() for line in advice.splitlines() if line.startswith("  "))
+    assert setting == "force-new-cluster: true"
     page.run(copy)
     (flags,) = re.findall(r"(--data-dir .*?) \.\.\.", start)
     page.start(f"{serving[0].strip()} {flags}")
