@@ -3,6 +3,7 @@ site_name: trioetcd
 strict: true
 use_directory_urls: false
 hooks: [docs/mkdocs_hooks.py]
+extra_css: [docs/site.css]
 
 theme:
   name: readthedocs

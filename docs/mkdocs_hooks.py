@@ -15,6 +15,7 @@ PUBLISHED = (
     "bench/*.svg",
     "docs/**/*.md",
     "docs/images/*",
+    "docs/site.css",
     "examples/*.md",
     "examples/*.py",
     "trioetcd/**/*.md",
