@@ -32,7 +32,7 @@ FRAME = re.compile(r"^(?P<function>.*) \((?P<file>[^()]*?)(?::\d+)?\)$")
 
 # A file belongs to the first layer with a matching path fragment.
 LAYERS = (
-    ("http11", ("trioetcd/http11/", "trioetcd/sockets/")),
+    ("http11", ("trioetcd/net/http11/", "trioetcd/net/sockets/")),
     ("api codec", ("trioetcd/api/", "<json ")),
     ("frontend", ("trioetcd/frontend/",)),
     ("service", ("trioetcd/node/service/",)),

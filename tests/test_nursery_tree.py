@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import Url
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.http11 import ClientConnection
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import ANYONE
 from trioetcd.nursery_server import GRACE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster

@@ -16,9 +16,9 @@ import trio
 from tests.node.auth.auth_calls import set_up
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import Url
-from trioetcd.http11 import ClientConnection, ServerGone
+from trioetcd.net.http11 import ClientConnection, ServerGone
+from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node.environment import Environment
-from trioetcd.sockets import LeanSocketStream
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode

@@ -24,33 +24,33 @@ from trioetcd.config import MemberConfig, Url, join_urls
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
 from trioetcd.metrics import Durations, Metrics
+from trioetcd.net.sockets import BusyPoll, EpollReader
 from trioetcd.node.auth.tokens import make_tokens
+from trioetcd.node.background.file_descriptors import DescriptorMonitor
+from trioetcd.node.background.publish import Publisher
+from trioetcd.node.components import Parts
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, Network, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
-from trioetcd.node.monitoring.measures import MemberMeasures
 from trioetcd.node.monitoring.member_view import MemberView
+from trioetcd.node.monitoring.metrics import MemberMeasures
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.parking import cancel_at
-from trioetcd.node.parts import Parts
 from trioetcd.node.peer_handler import PeerHandler
-from trioetcd.node.services import make_services
+from trioetcd.node.service.registry import make_services
 from trioetcd.node.startup.bootstrap import Recovered, recover
-from trioetcd.node.upkeep.file_descriptors import DescriptorMonitor
-from trioetcd.node.upkeep.publish import Publisher
-from trioetcd.node.upkeep.tasks import upkeep_tasks
+from trioetcd.node.tasks import upkeep_tasks
 from trioetcd.node.v2.services import V2Services
 from trioetcd.peer.bootstrapping import ask_for_members, look_at_cluster
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.leases import LeaseForwarder
 from trioetcd.peer.listener import PeerListener
-from trioetcd.peer.measures import follower_stats, peer_metrics
+from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
 from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.peer.transport import Transport
-from trioetcd.sockets import BusyPoll, EpollReader
 
 GRACE_SECONDS: Final = 5.0
 """How long in-flight requests may continue during shutdown before they are cancelled."""

@@ -18,10 +18,14 @@ pytest.importorskip("google.protobuf", reason="the test group has protobuf, the 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.message import DecodeError
 
-from trioetcd.api import go_scanner, json_codec, json_exact, json_large, proto_codec, proto_large
+from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
+from trioetcd.api.go_compat import scanner as go_scanner
+from trioetcd.api.json_codec import exact as json_exact
+from trioetcd.api.json_codec import large as json_large
+from trioetcd.api.proto_codec import large as proto_large
 from trioetcd.api.schema import FieldSpec, WireType, enum_name, fields_of, proto_name
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 MESSAGES = [cls for cls in vars(m).values() if is_dataclass(cls)]
 FAST = settings(derandomize=True, deadline=None, max_examples=12, suppress_health_check=list(HealthCheck))

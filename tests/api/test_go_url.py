@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trioetcd.api.go_url import BadPeerUrls, normalise_peer_url, normalise_peer_urls
+from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_url, normalise_peer_urls
 
 TAKEN = {
     "HTTP://Host:1": "http://Host:1",

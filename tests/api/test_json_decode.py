@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from trioetcd.api import json_codec, json_exact, proto_codec
+from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.api.json_codec import exact as json_exact
+from trioetcd.storage.slices import run_whole
 
 
 @pytest.mark.parametrize(

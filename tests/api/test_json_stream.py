@@ -6,7 +6,7 @@ import pytest
 
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 CREATE = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"foo"))
 CANCEL = m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1))

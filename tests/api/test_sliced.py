@@ -10,10 +10,10 @@ import pytest
 
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError
+from trioetcd.api.schema import Encoding
 from trioetcd.api.sliced import is_sliced, json_slices, proto_slices
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 
 class Stored:

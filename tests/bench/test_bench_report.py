@@ -96,12 +96,12 @@ def test_samples_count_for_the_innermost_layer() -> None:
         (
             [
                 f"run ({base}/trio/_core/_run.py)",
-                f"serve ({base}/trioetcd/http11/server.py)",
+                f"serve ({base}/trioetcd/net/http11/server.py)",
                 "<listcomp> (codecs.py:9)",
             ],
             3,
         ),
-        ([f"serve ({base}/trioetcd/http11/server.py)", f"apply ({base}/trioetcd/storage/mvcc/store.py:12)"], 2),
+        ([f"serve ({base}/trioetcd/net/http11/server.py)", f"apply ({base}/trioetcd/storage/mvcc/store.py:12)"], 2),
         ([f"apply ({base}/trioetcd/storage/machine.py)", f"get ({base}/trioetcd/storage/engine/leveldb.py)"], 1),
         ([f"run ({base}/trioetcd/node/consensus/driver.py)"], 4),
         (["main (made_up.py:1)"], 5),

@@ -21,12 +21,12 @@ import trustme
 from click.testing import CliRunner
 
 from tests.harness.servers import Server, cluster_of, free_ports, lone_member, running
+from tests.net.tls.authority import Authority
 from tests.process.client import call, put
-from tests.tls.authority import Authority
 from trioetcd.cli import main
-from trioetcd.cli.discovery.discover import discover
 from trioetcd.cli.discovery.endpoints import discover_endpoints
 from trioetcd.cli.discovery.srv import find_members, look_up
+from trioetcd.cli.member.discovery import discover
 from trioetcd.client import connect
 from trioetcd.config import ConfigError, MemberConfig, StartRefused
 from trioetcd.config.build import member_config
@@ -35,8 +35,8 @@ from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.sources import gather
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import null_logger
-from trioetcd.tls.certificate import Certificate
-from trioetcd.tls.names import may_connect_from
+from trioetcd.net.tls.certificate import Certificate
+from trioetcd.net.tls.names import may_connect_from
 
 DOMAIN = "example.test"
 SRV = f"_etcd-server._tcp.{DOMAIN}."

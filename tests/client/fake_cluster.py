@@ -18,7 +18,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import HTTP_STATUS, ApiError
 from trioetcd.client import Client, Endpoint, connect
-from trioetcd.http11 import ClientGone, NotHttp, Request, ServerConnection
+from trioetcd.net.http11 import ClientGone, NotHttp, Request, ServerConnection
 
 T = TypeVar("T")
 JSON = [(b"Content-Type", b"application/json")]

@@ -11,7 +11,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError
 from trioetcd.api.services import RPCS
 from trioetcd.frontend.grpc.status import HEAD, OK, trailers
-from trioetcd.http2 import DataReceived, ErrorCode, HeadCache, ServerConnection, Stream, StreamReset, encode_block
+from trioetcd.net.http2 import DataReceived, ErrorCode, HeadCache, ServerConnection, Stream, StreamReset, encode_block
 
 T = TypeVar("T")
 PATHS = {rpc.grpc_path.encode(): rpc.http_paths[0] for rpc in RPCS if rpc.http_paths}

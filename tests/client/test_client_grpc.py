@@ -17,7 +17,7 @@ from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.frontend.grpc.status import HEAD
-from trioetcd.http2 import ErrorCode, ServerConnection, encode_block
+from trioetcd.net.http2 import ErrorCode, ServerConnection, encode_block
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 

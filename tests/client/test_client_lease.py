@@ -12,7 +12,7 @@ from tests.client.fake_cluster import Call, cluster_of
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.client.wire import KeepAliveLine
+from trioetcd.client.transport.wire import KeepAliveLine
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 

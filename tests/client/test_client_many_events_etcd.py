@@ -13,7 +13,7 @@ from tests.client.test_client_many_events import Follower
 from tests.harness.servers import Server, cluster_of, etcd_binary, running
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
-from trioetcd.client.link import Transport
+from trioetcd.client.transport.link import Transport
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process]
 

@@ -10,8 +10,8 @@ from trio.testing import MockClock
 
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
-from trioetcd.client.mirror import Mirror, open_mirror
-from trioetcd.client.scan import Scan
+from trioetcd.client.core.scan import Scan
+from trioetcd.client.recipes.mirror import Mirror, open_mirror
 from trioetcd.testing.cluster import MemoryCluster
 
 pytestmark = pytest.mark.usefixtures("transport")

@@ -11,8 +11,8 @@ from trio.testing import lockstep_stream_pair, memory_stream_pair
 
 from tests.frontend.fakes import FakeMember
 from trioetcd.frontend import ClientListener, Routes, build_routes
-from trioetcd.http11 import ClientConnection
 from trioetcd.log import null_logger
+from trioetcd.net.http11 import ClientConnection
 
 
 class MemoryListener(trio.abc.Listener[trio.abc.Stream]):

@@ -16,8 +16,8 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
 from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.service.registry import SERVED
 from trioetcd.node.service.watch import WatchMessage
-from trioetcd.node.services import SERVED
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 HEADER = m.ResponseHeader(cluster_id=1, member_id=2, revision=3, raft_term=4)

@@ -16,7 +16,7 @@ from trioetcd.api import proto_codec
 from trioetcd.frontend import ClientListener, build_routes
 from trioetcd.frontend.grpc import GrpcServer, build_methods
 from trioetcd.log import null_logger
-from trioetcd.sockets.pacing import CALLS_A_TURN
+from trioetcd.net.sockets.pacing import CALLS_A_TURN
 
 CONNECTIONS = 20 * CALLS_A_TURN
 STEPS_A_TURN_MAX = 12 * CALLS_A_TURN

@@ -10,17 +10,17 @@ import trio
 
 from tests.frontend.fakes import FakeMember
 from tests.frontend.grpc.rig import serving
-from tests.tls.authority import DefectiveTls
+from tests.net.tls.authority import DefectiveTls
 from trioetcd.api import messages as m
 from trioetcd.config import LogConfig
 from trioetcd.frontend import ClientListener, build_routes
-from trioetcd.http11 import ClientConnection, ServerGone
 from trioetcd.log import make_logger, open_sink
+from trioetcd.net.http11 import ClientConnection, ServerGone
+from trioetcd.net.tls.listener import TlsListener
 from trioetcd.node.calls import ANYONE
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.network import MemoryNetwork
-from trioetcd.tls.listener import TlsListener
 
 
 async def ask(member: FakeMember, log: Path, *, contains_defects: bool, ask_again: bool = False) -> None:

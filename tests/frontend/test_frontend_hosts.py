@@ -6,7 +6,7 @@ import pytest
 from trio.testing import MockClock
 
 from trioetcd.config import Url
-from trioetcd.http11 import ClientConnection, Response
+from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
 
 ORIGIN = "http://pages:8080"

@@ -17,12 +17,12 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS
 from trioetcd.frontend import ClientListener, build_routes
-from trioetcd.frontend.heads import Cors
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.limited import Handler
-from trioetcd.http11 import DateField, Request
+from trioetcd.frontend.response_headers import Cors
 from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http11 import DateField, Request
 from trioetcd.node.calls import CallContext, WouldBlock, whole
 from trioetcd.node.parking import Parked, Waiter
 

@@ -10,8 +10,8 @@ import trio
 
 from tests.frontend.fakes import FakeMember
 from trioetcd.frontend import ClientListener, build_routes
-from trioetcd.http11 import ClientConnection, ServerGone
 from trioetcd.log import null_logger
+from trioetcd.net.http11 import ClientConnection, ServerGone
 
 RANGE = b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}"
 

@@ -11,7 +11,7 @@ from tests.frontend.fakes import HEADER_JSON, FakeMember, FakeSession, put_event
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS
-from trioetcd.http11 import DateField
+from trioetcd.net.http11 import DateField
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 
 CREATE = b'{"create_request":{"key":"YQ=="}}'

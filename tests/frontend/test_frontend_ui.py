@@ -8,7 +8,7 @@ import orjson
 from trio.testing import MockClock
 
 from trioetcd.api import messages as m
-from trioetcd.http11 import ClientConnection, Response
+from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

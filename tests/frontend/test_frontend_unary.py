@@ -11,7 +11,7 @@ from tests.frontend.fakes import HEADER_JSON, FakeMember
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.frontend.v3_http import UNFIT_BODY_BYTES_MAX
-from trioetcd.http11 import ClientConnection, Headers
+from trioetcd.net.http11 import ClientConnection, Headers
 
 CORS = {
     b"access-control-allow-headers": b"accept, content-type, authorization",

@@ -8,7 +8,7 @@ import pytest
 from trio.testing import memory_stream_pair
 
 from trioetcd.frontend.websocket import WebSocketLines
-from trioetcd.http11 import ClientGone
+from trioetcd.net.http11 import ClientGone
 
 MASK = b"\x01\x02\x03\x04"
 

@@ -12,17 +12,17 @@ from typing import NamedTuple
 import trio
 
 from tests.frontend import test_frontend_websocket_frames as websocket
-from tests.http2 import rig as http2
+from tests.net.http2 import rig as http2
 from tests.storage.etcd_files import test_bolt, test_raft_log
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.frontend.grpc.framing import MessageReader, frame_message
-from trioetcd.http2 import frames
-from trioetcd.http2.client import ClientConnection
-from trioetcd.http11 import HttpError, KnownHeads
-from trioetcd.http11.engines import head_parser
-from trioetcd.http11.request_reader import RequestReader
+from trioetcd.net.http2 import frames
+from trioetcd.net.http2.client import ClientConnection
+from trioetcd.net.http11 import HttpError, KnownHeads
+from trioetcd.net.http11.engines import head_parser
+from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
 from trioetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine.leveldb import LevelEngine
@@ -33,8 +33,8 @@ from trioetcd.storage.etcd_files import raft_log
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.filesystem import OsFileSystem
-from trioetcd.storage.mvcc.slices import run_whole
 from trioetcd.storage.requests import MalformedProposal, Proposal, RaftRequest, decode_proposal, encode_proposal
+from trioetcd.storage.slices import run_whole
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
 from trioetcd.storage.wal.reading import read_log

@@ -17,8 +17,8 @@ from tests.process.client import everything, put
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
-from trioetcd.http11 import ClientConnection
 from trioetcd.log import make_logger, open_sink
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

@@ -10,8 +10,8 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from trioetcd.http11 import ClientConnection
 from trioetcd.log import null_logger
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.v2.auth import Caller, V2Auth
 from trioetcd.node.v2.keys import V2Keys
 from trioetcd.testing.cluster import MemoryCluster

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from trioetcd.config import parse_url, parse_urls
+from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.production.tcp import TcpDialer, TcpNetwork
-from trioetcd.sockets import LeanSocketStream
 
 
 async def test_what_is_listened_at_can_be_dialled() -> None:

@@ -10,8 +10,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.schema import Encoding
 from trioetcd.api.services import RPCS
 from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, whole
 from trioetcd.node.parking import Waiter

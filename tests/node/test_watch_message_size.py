@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trioetcd.api import messages as m
-from trioetcd.frontend.answers import protobuf
+from trioetcd.frontend.stream_encoding import protobuf
 from trioetcd.node.calls import ANYONE
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -7,7 +7,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api import proto_codec
-from trioetcd.http11 import ClientConnection
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.leases import LeaseForwarder
 

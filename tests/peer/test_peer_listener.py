@@ -10,14 +10,14 @@ import trio
 from structlog.testing import LogCapture
 from trio.testing import memory_stream_pair
 
-from tests.tls.authority import DefectiveTls, connected
-from trioetcd.http11 import ClientConnection, ServerGone
+from tests.net.tls.authority import DefectiveTls, connected
+from trioetcd.net.http11 import ClientConnection, ServerGone
+from trioetcd.net.tls.listener import TlsListener
 from trioetcd.node.protocols import PeerHash
 from trioetcd.peer.framing import encode_frame
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.listener import PeerListener
 from trioetcd.raft.types import Message, MessageType
-from trioetcd.tls.listener import TlsListener
 
 GOOD = {
     "X-Server-From": "2",

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.http11 import ClientConnection
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.storage.members import Member

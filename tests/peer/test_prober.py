@@ -5,9 +5,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from trioetcd.peer.clock import format_time, parse_time
 from trioetcd.peer.errors import PeerFailure
-from trioetcd.peer.prober import Prober
+from trioetcd.peer.prober import Prober, format_time, parse_time
 from trioetcd.peer.status import ROUND_TRIP_BOUNDS_SECONDS, RoundTrips
 
 

@@ -6,13 +6,13 @@ import pytest
 import trio
 import trio.testing
 
+from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.errors import PeerFailure, PeerGone
 from trioetcd.peer.link import IO_SECONDS
 from trioetcd.peer.stream import HEARTBEAT_SECONDS, STREAM_QUEUE_CAPACITY, StreamKind
 from trioetcd.peer.transport import DELAY_SECONDS
 from trioetcd.raft.types import Entry, Message, MessageType
-from trioetcd.tls.reasons import TlsFailure
 
 
 async def test_messages_arrive_in_order_and_a_burst_is_one_frame(autojump_clock, cluster, make) -> None:

@@ -21,8 +21,8 @@ import trustme
 from trio.testing import MockClock
 
 from tests.harness.servers import free_ports
+from tests.net.tls.authority import Authority
 from tests.proxy.rig import create, proxied, raw_client
-from tests.tls.authority import Authority
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
@@ -30,10 +30,10 @@ from trioetcd.api.services import RPCS
 from trioetcd.client import EtcdError, Tls, connect
 from trioetcd.client.transport import NoGrpc
 from trioetcd.frontend.grpc.methods import Methods
-from trioetcd.frontend.heads import Cors
 from trioetcd.frontend.pprof import pprof_rows
+from trioetcd.frontend.response_headers import Cors
 from trioetcd.frontend.routes import Routes
-from trioetcd.http11 import ClientConnection, HttpError
+from trioetcd.net.http11 import ClientConnection, HttpError
 from trioetcd.peer import listener as peer_listener
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -12,8 +12,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.client import open_channel
-from trioetcd.client.grpc_transport import GrpcConnection
-from trioetcd.client.methods import METHODS
+from trioetcd.client.transport.grpc_transport import GrpcConnection
+from trioetcd.client.transport.methods import METHODS
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import null_logger
 from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy

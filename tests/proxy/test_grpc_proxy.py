@@ -23,9 +23,9 @@ from trio.testing import MockClock
 
 from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
+from tests.net.tls.authority import Authority
 from tests.node.auth.auth_calls import log_in, set_up
 from tests.proxy.rig import create, upstream_of, watchers
-from tests.tls.authority import Authority
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS

@@ -10,7 +10,7 @@ from tests.node.auth.auth_calls import ask, log_in, set_up
 from tests.proxy.rig import PROGRESS, PROXY_URL, create, drain, proxied, values, watchers
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
-from trioetcd.http11 import ClientConnection, Response
+from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
 
 NO_LEADER = "^etcdserver: no leader$"

@@ -15,9 +15,9 @@ from tests.simulation.world import World
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Compacted, DeadlineExceeded, EtcdError, Unavailable
-from trioetcd.client.channel import STALE_TOKEN, Channel
 from trioetcd.client.client import open_channel
-from trioetcd.client.methods import METHODS
+from trioetcd.client.transport.channel import STALE_TOKEN, Channel
+from trioetcd.client.transport.methods import METHODS
 from trioetcd.node.consensus.proposals import DROPPED
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember

@@ -21,7 +21,7 @@ from unittest.mock import patch
 
 import trio
 
-from trioetcd.sockets import LeanSocketStream
+from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.network import MemoryStream
@@ -216,15 +216,15 @@ async def _open_accepted(stream: MemoryStream, *, reader: Any, **_: object) -> L
 @contextmanager
 def simulated_system() -> Iterator[None]:
     replacements = {
-        "trioetcd.sockets.epoll_reader.select": SimpleNamespace(**vars(select) | vars(_EVENTS) | {"epoll": Epoll}),
-        "trioetcd.sockets.epoll_reader.wait_readable": Epoll.wait_readable,
+        "trioetcd.net.sockets.epoll_reader.select": SimpleNamespace(**vars(select) | vars(_EVENTS) | {"epoll": Epoll}),
+        "trioetcd.net.sockets.epoll_reader.wait_readable": Epoll.wait_readable,
         "trio.lowlevel.wait_writable": Socket.wait_writable,
         "trio.lowlevel.notify_closing": lambda _: None,
         "trioetcd.frontend.listener.open_accepted": _open_accepted,
-        "trioetcd.http11.client._has_input": lambda one: isinstance(one, MemoryStream) and Socket(one).events(),
+        "trioetcd.net.http11.client._has_input": lambda one: isinstance(one, MemoryStream) and Socket(one).events(),
         "trioetcd.frontend.listener.set": _OrderedSet,
         "trioetcd.frontend.grpc.session.set": _OrderedSet,
-        "trioetcd.http11.reaper.set": _OrderedSet,
+        "trioetcd.net.http11.reaper.set": _OrderedSet,
         "trioetcd.testing.cluster.MemoryMember": ThreadedMember,
         "trioetcd.testing.engines.StoredEngine.view": lambda engine: EngineView(engine),  # noqa: PLW0108 # must bind
     }

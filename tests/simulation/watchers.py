@@ -13,9 +13,9 @@ from tests.simulation.model import Model
 from tests.simulation.workload import ALL_KEYS, KEYS
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, EtcdError
-from trioetcd.client.channel import STALE_TOKEN
-from trioetcd.client.methods import METHODS
 from trioetcd.client.transport import BROKEN, Untouched
+from trioetcd.client.transport.channel import STALE_TOKEN
+from trioetcd.client.transport.methods import METHODS
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 HOST = "watcher"

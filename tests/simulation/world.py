@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, NamedTuple
 
-from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize
+from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 
 # Method names of `Operations`.
 OUTAGES = ("kill", "stop", "isolate", "stall")
@@ -54,9 +54,9 @@ def draw_world(seed: int) -> World:
         "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": 8000,
         "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": choice([0.001, 1.0]),
         "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": 1,
-        "trioetcd.node.upkeep.purge.INTERVAL_SECONDS": 0.5,
-        "trioetcd.node.parts._MESSAGE_BYTES_MAX": 1000,
-        "trioetcd.node.parts._INFLIGHT_MESSAGES_MAX": 8,
+        "trioetcd.node.background.purge.INTERVAL_SECONDS": 0.5,
+        "trioetcd.node.components._MESSAGE_BYTES_MAX": 1000,
+        "trioetcd.node.components._INFLIGHT_MESSAGES_MAX": 8,
         "trioetcd.storage.machine._FLUSH_STEP_KEYS": 2,
         "trioetcd.storage.mvcc.compaction._STEP_BYTES": 100,
         "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,

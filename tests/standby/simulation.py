@@ -21,7 +21,7 @@ from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.standby.promotion import PromotionFailed, unfence
 from trioetcd.standby.session import NotStandby
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 
 from tests.standby.rig import Pair, enable_auth, machine_of, random_write, replicated_state, start_from
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.backup import backup
+from trioetcd.cli.replication.backup import backup
 from trioetcd.client.blocks import background
 from trioetcd.standby.archive import Generation, format_time, generation_paths
 from trioetcd.standby.backup import Backup
@@ -25,7 +25,7 @@ from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.filesystem import DirectoryInUse
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 
 class Archive:

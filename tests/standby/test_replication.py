@@ -18,7 +18,7 @@ from trioetcd.standby.replication import follow
 from trioetcd.standby.session import NotStandby, StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.slices import SliceSize
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 

@@ -7,8 +7,8 @@ from typing import Any
 from trioetcd.api import messages as m
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.mvcc.reader import StoredKvs
-from trioetcd.storage.mvcc.slices import complete
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
+from trioetcd.storage.slices import complete
 
 
 def entry(machine: StateMachine, *ops: object, term: int = 1) -> Committed:

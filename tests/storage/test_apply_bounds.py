@@ -16,8 +16,8 @@ from trioetcd.api.errors import ApiError
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks, watch_hub
-from trioetcd.storage.mvcc.slices import SliceSize, run_whole
 from trioetcd.storage.mvcc.watch_stream import WatchStream
+from trioetcd.storage.slices import SliceSize, run_whole
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]

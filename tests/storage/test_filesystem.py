@@ -11,8 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure, FileSystem, OsFile, OsFileSystem, lock_directory
-from trioetcd.storage.unsynced_filesystem import UnsyncedFileSystem
+from trioetcd.storage.filesystem import (
+    DirectoryInUse,
+    DiskFailure,
+    FileSystem,
+    OsFile,
+    OsFileSystem,
+    UnsyncedFileSystem,
+    lock_directory,
+)
 from trioetcd.testing.disk import MemoryFileSystem
 
 

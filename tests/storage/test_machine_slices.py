@@ -14,13 +14,13 @@ from tests.storage.applying import entry as next_entry
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage import leases
+from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import Committed, StateMachine, Tell
 from trioetcd.storage.mvcc import watch_hub
-from trioetcd.storage.mvcc.containers import SortedKeys
-from trioetcd.storage.mvcc.slices import SliceSize, Unfinished, first_step, run_whole
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
+from trioetcd.storage.slices import SliceSize, Unfinished, first_step, run_whole
 
 KEYS = [b"k%02d" % number for number in range(40)]
 SMALL = SliceSize(keys=3, records=4, deletions=2)

@@ -229,3 +229,10 @@ def contains_itself(cls: type) -> bool:
                 met.add(nested)
                 waiting.append(nested)
     return False
+
+
+class Encoding(IntEnum):
+    """The wire encodings of API messages."""
+
+    PROTOBUF = 0
+    JSON = 1

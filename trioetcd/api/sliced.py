@@ -10,10 +10,11 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any, Final, Protocol
 
-from trioetcd.api import json_encode, proto_codec
 from trioetcd.api import messages as m
-from trioetcd.api.encoding import Encoding
+from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.json_codec import encoder as json_encode
+from trioetcd.api.schema import Encoding
 from trioetcd.varint import varint
 
 

@@ -68,10 +68,14 @@ SECTIONS: Final[dict[str, dict[str, CommandSpec]]] = {
         "alarm": CommandSpec(f"{_CTL}.endpoints", "alarm", "List or disarm alarms."),
         "defrag": CommandSpec(f"{_CTL}.endpoints", "defrag", "Reclaim unused disk space."),
         "snapshot": CommandSpec(f"{_CTL}.snapshot", "snapshot", "Save a snapshot of a member."),
-        "backup": CommandSpec(f"{_CTL}.backup", "backup", "Back up continuously; restore a revision or time."),
-        "standby": CommandSpec(f"{_CTL}.standby", "standby", "Replicate to a standby cluster, and promote it."),
+        "backup": CommandSpec(
+            "trioetcd.cli.replication.backup", "backup", "Back up continuously; restore a revision or time."
+        ),
+        "standby": CommandSpec(
+            "trioetcd.cli.replication.standby", "standby", "Replicate to a standby cluster, and promote it."
+        ),
         "downgrade": CommandSpec(f"{_CTL}.endpoints", "downgrade", "Manage cluster downgrades."),
-        "check": CommandSpec(f"{_CTL}.check.group", "check", "Load-test a cluster or verify a data directory."),
+        "check": CommandSpec("trioetcd.cli.check.group", "check", "Load-test a cluster or verify a data directory."),
     },
     "Users": {
         "auth": CommandSpec(f"{_CTL}.auth", "auth", "Enable, disable or inspect authentication."),

@@ -11,10 +11,24 @@ trio.run(main)
 """
 
 from trioetcd.api.messages import EventType, FilterType, SortOrder, SortTarget
-from trioetcd.client.barrier import Barrier
+from trioetcd.client import _aliases
 from trioetcd.client.client import Client, connect
-from trioetcd.client.election import Election, Leadership, Observation
-from trioetcd.client.endpoints import Endpoint, OpenStream
+from trioetcd.client.core.keys import FROM_KEY, LeaseId, Text, prefix_end
+from trioetcd.client.core.lease import Lease
+from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.snapshot import Snapshot
+from trioetcd.client.core.txn import (
+    create_revision_of,
+    delete_op,
+    get_op,
+    lease_of,
+    mod_revision_of,
+    put_op,
+    txn_op,
+    value_of,
+    version_of,
+)
+from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import (
     AuthFailed,
     Compacted,
@@ -38,28 +52,15 @@ from trioetcd.client.errors import (
     Unavailable,
     Unimplemented,
 )
-from trioetcd.client.keys import FROM_KEY, LeaseId, Text, prefix_end
-from trioetcd.client.lease import Lease
-from trioetcd.client.lock import Lock
-from trioetcd.client.mirror import Mirror
-from trioetcd.client.queue import Queue
-from trioetcd.client.registration import Registration
-from trioetcd.client.scan import Scan
-from trioetcd.client.snapshot import Snapshot
-from trioetcd.client.tls import Tls
-from trioetcd.client.transaction import Transaction
-from trioetcd.client.txn import (
-    create_revision_of,
-    delete_op,
-    get_op,
-    lease_of,
-    mod_revision_of,
-    put_op,
-    txn_op,
-    value_of,
-    version_of,
-)
-from trioetcd.client.watch import Watch
+from trioetcd.client.recipes.barrier import Barrier
+from trioetcd.client.recipes.election import Election, Leadership, Observation
+from trioetcd.client.recipes.lock import Lock
+from trioetcd.client.recipes.mirror import Mirror
+from trioetcd.client.recipes.queue import Queue
+from trioetcd.client.recipes.registration import Registration
+from trioetcd.client.recipes.transaction import Transaction
+from trioetcd.client.transport.endpoints import Endpoint, OpenStream
+from trioetcd.client.transport.tls import Tls
 
 __all__ = [
     "FROM_KEY",
@@ -119,3 +120,5 @@ __all__ = [
     "value_of",
     "version_of",
 ]
+
+_aliases.install()

@@ -40,8 +40,8 @@ from trioetcd.client.facade import (
     as_it_is,
     part,
 )
-from trioetcd.client.key_queue import Turn
-from trioetcd.client.mirror import Contents
+from trioetcd.client.recipes.key_queue import Turn
+from trioetcd.client.recipes.mirror import Contents
 from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work
 
 P = ParamSpec("P")

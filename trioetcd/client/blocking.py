@@ -43,7 +43,7 @@ from trioetcd.client.facade import (
     as_it_is,
     part,
 )
-from trioetcd.client.key_queue import Turn
+from trioetcd.client.recipes.key_queue import Turn
 from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work, wait_any
 
 P = ParamSpec("P")

@@ -11,27 +11,26 @@ from typing import TypeVar, get_args
 
 import trio
 
-from trioetcd.client.barrier import Barrier
 from trioetcd.client.blocks import Tasks, background
-from trioetcd.client.calls import Calls
-from trioetcd.client.channel import Channel, Credentials, Session
-from trioetcd.client.election import Election
-from trioetcd.client.endpoints import OpenStream, network, parse_endpoints
+from trioetcd.client.core.calls import Calls
+from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.core.namespace import Namespace
+from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted
-from trioetcd.client.key_queue import KeyQueue
-from trioetcd.client.keys import Text, to_bytes
-from trioetcd.client.link import Link, Transport
-from trioetcd.client.links import Links
-from trioetcd.client.lock import Lock, open_lock
-from trioetcd.client.mirror import Mirror, open_mirror
-from trioetcd.client.namespace import Namespace
-from trioetcd.client.queue import Queue
-from trioetcd.client.registration import Registration, open_registration
-from trioetcd.client.scan import Scan
-from trioetcd.client.shared_lock import SharedKeyQueue
-from trioetcd.client.tls import Tls
-from trioetcd.client.transaction import Attempts, Transaction
-from trioetcd.client.watch import Watch
+from trioetcd.client.recipes.barrier import Barrier
+from trioetcd.client.recipes.election import Election
+from trioetcd.client.recipes.key_queue import KeyQueue
+from trioetcd.client.recipes.lock import Lock, SharedKeyQueue, open_lock
+from trioetcd.client.recipes.mirror import Mirror, open_mirror
+from trioetcd.client.recipes.queue import Queue
+from trioetcd.client.recipes.registration import Registration, open_registration
+from trioetcd.client.recipes.transaction import Attempts, Transaction
+from trioetcd.client.transport.channel import Channel, Credentials, Session
+from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints
+from trioetcd.client.transport.link import Link, Transport
+from trioetcd.client.transport.links import Links
+from trioetcd.client.transport.tls import Tls
 
 T = TypeVar("T")
 

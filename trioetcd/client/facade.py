@@ -20,9 +20,9 @@ from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client.key_queue import Turn
-from trioetcd.client.keys import Text, to_bytes
-from trioetcd.client.mirror import Contents
+from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.recipes.key_queue import Turn
+from trioetcd.client.recipes.mirror import Contents
 from trioetcd.client.thread import Handle, Held, Result, TrioThread
 
 P = ParamSpec("P")

@@ -24,10 +24,10 @@ from trioetcd.config.build import member_config
 from trioetcd.config.sources import look_up
 from trioetcd.embed.settings import IN_PROCESS_URL, to_flags
 from trioetcd.log import open_file
+from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node.environment import Environment, Network
 from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
-from trioetcd.sockets import LeanSocketStream
 
 
 class MemberRemoved(Exception):

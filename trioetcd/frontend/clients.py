@@ -9,18 +9,18 @@ import trio
 
 from trioetcd.config import MemberConfig
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
-from trioetcd.frontend.heads import TEXT, Cors
 from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
+from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
-from trioetcd.http11 import DateField, Engine
+from trioetcd.net.http11 import DateField, Engine
+from trioetcd.net.sockets import EpollReader
+from trioetcd.node.background.file_descriptors import client_connections_max, descriptor_limit
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.overview import ClusterOverview
-from trioetcd.node.upkeep.file_descriptors import client_connections_max, descriptor_limit
 from trioetcd.node.v2.services import V2Services
-from trioetcd.sockets import EpollReader
 
 METRICS_CONNECTIONS_MAX: Final = 64
 

@@ -13,7 +13,7 @@ import trio
 from trioetcd.frontend.hosts import Table
 from trioetcd.frontend.limited import NEVER_INLINE, InlineHandler
 from trioetcd.frontend.metadata import inline_metadata
-from trioetcd.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
+from trioetcd.net.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
 
 _HTTP2: Final = b"PRI "

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, Protocol
 
-from trioetcd.frontend.heads import TEXT, Cors
 from trioetcd.frontend.limited import Handler, InlineHandler
+from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed
-from trioetcd.http11 import Request
+from trioetcd.net.http11 import Request
 
 _UNRECOGNIZED: Final = """
 etcd received your request, but the Host header was unrecognized.

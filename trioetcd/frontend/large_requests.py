@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trioetcd.node.turns import run_slices
+from trioetcd.node.slicing import run_slices
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import trio
 
-from trioetcd.http11 import PendingResponse, Request, ServerConnection
+from trioetcd.net.http11 import PendingResponse, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
 

@@ -9,11 +9,12 @@ from typing import NamedTuple
 
 import trio
 
-from trioetcd.api.encoding import Encoding
+from trioetcd.api.schema import Encoding
 from trioetcd.frontend.connection import FirstBytes, Http1Session, Session
 from trioetcd.frontend.grpc import GrpcServer
 from trioetcd.frontend.hosts import Table
-from trioetcd.http11 import (
+from trioetcd.log import Logger
+from trioetcd.net.http11 import (
     DateField,
     Engine,
     KnownHeads,
@@ -21,13 +22,12 @@ from trioetcd.http11 import (
     Reaper,
     ServerConnection,
 )
-from trioetcd.log import Logger
+from trioetcd.net.sockets import BurstListener, EpollReader, LeanSocketStream, accept, pace
+from trioetcd.net.tls.handshake import SecureStream
+from trioetcd.net.tls.listener import TlsListener, open_accepted
+from trioetcd.net.tls.server import HTTP1, HTTP1_OR_2
 from trioetcd.node.calls import CallContext
 from trioetcd.node.errors import is_fatal
-from trioetcd.sockets import BurstListener, EpollReader, LeanSocketStream, accept, pace
-from trioetcd.tls.handshake import SecureStream
-from trioetcd.tls.listener import TlsListener, open_accepted
-from trioetcd.tls.server import HTTP1, HTTP1_OR_2
 
 
 class ListenerStatus(NamedTuple):

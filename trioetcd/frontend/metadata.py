@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from trioetcd.api import go_base64
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.http11 import Headers
+from trioetcd.api.go_compat import base64 as go_base64
+from trioetcd.net.http11 import Headers
 from trioetcd.node.calls import ANYONE, CallContext
 
 TRACEPARENT: Final = b"traceparent"

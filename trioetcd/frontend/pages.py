@@ -6,11 +6,11 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from trioetcd.frontend.heads import JSON, TEXT, Cors, Head
 from trioetcd.frontend.health import LIVEZ, READYZ, Answer, ChecksPage, HealthPage
 from trioetcd.frontend.member import FrontendMember
-from trioetcd.http11 import HeaderList, Request, ServerConnection
+from trioetcd.frontend.response_headers import JSON, TEXT, Cors, Head
 from trioetcd.metrics import CONTENT_TYPE
+from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
 _PLAIN: Final[HeaderList] = ((b"Content-Type", b"text/plain; charset=utf-8"),)

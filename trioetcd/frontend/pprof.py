@@ -12,12 +12,12 @@ from urllib.parse import parse_qs
 
 from trioetcd.api.proto_codec import encode
 from trioetcd.api.schema import int64, message, nested, string
-from trioetcd.frontend.heads import TEXT, Cors, Head
 from trioetcd.frontend.pages import Page
+from trioetcd.frontend.response_headers import TEXT, Cors, Head
 from trioetcd.frontend.routes import Route
-from trioetcd.http11 import HeaderList, Request, ServerConnection
+from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy, SampleStacks
+from trioetcd.node.diagnostics.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy, SampleStacks
 
 SECONDS_DEFAULT: Final = 30
 SECONDS_MAX: Final = 600

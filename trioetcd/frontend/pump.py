@@ -15,11 +15,11 @@ import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
+from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.refusals import deadline_exceeded, unimplemented
 from trioetcd.frontend.stream_calls import OpenCall, StreamingCall, find_call
-from trioetcd.http11 import HttpError
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)

@@ -8,16 +8,16 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api.services import RPCS, Rpc
-from trioetcd.frontend.heads import TEXT, Cors, Head
+from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.limited import Handler, InlineHandler, LimitedHandler
 from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.pages import get_pages, metrics_page
 from trioetcd.frontend.paths import BadPathError, clean_path, decode_path, location, redirect_body
-from trioetcd.frontend.refusals import message_bytes_max
+from trioetcd.frontend.response_headers import TEXT, Cors, Head
 from trioetcd.frontend.v3_http import ErrorHeads, UnaryHandler
 from trioetcd.frontend.v3_stream import StreamHandler
 from trioetcd.frontend.websocket import WebSocketHandler, serve_not_found, serve_unary
-from trioetcd.http11 import BadRequest, HeaderList, Request, ServerConnection
+from trioetcd.net.http11 import BadRequest, HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
 _IGNORED_BYTES_MAX: Final = 65_536

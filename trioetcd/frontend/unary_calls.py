@@ -14,8 +14,8 @@ import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
+from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.refusals import deadline_exceeded, unimplemented
 from trioetcd.metrics import CallMonitor, RpcCalls
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Later, WouldBlock

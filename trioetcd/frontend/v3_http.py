@@ -8,21 +8,21 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
-from trioetcd.api.go_scanner import LONG_BYTES
+from trioetcd.api.go_compat.scanner import LONG_BYTES
 from trioetcd.api.json_codec import JsonError, decode, decode_at_once, decode_in_steps, encode, encode_unary_error
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, json_slices
-from trioetcd.frontend.heads import GRPC_JSON, JSON, Cors, Head
+from trioetcd.frontend.errors import message_bytes_max, message_too_large
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout
-from trioetcd.frontend.refusals import message_bytes_max, message_too_large
+from trioetcd.frontend.response_headers import GRPC_JSON, JSON, Cors, Head
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
-from trioetcd.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext, Later
-from trioetcd.node.turns import next_slice
+from trioetcd.node.slicing import next_slice
 from trioetcd.storage.engine import EngineClosed
 
 UNFIT_BODY_BYTES_MAX: Final = 32 << 20

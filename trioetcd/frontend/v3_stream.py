@@ -14,7 +14,7 @@ from collections import deque
 from typing import Any, Protocol
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.go_scanner import LONG_BYTES
+from trioetcd.api.go_compat.scanner import LONG_BYTES
 from trioetcd.api.json_codec import (
     JsonError,
     StreamDecoder,
@@ -25,18 +25,18 @@ from trioetcd.api.json_codec import (
     encode_unary_error,
 )
 from trioetcd.api.services import Rpc
-from trioetcd.frontend.answers import is_large, json_line, prepare_json_line
-from trioetcd.frontend.heads import GRPC_JSON, Cors, Head
+from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.large_requests import decode_soon
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout, with_trace
 from trioetcd.frontend.pump import StreamRpc
-from trioetcd.frontend.refusals import message_bytes_max
+from trioetcd.frontend.response_headers import GRPC_JSON, Cors, Head
 from trioetcd.frontend.stream_calls import is_answered_singly
+from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line
 from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
 from trioetcd.frontend.v3_http import ErrorHeads
-from trioetcd.http11 import BadBody, ClientGone, Headers, Request, ServerConnection
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http11 import BadBody, ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
 

@@ -22,9 +22,9 @@ from wsproto.utilities import generate_accept_token
 
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_stream_error, encode_unary_error
-from trioetcd.frontend.heads import TEXT, Cors, Head
 from trioetcd.frontend.metadata import TRACEPARENT, with_trace
-from trioetcd.http11 import ClientGone, Headers, Request, ServerConnection
+from trioetcd.frontend.response_headers import TEXT, Cors, Head
+from trioetcd.net.http11 import ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 
 _RECEIVE_BYTES: Final = 16_384

@@ -21,7 +21,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock, peer_urls_of
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Waiter
 

@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
 from trioetcd.api import messages as m
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.go_url import BadPeerUrls, normalise_peer_urls
+from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_urls
+from trioetcd.api.schema import Encoding
 from trioetcd.node.parking import Parked, Waiter
 
 

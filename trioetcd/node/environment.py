@@ -17,10 +17,10 @@ import trio
 
 from trioetcd.config import Url
 from trioetcd.log import Logger
-from trioetcd.node.monitoring.profiling import SampleStacks
+from trioetcd.node.diagnostics.profiling import SampleStacks
 from trioetcd.storage.engine.folder import EngineFolder
 from trioetcd.storage.filesystem import FileSystem
-from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize
+from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]

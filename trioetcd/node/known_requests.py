@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import number_of

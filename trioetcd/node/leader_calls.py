@@ -10,7 +10,7 @@ import trio
 from outcome import Error, Outcome, Value
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.parking import cancel_at
 from trioetcd.node.protocols import ForwardFailed
 

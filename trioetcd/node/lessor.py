@@ -21,7 +21,7 @@ import trio
 
 from trioetcd import garbage
 from trioetcd.api import messages as m
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.storage.leases import Lease, Leases
 from trioetcd.storage.machine import StateMachine
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from trioetcd.http11 import HttpError
+from trioetcd.net.http11 import HttpError
 from trioetcd.peer.checks import CLUSTER_MISMATCH, REMOVED_PIPELINE_SENDER, REMOVED_SENDER
 
 NETWORK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, HttpError)

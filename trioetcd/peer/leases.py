@@ -24,7 +24,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError
 from trioetcd.api.proto_codec import ProtoError
 from trioetcd.api.schema import message, nested
-from trioetcd.http11 import Response
+from trioetcd.net.http11 import Response
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.lease_primary import ASK_ALONE
 from trioetcd.node.parking import Parked

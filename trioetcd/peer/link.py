@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.http11 import ClientConnection, HeaderList, Headers, Response
 from trioetcd.log import Logger, Throttle
+from trioetcd.net.http11 import ClientConnection, HeaderList, Headers, Response
 from trioetcd.node.environment import Dialer
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure, PeerGone, PeerRefused, describe
 from trioetcd.peer.guarded import GuardedStream

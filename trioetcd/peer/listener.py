@@ -27,7 +27,8 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.http11 import (
+from trioetcd.log import Logger
+from trioetcd.net.http11 import (
     BadRequest,
     BodyTooLarge,
     HttpError,
@@ -35,10 +36,10 @@ from trioetcd.http11 import (
     Request,
     ServerConnection,
 )
-from trioetcd.log import Logger
+from trioetcd.net.sockets import accept
+from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.node.errors import is_fatal
 from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refusal, Rule, refusal_of
-from trioetcd.peer.clock import format_time
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id
@@ -56,13 +57,12 @@ from trioetcd.peer.leases import (
 from trioetcd.peer.link import IO_SECONDS
 from trioetcd.peer.members import encode_members
 from trioetcd.peer.overviews import OVERVIEW_PATH
+from trioetcd.peer.prober import format_time
 from trioetcd.peer.promotion import PROMOTE_PATH, answer_promotion
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.snapshot import SnapshotReceiver
 from trioetcd.peer.stream import StreamKind
 from trioetcd.peer.transport import Transport
-from trioetcd.sockets import accept
-from trioetcd.tls.listener import TlsListener, open_accepted
 
 IDLE_SECONDS: Final = 30.0
 """Idle connection timeout. Probes arrive every 4 seconds."""

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import trio
 
-from trioetcd.http11 import ClientConnection
-from trioetcd.peer.clock import parse_time
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.peer.errors import PeerFailure
 from trioetcd.peer.link import Link
 
 PROBE_SECONDS: Final = 4.0
 CLOCK_DIFFERENCE_WARN_SECONDS: Final = 1.0
 _RESPONSE_BYTES_MAX: Final = 4096
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Prober:
@@ -71,3 +72,17 @@ class Prober:
             )
         else:
             self._link.log.info("the clocks of a peer and this member agree again")
+
+
+def format_time(seconds: float) -> str:
+    """Format a Unix timestamp, for example as `2026-11-21T08:58:18.011000Z`."""
+    return (_EPOCH + timedelta(seconds=seconds)).isoformat().replace("+00:00", "Z")
+
+
+def parse_time(text: str) -> float:
+    """Parse an RFC 3339 time into a Unix timestamp with microsecond precision, or raise `ValueError`."""
+    head, dot, rest = text.partition(".")
+    digits = len(rest) - len(rest.lstrip("0123456789"))
+    if dot:
+        text = f"{head}.{rest[: min(digits, 6)]:0<6}{rest[digits:]}"
+    return (datetime.fromisoformat(text) - _EPOCH).total_seconds()

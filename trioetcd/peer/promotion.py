@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.http11 import Response
+from trioetcd.net.http11 import Response
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.members import BadMembers, decode_members, encode_members

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trioetcd.http11 import ClientConnection, HeaderList, Response
+from trioetcd.net.http11 import ClientConnection, HeaderList, Response
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.errors import PeerFailure

@@ -16,8 +16,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.http11 import ClientExchange, Response, ServerConnection
 from trioetcd.log import Logger
+from trioetcd.net.http11 import ClientExchange, Response, ServerConnection
 from trioetcd.peer.checks import Refusal
 from trioetcd.peer.errors import PeerFailure, describe
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame, encode_frame

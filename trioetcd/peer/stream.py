@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.node.parking import Signal
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
@@ -25,7 +26,6 @@ from trioetcd.peer.link import IO_SECONDS, Link
 from trioetcd.peer.mailbox import Mailbox
 from trioetcd.raft.types import Message
 from trioetcd.storage.requests import NEWEST_REQUEST
-from trioetcd.tls.reasons import TlsFailure
 
 if TYPE_CHECKING:
     from trioetcd.peer.websocket import FrameStream

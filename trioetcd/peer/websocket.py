@@ -21,7 +21,7 @@ from trio_websocket import wrap_server_stream as _wrap_server_stream
 from wsproto.connection import CLIENT, SERVER, Connection, ConnectionState, ConnectionType
 from wsproto.events import BytesMessage
 
-from trioetcd.http11 import HeaderList, Headers
+from trioetcd.net.http11 import HeaderList, Headers
 from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream

@@ -11,10 +11,10 @@ from typing import NamedTuple
 from trioetcd.config import MemberConfig, Url
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.log import Logger
+from trioetcd.net.tls.client import TlsClient
+from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.startup.ownership import CERTIFICATES, check_owner
 from trioetcd.storage.filesystem import FileSystem
-from trioetcd.tls.client import TlsClient
-from trioetcd.tls.server import TlsServer
 
 
 class MemberTls(NamedTuple):
@@ -78,12 +78,12 @@ class CertificateMaker:
     def _is_usable(self, pair: KeyPair) -> bool:
         if not all(self._filesystem.exists(file.path) for file in pair):
             return False
-        from trioetcd.tls.self_signed import is_valid_at  # noqa: PLC0415 # takes 0.1 s to import
+        from trioetcd.net.tls.self_signed import is_valid_at  # noqa: PLC0415 # takes 0.1 s to import
 
         return is_valid_at(pair.certificate.path.read_bytes(), self._now)
 
     def _generate(self, pair: KeyPair, folder: Path, urls: Sequence[Url], years: int) -> None:
-        from trioetcd.tls.self_signed import make_self_signed  # noqa: PLC0415 # see above
+        from trioetcd.net.tls.self_signed import make_self_signed  # noqa: PLC0415 # see above
 
         check_owner(self._filesystem, folder.parent.parent, self._log)
         hosts = dict.fromkeys("localhost" if url.is_path else url.host for url in urls)

@@ -25,8 +25,7 @@ from trioetcd.production.tcp import TcpDialer, TcpNetwork
 from trioetcd.production.wal_thread import open_wal_thread
 from trioetcd.storage.engine.binding import require_leveldb
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem
-from trioetcd.storage.unsynced_filesystem import UnsyncedFileSystem
+from trioetcd.storage.filesystem import OsFileSystem, UnsyncedFileSystem
 
 THREADS_MAX: Final = 32
 """Threads for blocking work other than WAL writes. Some must stay free for logins while the disk is stalled."""

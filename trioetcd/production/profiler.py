@@ -12,7 +12,7 @@ from types import CodeType, FrameType
 
 import trio
 
-from trioetcd.node.monitoring.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy
+from trioetcd.node.diagnostics.profiling import PERIOD_SECONDS, CodeLocation, ProfilerBusy
 
 
 class Profiler:

@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 import trio
 
 from trioetcd.config import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, parse_url
+from trioetcd.net.sockets import LeanSocketStream
+from trioetcd.net.tls.client import TlsClient
+from trioetcd.net.tls.listener import TlsListener
+from trioetcd.net.tls.server import TlsServer
 from trioetcd.production.unix_socket import UnixListener
-from trioetcd.sockets import LeanSocketStream
-from trioetcd.tls.client import TlsClient
-from trioetcd.tls.listener import TlsListener
-from trioetcd.tls.server import TlsServer
 
 Listener = trio.abc.Listener[trio.SocketStream]
 

@@ -18,7 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.grpc_watches import OpenMessages
+from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error

@@ -13,20 +13,20 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
-from trioetcd.frontend.heads import Cors
 from trioetcd.frontend.health import Answer
 from trioetcd.frontend.listener import ClientListener
 from trioetcd.frontend.pages import HealthHandler, get_pages, metrics_page
 from trioetcd.frontend.pprof import pprof_rows
+from trioetcd.frontend.response_headers import Cors
 from trioetcd.frontend.routes import Route, Routes, build_routes
 from trioetcd.log import Logger
 from trioetcd.metrics import CONTENT_TYPE, UNKNOWN_VERSION, RpcCalls
 from trioetcd.metrics.rpcs import RpcCounters
 from trioetcd.node.calls import CallContext
-from trioetcd.node.monitoring import task_tree
+from trioetcd.node.diagnostics import task_tree
+from trioetcd.node.diagnostics.profiling import SampleStacks
+from trioetcd.node.diagnostics.slow_work import SlowWork
 from trioetcd.node.monitoring.calls import CallMonitor, log_calls
-from trioetcd.node.monitoring.profiling import SampleStacks
-from trioetcd.node.monitoring.slow_work import SlowWork
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.services import RANGE, ProxyServices
 from trioetcd.proxy.upstream import Upstream

@@ -12,8 +12,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
-from trioetcd.client.methods import METHODS
-from trioetcd.frontend.refusals import message_bytes_max
+from trioetcd.client.transport.methods import METHODS
+from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.node.calls import CallContext, TwoSteps
 from trioetcd.proxy.keep_alives import KeepAlives
 from trioetcd.proxy.ranges import RangeCache

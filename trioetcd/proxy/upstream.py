@@ -14,15 +14,15 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
-from trioetcd.client.channel import Caller, Channel
-from trioetcd.client.endpoints import OpenStream
-from trioetcd.client.grpc_watches import OpenMessages
-from trioetcd.client.link import CannotConnect, reason_of
-from trioetcd.client.methods import METHODS
-from trioetcd.client.namespace import Namespace
+from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.transport import BROKEN, Untouched
-from trioetcd.http11 import ClientConnection, HttpError
+from trioetcd.client.transport.channel import Caller, Channel
+from trioetcd.client.transport.endpoints import OpenStream
+from trioetcd.client.transport.grpc_watches import OpenMessages
+from trioetcd.client.transport.link import CannotConnect, reason_of
+from trioetcd.client.transport.methods import METHODS
 from trioetcd.log import Logger
+from trioetcd.net.http11 import ClientConnection, HttpError
 from trioetcd.node.calls import CallContext
 
 RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}

@@ -18,7 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import encoded_size
-from trioetcd.client.channel import STALE_TOKEN
+from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import WatchMessage

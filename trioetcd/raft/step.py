@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trioetcd.raft import answers, applying, election, following, heartbeat, proposals, reads, replication, transfer
+from trioetcd.raft import applying, election, follower, heartbeat, proposals, reads, replication, responses, transfer
 from trioetcd.raft.core import Core
 from trioetcd.raft.types import NO_NODE, Message, MessageType, StateType
 
@@ -29,11 +29,11 @@ _LEADER: dict[MessageType, Handler] = _ANY_ROLE | {
     MessageType.BEAT: heartbeat.handle_beat,
     MessageType.PROP: proposals.handle_proposal,
     MessageType.APP: ignore,
-    MessageType.APP_RESP: answers.handle_append_response,
+    MessageType.APP_RESP: responses.handle_append_response,
     MessageType.VOTE_RESP: ignore,
     MessageType.SNAP: ignore,
     MessageType.HEARTBEAT: ignore,
-    MessageType.HEARTBEAT_RESP: answers.handle_heartbeat_response,
+    MessageType.HEARTBEAT_RESP: responses.handle_heartbeat_response,
     MessageType.UNREACHABLE: replication.handle_unreachable,
     MessageType.SNAP_STATUS: replication.handle_snapshot_status,
     MessageType.CHECK_QUORUM: heartbeat.handle_check_quorum,
@@ -48,11 +48,11 @@ _LEADER: dict[MessageType, Handler] = _ANY_ROLE | {
 _CANDIDATE: dict[MessageType, Handler] = _ANY_ROLE | {
     MessageType.BEAT: ignore,
     MessageType.PROP: proposals.drop_proposal,
-    MessageType.APP: following.handle_append,
+    MessageType.APP: follower.handle_append,
     MessageType.APP_RESP: ignore,
     MessageType.VOTE_RESP: election.handle_vote_response,
-    MessageType.SNAP: following.handle_snapshot,
-    MessageType.HEARTBEAT: following.handle_heartbeat,
+    MessageType.SNAP: follower.handle_snapshot,
+    MessageType.HEARTBEAT: follower.handle_heartbeat,
     MessageType.HEARTBEAT_RESP: ignore,
     MessageType.UNREACHABLE: ignore,
     MessageType.SNAP_STATUS: ignore,

@@ -21,7 +21,7 @@ import trio
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.client.watch import Watch
+from trioetcd.client.core.watch import Watch
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.changes import Changes, Diverged, Put, Revision, revision_of

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from trioetcd.storage.component import Part
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import DowngradeSet
-from trioetcd.storage.part import Part
 from trioetcd.storage.schema import META_DOWNGRADE
 from trioetcd.storage.writes import PendingWrites
 

@@ -270,3 +270,21 @@ def lock_directory(path: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+class UnsyncedFile(OsFile):
+    """A file that skips fsync and relies on the kernel's background writeback."""
+
+    __slots__ = ()
+
+    def sync(self) -> None:
+        """Do nothing."""
+
+
+class UnsyncedFileSystem(OsFileSystem):
+    """A file system whose writes survive a process crash, but not a kernel crash or power loss."""
+
+    file_class = UnsyncedFile
+
+    def sync_directory(self, path: Path, /) -> None:
+        """Do nothing."""

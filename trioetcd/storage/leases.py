@@ -19,8 +19,8 @@ import msgpack
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, untracked
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.mvcc.containers import SHARDS, Shards, SortedKeys, untracked
 from trioetcd.storage.schema import LEASE_PREFIX, id_key, prefix_end, unsigned_id
 from trioetcd.storage.writes import PendingWrites
 

@@ -24,6 +24,7 @@ from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.store import AuthStore
+from trioetcd.storage.components import PARTS, PartContext
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
@@ -34,14 +35,13 @@ from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.scan import Scanned, scan_in_slices
-from trioetcd.storage.mvcc.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_whole
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import apply_delete_range, apply_put, apply_txn
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
-from trioetcd.storage.parts import PARTS, PartContext
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
+from trioetcd.storage.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_whole
 from trioetcd.storage.standby import READ_ONLY, Standby
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store

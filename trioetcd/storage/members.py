@@ -20,9 +20,9 @@ import msgpack
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
+from trioetcd.storage.component import Part
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet, MemberAttributes
-from trioetcd.storage.part import Part
 from trioetcd.storage.schema import (
     MEMBER_PREFIX,
     META_CLUSTER_VERSION,

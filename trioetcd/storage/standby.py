@@ -20,10 +20,10 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import decode, encode
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
+from trioetcd.storage.component import Part
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import StandbyUpdated
 from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.part import Part
 from trioetcd.storage.schema import META_STANDBY, META_STANDBY_CHUNKS, id_key, prefix_end
 from trioetcd.storage.writes import PendingWrites
 

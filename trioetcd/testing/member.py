@@ -12,17 +12,17 @@ from typing import Any, Final
 import trio
 
 from trioetcd.client import Client, connect
-from trioetcd.client.endpoints import Endpoint
+from trioetcd.client.transport.endpoints import Endpoint
 from trioetcd.config import MemberConfig, StartRefused, Url
 from trioetcd.log import Logger, null_logger
+from trioetcd.node.components import Parts
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.member_view import MemberView
-from trioetcd.node.parts import Parts
-from trioetcd.node.services import Services
+from trioetcd.node.service.registry import Services
 from trioetcd.nursery_server import run_member
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.filesystem import DiskFailure
-from trioetcd.storage.mvcc.slices import SLICE_SIZE, SliceSize
+from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 from trioetcd.testing.network import MemoryHost, MemoryListener, MemoryNetwork

@@ -201,7 +201,7 @@ async def _copy(source: trio.abc.Stream, target: trio.abc.Stream, both: trio.Can
 
 def _make_tls(folder: Path, *, is_mutual: bool) -> tuple[Tls, ssl.SSLContext]:
     """Create one self-signed certificate that serves as CA, server and client certificate."""
-    from trioetcd.tls.self_signed import make_self_signed  # noqa: PLC0415 # importing cryptography takes 0.1 s
+    from trioetcd.net.tls.self_signed import make_self_signed  # noqa: PLC0415 # importing cryptography takes 0.1 s
 
     made = make_self_signed([_HOST, "localhost"], years=1, now=datetime.fromtimestamp(time.time(), UTC))
     cert, key = folder / "cert.pem", folder / "key.pem"

@@ -16,7 +16,7 @@ from tests.frontend.grpc.rig import GrpcClient, framed, serving
 from trioetcd.api import messages as m
 from trioetcd.frontend.grpc import GrpcServer, Keepalive
 from trioetcd.frontend.grpc.session import GrpcSession
-from trioetcd.sockets import LeanSocketStream
+from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery
 

@@ -14,7 +14,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.consensus.gone_leader import CHANCE_HEARTBEATS, GoneLeader
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import NO_NODE, StateType
 from trioetcd.testing.cluster import MemoryCluster

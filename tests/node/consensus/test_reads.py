@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.reads import RETRY_SECONDS, LinearizableReads
+from trioetcd.node.leadership import Leadership
 from trioetcd.raft.types import NO_NODE, ReadState, StateType
 
 TIMEOUT_SECONDS = 7.0

@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from tests.node.test_cluster_snapshot import one_far_behind, put_many
 from trioetcd.api import messages as m
+from trioetcd.node.background import purge
 from trioetcd.node.consensus import write_behind
-from trioetcd.node.upkeep import purge
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.engines import MemoryEngineFolder, StoredEngine, StoreReceiver
 from trioetcd.testing.member import MemoryMember

@@ -16,9 +16,9 @@ from tests.storage.damage import member_on
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
+from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.maintenance import defragment
-from trioetcd.node.upkeep.compaction import Compactor
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
 

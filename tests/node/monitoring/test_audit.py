@@ -16,8 +16,8 @@ from trio.testing import MockClock
 from tests.node.auth.auth_calls import log_in, set_up
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
-from trioetcd.client.methods import METHODS
-from trioetcd.http11 import ClientConnection
+from trioetcd.client.transport.methods import METHODS
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 
 

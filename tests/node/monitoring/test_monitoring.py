@@ -19,13 +19,13 @@ from trioetcd.api.services import RPCS
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
 from trioetcd.config.tracing import TracingConfig
-from trioetcd.http11 import ClientConnection
 from trioetcd.log import Logger, make_logger, null_logger, open_sink
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import CallContext
+from trioetcd.node.diagnostics.slow_work import SlowWork
+from trioetcd.node.diagnostics.subjects import subject_of
 from trioetcd.node.monitoring.calls import CallMonitor, EndedCall
 from trioetcd.node.monitoring.collector import Collector
-from trioetcd.node.monitoring.slow_work import SlowWork
-from trioetcd.node.monitoring.subjects import subject_of
 from trioetcd.node.monitoring.traces import SPANS_MAX, Tracer
 from trioetcd.production.tcp import TcpDialer
 from trioetcd.testing.cluster import MemoryCluster

@@ -13,11 +13,11 @@ from trio.testing import MockClock
 from trio_websocket import wrap_client_stream
 
 from tests.node.monitoring.test_monitoring import Log
-from trioetcd import http2, http11
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import RPCS
 from trioetcd.config.tracing import TracingConfig
+from trioetcd.net import http2, http11
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.calls import EndedCall
 from trioetcd.node.monitoring.collector import Collector

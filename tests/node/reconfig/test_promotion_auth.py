@@ -9,7 +9,7 @@ from trio.testing import MockClock
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
-from trioetcd.http11 import ClientConnection
+from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trioetcd.api.encoding import Encoding
+from trioetcd.api.schema import Encoding
 from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.encodings import json_of
 from trioetcd.storage.mvcc.records import encode_record

@@ -10,7 +10,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import hash_in_slices
-from trioetcd.storage.mvcc.slices import SliceSize, run_whole
+from trioetcd.storage.slices import SliceSize, run_whole
 
 
 @pytest.fixture

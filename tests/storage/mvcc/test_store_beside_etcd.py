@@ -24,8 +24,8 @@ from trioetcd.api.json_codec import decode, encode
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import check_delete_range, check_put, check_range, check_txn
-from trioetcd.storage.mvcc.slices import run_whole
 from trioetcd.storage.mvcc.txn import is_read_only, read_txn
+from trioetcd.storage.slices import run_whole
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process]
 

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from trioetcd.storage.mvcc.containers import SortedKeys, untracked
+from trioetcd.storage.containers import SortedKeys, untracked
 from trioetcd.storage.mvcc.index import KeyIndex
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 
 def tracked_lists() -> int:
@@ -70,7 +70,7 @@ def test_lists_with_parts_in_common_change_apart(monkeypatch: pytest.MonkeyPatch
     left = keys[150:18_000]
     assert list(deletion) == left
     copies: list[object] = []
-    monkeypatch.setattr("trioetcd.storage.mvcc.containers._untrack", copies.append)
+    monkeypatch.setattr("trioetcd.storage.containers._untrack", copies.append)
     for _ in range(6_000):
         key = b"%06d" % random.randrange(20_000)
         index.own(key, key)

@@ -12,8 +12,8 @@ from trioetcd.api import messages as m
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.mvcc.slices import run_whole
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
+from trioetcd.storage.slices import run_whole
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 

@@ -13,7 +13,7 @@ import json
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_text import lease_text
+from trioetcd.api.go_compat.text import lease_text
 from trioetcd.cli.ctl.output.terminal import escape_line
 
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))

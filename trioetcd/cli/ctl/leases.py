@@ -9,7 +9,7 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_text import lease_text
+from trioetcd.api.go_compat.text import lease_text
 from trioetcd.cli.ctl.command import Call, connected, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.keys import lease_id

@@ -9,8 +9,8 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 from trioetcd.cli.ctl.settings import Settings
-from trioetcd.client.endpoints import network, parse_endpoint
-from trioetcd.http11 import ClientConnection, HttpError
+from trioetcd.client.transport.endpoints import network, parse_endpoint
+from trioetcd.net.http11 import ClientConnection, HttpError
 
 UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpError)
 """The errors that `read_metrics` raises if the scrape fails."""

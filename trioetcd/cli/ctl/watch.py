@@ -12,7 +12,7 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_text import quote
+from trioetcd.api.go_compat.text import quote
 from trioetcd.cli.ctl.arguments import CtlCommand, Unreadable
 from trioetcd.cli.ctl.command import Call, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments

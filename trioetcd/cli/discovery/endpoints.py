@@ -16,8 +16,8 @@ from trioetcd.config import StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile, TlsConfig
 from trioetcd.log import Logger
+from trioetcd.net.tls.client import TlsClient
 from trioetcd.production.tcp import connect
-from trioetcd.tls.client import TlsClient
 
 _SERVICES: Final = {"https": "_etcd-client-ssl", "http": "_etcd-client"}
 _VERIFY_SECONDS: Final = 5.0

@@ -19,8 +19,8 @@ from typing import Final
 
 import click
 
+from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.etcd_files import import_source
-from trioetcd.cli.files.refusals import explained
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import Logger
 from trioetcd.node.startup.ownership import CONVERTED, OWNER_FILE, lock_out_etcd, needs_conversion

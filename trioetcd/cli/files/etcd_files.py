@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 
+from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import create_member, new_member
-from trioetcd.cli.files.refusals import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import LogConfig, MemberConfig

@@ -11,8 +11,8 @@ from typing import Final
 import click
 
 from trioetcd.api.errors import ApiError
+from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
-from trioetcd.cli.files.refusals import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.node.startup.ownership import OWNER_FILE
@@ -22,7 +22,7 @@ from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
-from trioetcd.storage.mvcc.slices import run_whole
+from trioetcd.storage.slices import run_whole
 
 _SERVER: Final = "etcdserver: "
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.files import etcd_files
+from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.new_member import create_member, new_member
 from trioetcd.cli.files.output import Row, show
-from trioetcd.cli.files.refusals import explained
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink

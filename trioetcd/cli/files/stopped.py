@@ -12,7 +12,7 @@ from typing import NamedTuple
 import click
 
 from trioetcd.cli.ctl.output.terminal import escape_line
-from trioetcd.cli.files.refusals import explained
+from trioetcd.cli.files.errors import explained
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.startup.force_new_cluster import members_at_end

@@ -159,7 +159,7 @@ def defrag(data_dir: Path, *, wait_seconds: float, **_: str) -> None:
 
     For a running member, use `trioetcd defrag`.
     """
-    from trioetcd.cli.files.upkeep import defragment  # noqa: PLC0415 # see above
+    from trioetcd.cli.files.maintenance import defragment  # noqa: PLC0415 # see above
 
     defragment(data_dir, wait_seconds=wait_seconds)
 
@@ -174,7 +174,7 @@ def migrate(data_dir: Path, *, target_version: str, wait_seconds: float, **_: ob
 
     The storage format does not depend on the etcd version, so no files are modified.
     """
-    from trioetcd.cli.files.upkeep import migrate as check_target  # noqa: PLC0415 # see above
+    from trioetcd.cli.files.maintenance import migrate as check_target  # noqa: PLC0415 # see above
 
     check_target(data_dir, target=target_version, wait_seconds=wait_seconds)
 

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import click
 import trio
 
-from trioetcd.cli.files.refusals import in_use
+from trioetcd.cli.files.errors import in_use
 from trioetcd.storage.etcd_files.source import SourceInUse
 from trioetcd.storage.filesystem import DirectoryInUse
 

@@ -16,7 +16,7 @@ import trio
 
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
-from trioetcd.cli.process.log_upkeep import answer_signals, tend_log_files
+from trioetcd.cli.process.log_control import answer_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.config import ConfigError, MemberConfig, StartRefused, how_to_replace
@@ -25,8 +25,8 @@ from trioetcd.config.sources import Settings, look_up
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.garbage import settle
 from trioetcd.log import Logger, make_logger, open_file, open_sink
-from trioetcd.log_files import LogFile
-from trioetcd.node.upkeep.file_descriptors import (
+from trioetcd.log.files import LogFile
+from trioetcd.node.background.file_descriptors import (
     RESERVED_FOR_MEMBER,
     client_connections_max,
     descriptor_limit,
@@ -149,7 +149,7 @@ async def run_production_member(
     from trioetcd.storage.engine.folder import explain_unreadable  # noqa: PLC0415 # see above
 
     if config.discovery is not None and not has_log(config.wal_directory):
-        from trioetcd.cli.discovery.discover import discover  # noqa: PLC0415 # rarely needed
+        from trioetcd.cli.member.discovery import discover  # noqa: PLC0415 # rarely needed
 
         config = await discover(config, log=log)
     if config.memory_mlock:
@@ -180,8 +180,8 @@ class _Progress:
 
     def tasks(self) -> bytes:
         """Render the task tree, with timings if the member has started."""
+        from trioetcd.node.diagnostics.task_tree import render  # noqa: PLC0415 # as above
         from trioetcd.node.monitoring.member_view import MemberView  # noqa: PLC0415 # keeps startup fast
-        from trioetcd.node.monitoring.task_tree import render  # noqa: PLC0415 # as above
 
         member = self._member
         return member.debug_tasks(as_json=False) if isinstance(member, MemberView) else render(as_json=False)

@@ -18,12 +18,13 @@ from trioetcd.cli.ctl.settings import tls_of
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.client.client import open_channel
-from trioetcd.client.endpoints import network as client_network
+from trioetcd.client.transport.endpoints import network as client_network
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
+from trioetcd.net.tls.server import TlsServer
 from trioetcd.production.certificates import CertificateMaker
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
@@ -31,7 +32,6 @@ from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
 from trioetcd.proxy.registry import ProxyAddress, Registry
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.filesystem import OsFileSystem
-from trioetcd.tls.server import TlsServer
 
 _ENABLE_TLS: Final = "add --cert-file and --key-file, or --auto-tls"
 _RETRY_SECONDS: Final = 5.0

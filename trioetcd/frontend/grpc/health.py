@@ -12,7 +12,7 @@ from trioetcd.frontend.grpc.framing import frame_message
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
-from trioetcd.http2 import Stream
+from trioetcd.net.http2 import Stream
 from trioetcd.node.calls import CallContext
 
 CHECK: Final = "/grpc.health.v1.Health/Check"

@@ -10,8 +10,8 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
 from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
 from trioetcd.frontend.grpc.status import internal
-from trioetcd.http2 import Stream
-from trioetcd.http2.connection import STREAM_WINDOW
+from trioetcd.net.http2 import Stream
+from trioetcd.net.http2.connection import STREAM_WINDOW
 from trioetcd.node.calls import CallContext
 
 _PARTIAL_BYTES_MAX: Final = 256 << 20

@@ -8,8 +8,8 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.frontend.grpc.status import internal
-from trioetcd.http2 import RequestHead, Stream, decode_string
 from trioetcd.metrics import UNKNOWN_VERSION
+from trioetcd.net.http2 import RequestHead, Stream, decode_string
 from trioetcd.node.calls import ANYONE, CallContext
 
 TIMEOUT: Final = b"grpc-timeout"

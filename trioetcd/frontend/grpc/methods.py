@@ -8,6 +8,7 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS, Rpc
+from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.health import CHECK, LIST, WATCH, HealthListMethod, HealthMethod
 from trioetcd.frontend.grpc.metadata import TIMEOUT, client_version_of, context_of, is_expired, parse_timeout
 from trioetcd.frontend.grpc.plain_requests import PlainRequests
@@ -16,8 +17,7 @@ from trioetcd.frontend.grpc.status import internal
 from trioetcd.frontend.grpc.streaming import StreamMethod
 from trioetcd.frontend.grpc.unary import UnaryMethod
 from trioetcd.frontend.member import FrontendMember
-from trioetcd.frontend.refusals import deadline_exceeded
-from trioetcd.http2 import RequestHead, Stream
+from trioetcd.net.http2 import RequestHead, Stream
 from trioetcd.node.calls import CallContext
 
 _CONTENT_TYPE: Final = b"application/grpc"

@@ -10,9 +10,9 @@ from typing import Final, Protocol
 
 import trio
 
-from trioetcd.http2 import ServerConnection
+from trioetcd.net.http2 import ServerConnection
+from trioetcd.net.sockets import InlineStream
 from trioetcd.node.parking import Signal
-from trioetcd.sockets import InlineStream
 
 _FLUSH_BYTES_MAX: Final = 1 << 20
 _GONE: Final = (trio.BrokenResourceError, trio.ClosedResourceError)

@@ -14,11 +14,11 @@ import trio
 
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, StreamOwner
-from trioetcd.http2 import NO_TRAILERS, ErrorCode, RequestHead, Stream, encode_block
-from trioetcd.http11 import ClientConnection, ClientExchange, HttpError
+from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHead, Stream, encode_block
+from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
+from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
-from trioetcd.sockets.pipe import open_pipe
 
 _METHOD: Final = re.compile(rb"[A-Za-z]{1,20}")
 _TARGET: Final = re.compile(rb"[!-~]+")

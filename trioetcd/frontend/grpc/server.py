@@ -10,8 +10,8 @@ from trioetcd.frontend.grpc.keepalive import Keepalive
 from trioetcd.frontend.grpc.metadata import TIMEOUT
 from trioetcd.frontend.grpc.methods import Methods
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Sessions
-from trioetcd.http2 import HeadCache
-from trioetcd.http2.frames import STREAM_MAX
+from trioetcd.net.http2 import HeadCache
+from trioetcd.net.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext
 
 _TICK_SECONDS: Final = 0.25

@@ -21,12 +21,12 @@ import trio
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.connection import Session
+from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.keepalive import Keepalive, PingGuard, SilenceWatch
 from trioetcd.frontend.grpc.metadata import is_expired, timeout_seconds
 from trioetcd.frontend.grpc.output import make_output
 from trioetcd.frontend.grpc.status import trailers_only
-from trioetcd.frontend.refusals import deadline_exceeded
-from trioetcd.http2 import (
+from trioetcd.net.http2 import (
     DataReceived,
     Drained,
     ErrorCode,
@@ -39,9 +39,9 @@ from trioetcd.http2 import (
     Stream,
     StreamReset,
 )
+from trioetcd.net.sockets import InlineCalls, InlineStream, pace, wait_paced
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.errors import is_fatal
-from trioetcd.sockets import InlineCalls, InlineStream, pace, wait_paced
 
 _RECEIVE_BYTES: Final = 65_536
 _PREFACE_SECONDS: Final = 120.0

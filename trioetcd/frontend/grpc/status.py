@@ -7,7 +7,7 @@ from typing import Final
 from urllib.parse import quote
 
 from trioetcd.api.errors import GRPC_CODES, ApiError, Code, ErrorKind
-from trioetcd.http2 import Block, encode_block
+from trioetcd.net.http2 import Block, encode_block
 
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _UNESCAPED: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")

@@ -12,7 +12,7 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps
 from trioetcd.api.services import Rpc
-from trioetcd.frontend.answers import is_large, prepare_protobuf, protobuf
+from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message
 from trioetcd.frontend.grpc.metadata import timeout_seconds
 from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
@@ -21,14 +21,14 @@ from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, with_trace
 from trioetcd.frontend.pump import StreamRpc
-from trioetcd.frontend.refusals import message_bytes_max
-from trioetcd.http2 import Stream
+from trioetcd.frontend.stream_encoding import is_large, prepare_protobuf, protobuf
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http2 import Stream
+from trioetcd.net.sockets import pace
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import WatchMessage
-from trioetcd.node.turns import run_in_turn
-from trioetcd.sockets import pace
+from trioetcd.node.slicing import run_in_turn
 
 _KEPT_BYTES_MAX: Final = 1 << 20
 

@@ -17,6 +17,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
+from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
@@ -25,13 +26,12 @@ from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT
-from trioetcd.frontend.refusals import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
-from trioetcd.http2 import ErrorCode, Stream
 from trioetcd.metrics import RpcCalls
+from trioetcd.net.http2 import ErrorCode, Stream
 from trioetcd.node.calls import CallContext, Later
 from trioetcd.node.parking import Signal
-from trioetcd.node.turns import next_slice, run_slices
+from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1

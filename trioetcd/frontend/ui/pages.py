@@ -10,11 +10,11 @@ import orjson
 
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_unary_error
-from trioetcd.frontend.heads import JSON, TEXT, Cors
 from trioetcd.frontend.metadata import call_context
+from trioetcd.frontend.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.routes import Route
 from trioetcd.frontend.v3_http import ErrorHeads
-from trioetcd.http11 import HeaderList, Request, ServerConnection, prepare_head
+from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
 
 PATH: Final = "/ui/"

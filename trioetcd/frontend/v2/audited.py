@@ -5,11 +5,11 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from trioetcd.frontend.limited import Handler
-from trioetcd.frontend.v2.answers import READ_METHODS, Answerer
-from trioetcd.http11 import Request, ServerConnection
+from trioetcd.frontend.v2.responses import READ_METHODS, Answerer
+from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
+from trioetcd.node.diagnostics.subjects import truncate
 from trioetcd.node.monitoring.audit import AuditLog
-from trioetcd.node.monitoring.subjects import truncate
 from trioetcd.node.v2.auth import basic_credentials
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from trioetcd.api.json_encode import quote
-from trioetcd.frontend.heads import JSON
+from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, read_body
-from trioetcd.http11 import Request, ServerConnection
+from trioetcd.frontend.response_headers import JSON
+from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import V2Auth
 from trioetcd.node.v2.records import Role, User, V2AuthError

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from trioetcd.api.json_encode import quote
+from trioetcd.api.json_codec.encoder import quote
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.v2.errors import V2Error
 from trioetcd.storage.v2.events import Event, NodeInfo, ttl_seconds

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from trioetcd.api.go_text import quote
+from trioetcd.api.go_compat.text import quote
 from trioetcd.go_values import TRUTHS
-from trioetcd.http11 import Request
+from trioetcd.net.http11 import Request
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 FORM_TYPE: Final = b"application/x-www-form-urlencoded"

@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from trioetcd.frontend.heads import JSON
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, read_body
+from trioetcd.frontend.response_headers import JSON
 from trioetcd.frontend.v2.encoding import NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
-from trioetcd.http11 import HeaderList, Request, ServerConnection
+from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.turns import next_slice
+from trioetcd.node.slicing import next_slice
 from trioetcd.node.v2.auth import Caller
 from trioetcd.node.v2.services import V2Services
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind

@@ -11,13 +11,13 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.go_scanner import JsonError, check
-from trioetcd.api.go_url import BadPeerUrls, normalise_peer_urls
-from trioetcd.api.json_encode import quote
-from trioetcd.frontend.heads import TEXT
+from trioetcd.api.go_compat.scanner import JsonError, check
+from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_urls
+from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.v2.answers import Answerer, read_body
-from trioetcd.http11 import Request, ServerConnection
+from trioetcd.frontend.response_headers import TEXT
+from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.v2.services import V2Services
 from trioetcd.storage.members import Member

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trioetcd.frontend.heads import JSON, Cors
+from trioetcd.frontend.response_headers import JSON, Cors
 from trioetcd.frontend.routes import Route
 from trioetcd.frontend.v2 import auth, keys, members
-from trioetcd.frontend.v2.answers import Answerer, dumps
 from trioetcd.frontend.v2.audited import AuditedHandler
-from trioetcd.http11 import Request, ServerConnection
+from trioetcd.frontend.v2.responses import Answerer, dumps
+from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.v2.services import V2Services

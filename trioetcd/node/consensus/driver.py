@@ -23,11 +23,11 @@ import trio
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.commit_notices import CommitNotices
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.environment import RunBlocking
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.parking import Signal
 from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration

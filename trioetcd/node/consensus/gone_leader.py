@@ -19,7 +19,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.parking import Signal
 from trioetcd.raft.types import NO_NODE
 

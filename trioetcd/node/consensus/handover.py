@@ -7,8 +7,8 @@ import trio
 from trioetcd.log import Logger
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.wal_writer import WalBatch, WalWriter
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
 from trioetcd.raft import RawNode
 

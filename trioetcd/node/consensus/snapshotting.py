@@ -26,7 +26,7 @@ from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
 from trioetcd.node.parking import Signal
-from trioetcd.node.turns import run_slices
+from trioetcd.node.slicing import run_slices
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import View

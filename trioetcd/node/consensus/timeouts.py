@@ -7,7 +7,7 @@ disconnected at any point, it was probably lost in transit.
 from __future__ import annotations
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.protocols import Transport
 
 

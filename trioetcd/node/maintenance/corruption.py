@@ -16,9 +16,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.config import StartRefused, how_to_replace
 from trioetcd.log import Logger
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.hashing import hash_keys
 from trioetcd.node.protocols import HashSource, PeerHash
 from trioetcd.storage.internal_ops import AlarmRaised

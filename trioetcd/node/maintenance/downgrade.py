@@ -1,7 +1,7 @@
 """The Downgrade RPC, with etcd 3.5 semantics.
 
 Enabling a downgrade only records a replicated, persistent target version. The cluster version itself never decreases
-(see `node/upkeep/versions.py`), so members with a lower version still cannot join.
+(see `node/background/versions.py`), so members with a lower version still cannot join.
 """
 
 from __future__ import annotations

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 import google_crc32c
 import msgpack
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.node.maintenance.written import wait_written
-from trioetcd.node.turns import run_slices
+from trioetcd.node.slicing import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import HashKv, hash_in_slices
+
+_POLL_SECONDS: Final = 0.02
 
 
 async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool = False) -> HashKv:
@@ -48,3 +50,10 @@ async def hash_state(machine: StateMachine) -> int:
             await trio.lowlevel.checkpoint()
             continue  # the revision was compacted during hashing, so retry with the newer state
         return int(google_crc32c.extend(google_crc32c.value(rest), msgpack.packb(keys)))
+
+
+async def wait_written(machine: StateMachine) -> None:
+    """Wait until the engine has all currently applied entries and has reached the compaction revision."""
+    index = machine.applied.index
+    while machine.written.index < index or machine.store.written_revision < machine.store.compact_revision:  # noqa: ASYNC110 # rare, so polling is adequate
+        await trio.sleep(_POLL_SECONDS)

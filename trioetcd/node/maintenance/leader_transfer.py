@@ -8,7 +8,7 @@ import trio
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.node.consensus.driver import RaftDriver
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.storage.machine import StateMachine
 
 _TOO_SLOW: Final = (Code.UNKNOWN, "etcdserver: request timed out, leader transfer took too long")

@@ -21,9 +21,9 @@ from trioetcd.api.errors import Code
 from trioetcd.api.services import Rpc
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import CODE_NAMES
+from trioetcd.node.diagnostics.slow_work import LOG_INTERVAL_SECONDS
+from trioetcd.node.diagnostics.subjects import subject_of
 from trioetcd.node.monitoring.calls import EndedCall
-from trioetcd.node.monitoring.slow_work import LOG_INTERVAL_SECONDS
-from trioetcd.node.monitoring.subjects import subject_of
 
 _READS: Final = frozenset(
     {

@@ -15,8 +15,8 @@ from trioetcd.api.services import Rpc
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext
-from trioetcd.node.monitoring.slow_work import LOG_INTERVAL_SECONDS, SlowWork
-from trioetcd.node.monitoring.subjects import subject_of
+from trioetcd.node.diagnostics.slow_work import LOG_INTERVAL_SECONDS, SlowWork
+from trioetcd.node.diagnostics.subjects import subject_of
 
 _WAITING: Final = frozenset({"Lock", "Campaign"})
 """RPCs that block by design and are never logged as slow."""

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.http2 import ClientConnection, ClientStream, encode_block
 from trioetcd.log import Logger, Throttle
+from trioetcd.net.http2 import ClientConnection, ClientStream, encode_block
 from trioetcd.node.environment import Dialer
 from trioetcd.node.monitoring.traces import Tracer
 

@@ -9,11 +9,11 @@ from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, Metrics, RpcCalls
-from trioetcd.node.monitoring import task_tree
-from trioetcd.node.monitoring.measures import MemberMeasures
-from trioetcd.node.parts import Parts
-from trioetcd.node.services import Services
-from trioetcd.node.upkeep.file_descriptors import descriptor_limit
+from trioetcd.node.background.file_descriptors import descriptor_limit
+from trioetcd.node.components import Parts
+from trioetcd.node.diagnostics import task_tree
+from trioetcd.node.monitoring.metrics import MemberMeasures
+from trioetcd.node.service.registry import Services
 from trioetcd.raft import StateType
 
 

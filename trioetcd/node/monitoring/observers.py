@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import Metrics
+from trioetcd.node.components import Parts
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.monitoring.calls import CallMonitor, Observer, log_calls
 from trioetcd.node.monitoring.traces import Tracer
-from trioetcd.node.parts import Parts
 
 
 class Observers:

@@ -17,8 +17,8 @@ from trioetcd.api import messages as m
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics import Metrics
 from trioetcd.node.calls import CallContext
-from trioetcd.node.monitoring.measures import MemberMeasures
-from trioetcd.node.parts import Parts
+from trioetcd.node.components import Parts
+from trioetcd.node.monitoring.metrics import MemberMeasures
 from trioetcd.storage.members import Member
 
 FRESH_SECONDS: Final = 0.5

@@ -19,7 +19,7 @@ from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
-from trioetcd.node.monitoring.subjects import truncate
+from trioetcd.node.diagnostics.subjects import truncate
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.store import AuthStore

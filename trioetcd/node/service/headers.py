@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.api import messages as m
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.storage.machine import StateMachine
 
 

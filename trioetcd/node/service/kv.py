@@ -11,14 +11,14 @@ from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.sliced import is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
+from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.calls import CallContext, Later, WouldBlock, whole
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.turns import next_slice, run_slices
-from trioetcd.node.upkeep.compaction import Compactor
+from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import (
@@ -30,9 +30,9 @@ from trioetcd.storage.mvcc.checks import (
     check_work,
 )
 from trioetcd.storage.mvcc.reader import read_range
-from trioetcd.storage.mvcc.slices import Steps, Unfinished
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
+from trioetcd.storage.slices import Steps, Unfinished
 from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)

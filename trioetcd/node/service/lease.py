@@ -13,6 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.auth.authenticator import Authenticator
+from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import CallContext, WouldBlock, whole
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
@@ -22,7 +23,6 @@ from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.upkeep.leaderless import LeaderlessStreams
 
 _KEYS_PER_CHECKPOINT: Final = 1_000
 KEYS_LISTED_MAX: Final = 200_000

@@ -13,14 +13,13 @@ from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.driver import RaftDriver
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.defragment import Defragmenter
 from trioetcd.node.maintenance.downgrade import Downgrades, parse_minor
-from trioetcd.node.maintenance.hashing import hash_keys, hash_state
+from trioetcd.node.maintenance.hashing import hash_keys, hash_state, wait_written
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.maintenance.written import wait_written
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.engine import EngineClosed

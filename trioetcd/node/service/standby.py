@@ -9,7 +9,7 @@ from zlib import crc32
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parts import Parts
+from trioetcd.node.components import Parts
 from trioetcd.node.service.headers import Headers
 from trioetcd.storage.internal_ops import StandbyUpdated
 from trioetcd.storage.requests import RaftRequest

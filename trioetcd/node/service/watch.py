@@ -11,10 +11,10 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
+from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.node.service.headers import Headers
-from trioetcd.node.upkeep.leaderless import LeaderlessStreams
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery, split_delivery
 from trioetcd.storage.mvcc.watch_stream import WatchStream

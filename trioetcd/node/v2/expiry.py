@@ -8,8 +8,8 @@ import trio
 
 from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
-from trioetcd.node.consensus.leadership import Leadership
 from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.leadership import Leadership
 from trioetcd.node.v2.keys import V2Keys
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.v2.request import V2Request

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from trioetcd.api.json_encode import quote
+from trioetcd.api.json_codec.encoder import quote
 
 ROOT: Final = "root"
 GUEST: Final = "guest"

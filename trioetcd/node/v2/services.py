@@ -12,8 +12,8 @@ from trioetcd.api.services import RPCS
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.node.admission import Method
-from trioetcd.node.parts import Parts
-from trioetcd.node.services import Services
+from trioetcd.node.components import Parts
+from trioetcd.node.service.registry import Services
 from trioetcd.node.v2.expiry import V2Expiry
 from trioetcd.node.v2.keys import V2Keys
 from trioetcd.node.v2.stats import FollowerStats, V2Stats

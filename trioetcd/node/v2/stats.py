@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from math import sqrt
 from typing import Final, NamedTuple
 
-from trioetcd.node.consensus.leadership import Leadership
+from trioetcd.node.leadership import Leadership
 from trioetcd.raft import StateType
 from trioetcd.storage.machine import StateMachine
 

@@ -10,9 +10,9 @@ from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from trioetcd.api import go_base64
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.api.go_compat import base64 as go_base64
 from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER, Grant, Role, User
 from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.mvcc.go_sort import go_sorted

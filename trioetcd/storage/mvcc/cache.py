@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trioetcd.api.encoding import Encoding
+from trioetcd.api.schema import Encoding
 from trioetcd.storage.mvcc.encodings import ENCODERS
 
 CACHE_BYTES_DEFAULT: Final = 16 << 20

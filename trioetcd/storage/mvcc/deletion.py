@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 
 from sortedcontainers import SortedSet
 
-from trioetcd.storage.mvcc.containers import SortedKeys
+from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.mvcc.index import KeyIndex, bounds
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from pybase64 import b64encode
 
-from trioetcd.api import json_encode
+from trioetcd.api.json_codec import encoder as json_encode
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
 from trioetcd.varint import HIGHS, varint
 

@@ -22,8 +22,8 @@ import google_crc32c
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.mvcc.records import key_of
 from trioetcd.storage.mvcc.revision import TOMBSTONE, main_of, revision_of_record
-from trioetcd.storage.mvcc.slices import Steps, run_whole
 from trioetcd.storage.mvcc.versions import Versions
+from trioetcd.storage.slices import Steps, run_whole
 
 _BUCKET: Final = b"key"
 _HASHES_KEPT: Final = 10

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-from trioetcd.storage.mvcc.containers import untracked
+from trioetcd.storage.containers import untracked
 from trioetcd.storage.mvcc.revision import TOMBSTONE
 
 ENTRIES_MAX: Final = 50_000

@@ -22,16 +22,16 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar
 
 from trioetcd.api import messages as m
-from trioetcd.api.encoding import Encoding
 from trioetcd.api.errors import ApiError, Code, ErrorKind
+from trioetcd.api.schema import Encoding
+from trioetcd.storage.containers import untracked
 from trioetcd.storage.mvcc.compaction import Compaction
-from trioetcd.storage.mvcc.containers import untracked
 from trioetcd.storage.mvcc.encodings import ENCODERS
 from trioetcd.storage.mvcc.records import decode_record, decode_without_value, read_head
 from trioetcd.storage.mvcc.revision import main_of, position_after
-from trioetcd.storage.mvcc.slices import Allowance, Steps, Unfinished, first_step
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
+from trioetcd.storage.slices import Allowance, Steps, Unfinished, first_step
 
 T = TypeVar("T")
 

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from trioetcd.storage.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases
-from trioetcd.storage.mvcc.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of
-from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
+from trioetcd.storage.slices import Steps
 
 FIRST_REVISION: Final = 1
 """The revision of a new store. The first write has revision 2."""

@@ -26,8 +26,8 @@ from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.checks import KeySpans
 from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
-from trioetcd.storage.mvcc.slices import UNLIMITED, Allowance, Steps, Unfinished, run_whole
 from trioetcd.storage.mvcc.versions import Versions, end_of
+from trioetcd.storage.slices import UNLIMITED, Allowance, Steps, Unfinished, run_whole
 
 _OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(m.CompareResult.EQUAL): operator.eq,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
-from trioetcd.storage.mvcc.slices import Steps
 from trioetcd.storage.mvcc.versions import Versions
+from trioetcd.storage.slices import Steps
 
 _SAMPLE_KEYS: Final = 10_000
 _KEYS_PER_STEP: Final = 100

@@ -13,12 +13,12 @@ from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
-from trioetcd.storage.mvcc.containers import SortedKeys
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.deletion import IndexInDeletion, PendingDeletion
 from trioetcd.storage.mvcc.index import FROM_KEY
@@ -41,7 +41,7 @@ from trioetcd.storage.mvcc.revision import (
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
-from trioetcd.storage.mvcc.slices import SliceSize
+from trioetcd.storage.slices import SliceSize
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 import google_crc32c
 import msgpack
 
+from trioetcd.storage.component import Part
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.part import Part
 from trioetcd.storage.schema import V2_STATE
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event, History, NodeInfo, ttl_seconds

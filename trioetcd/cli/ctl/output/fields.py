@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_text import lease_text, quote
+from trioetcd.api.go_compat.text import lease_text, quote
 
 
 def of(response: Any, *, is_hex: bool) -> list[str] | None:

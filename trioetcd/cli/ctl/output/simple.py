@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from trioetcd.api import messages as m
-from trioetcd.api.go_text import lease_text
+from trioetcd.api.go_compat.text import lease_text
 from trioetcd.client import FROM_KEY, prefix_end
 
 Line = bytes | str

@@ -1,0 +1,77 @@
+"""The client's released module paths are still importable."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+# Each released module, with one name that it defined.
+RELEASED = {
+    "aio": "Runner",
+    "backoff": "Backoff",
+    "barrier": "Barrier",
+    "blocking": "Runner",
+    "blocks": "beside",
+    "calls": "Calls",
+    "channel": "Credentials",
+    "client": "connect",
+    "election": "WatchOpener",
+    "endpoints": "Endpoint",
+    "errors": "EtcdError",
+    "facade": "Facade",
+    "grpc_transport": "GrpcConnection",
+    "grpc_watches": "FellBehind",
+    "json_transport": "JsonConnection",
+    "key_queue": "Place",
+    "keys": "HasLeaseId",
+    "lease": "Lease",
+    "line": "Place",
+    "link": "CannotConnect",
+    "links": "Links",
+    "lock": "Lock",
+    "methods": "Method",
+    "mirror": "Mirror",
+    "namespace": "Namespace",
+    "queue": "Queue",
+    "registration": "Registration",
+    "scan": "Scan",
+    "scheme": "WrongScheme",
+    "secure": "SecureConnector",
+    "shared_lock": "SharedKeyQueue",
+    "silence": "SilenceWatch",
+    "snapshot": "Snapshot",
+    "thread": "Work",
+    "tls": "Tls",
+    "transaction": "Transaction",
+    "transport": "Messages",
+    "txn": "Operand",
+    "watch": "Watch",
+    "wire": "ErrorBody",
+}
+
+
+@pytest.mark.parametrize(("old", "name"), RELEASED.items())
+def test_a_released_path_resolves_to_the_defining_module(old: str, name: str) -> None:
+    module = import_module(f"trioetcd.client.{old}")
+    assert module is sys.modules[getattr(module, name).__module__]
+    assert module.__spec__.name == module.__name__
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "from trioetcd.client.lease import Lease",
+        "import trioetcd.client; trioetcd.client.txn.put_op",
+        "from trioetcd.client import json_transport",
+    ],
+)
+def test_a_released_path_works_as_the_first_import(program: str) -> None:
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
+
+
+def test_an_unknown_module_is_not_found() -> None:
+    with pytest.raises(ModuleNotFoundError, match=r"trioetcd\.client\.unknown"):
+        import_module("trioetcd.client.unknown")

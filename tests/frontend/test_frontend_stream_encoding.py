@@ -1,0 +1,95 @@
+"""Answers of streams: the same in each format as the whole message, with each event encoded once."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+import pytest
+import trio
+
+from tests.frontend.fakes import HEADER, FakeMember, put_event
+from trioetcd.api import json_codec, proto_codec
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.services import RPCS
+from trioetcd.frontend.pump import StreamRpc
+from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line, prepare_protobuf, protobuf
+from trioetcd.node.calls import ANYONE
+from trioetcd.node.service.watch import WatchMessage
+from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
+
+KEEP_ALIVE = next(rpc for rpc in RPCS if rpc.name == "LeaseKeepAlive")
+
+
+@pytest.mark.parametrize("prev_kv", [False, True])
+def test_an_event_is_encoded_once_a_format(prev_kv: bool) -> None:
+    event = put_event(b"a", b"1" * 200, m.KeyValue(key=b"a", value=b"0"))
+    for delivery in (
+        WatchDelivery(7, 3, events=(event,), prev_kv=prev_kv),
+        WatchDelivery(8, 3, events=(event, event), prev_kv=prev_kv, fragment=True),
+        WatchDelivery(9, 3, canceled=True, compact_revision=2, cancel_reason="gone"),
+    ):
+        message = WatchMessage(HEADER, delivery)
+        whole = delivery.response(HEADER)
+        assert protobuf(message) == proto_codec.encode(whole)
+        assert json_line(message) == json_codec.encode_stream_result(json_codec.encode(whole))
+    encodings = (event.json, event.json_with_prev, event.protobuf, event.protobuf_with_prev)
+    assert [one is not None for one in encodings] == [not prev_kv, prev_kv] * 2
+
+
+class MessageWire:
+    """A wire without a format: messages as they are. Its client is there until `gone`."""
+
+    def __init__(self, *requests: object) -> None:
+        self.requests = deque(requests)
+        self.gone = trio.Event()
+        self.told: list[Any] = []
+
+    async def next_request(self) -> Any | None:
+        request = self.requests.popleft() if self.requests else None
+        if isinstance(request, ApiError):
+            raise request
+        return request
+
+    async def wait_departure(self) -> None:
+        await self.gone.wait()
+
+    async def send(self, answer: object) -> None:
+        self.told.append(answer)
+
+    async def refuse(self, error: ApiError) -> None:
+        self.told.append(("refused", error.message))
+
+    async def fail(self, error: ApiError) -> None:
+        self.told.append(("failed", error.message))
+
+    async def finish(self) -> None:
+        self.told.append("finished")
+
+
+async def test_a_stream_runs_over_any_wire(member: FakeMember) -> None:
+    calls = member.rpc_calls(KEEP_ALIVE)
+    stream_rpc = StreamRpc(rpc=KEEP_ALIVE, services=member.services, calls=calls)
+    one, bad = m.LeaseKeepAliveRequest(ID=1), m.LeaseKeepAliveRequest(ID=-1)
+    wire = MessageWire(one, one)
+    assert await stream_rpc.serve(wire, ANYONE)
+    assert wire.told == [m.LeaseKeepAliveResponse(header=HEADER, ID=1, TTL=5)] * 2 + ["finished"]
+    wire = MessageWire(one, bad)
+    assert await stream_rpc.serve(wire, ANYONE)
+    assert wire.told[1:] == [("failed", "etcdserver: no leader")]
+    wire = MessageWire(ApiError(Code.INTERNAL, "no message"))
+    assert await stream_rpc.serve(wire, ANYONE)
+    assert wire.told == [("refused", "no message")]
+    assert calls.handled_counts[Code.OK] == 1
+    assert calls.started_count == 3
+
+
+async def test_events_of_a_large_revision_are_encoded_before() -> None:
+    events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), None) for number in range(2500))
+    message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events))
+    assert is_large(message)
+    await prepare_json_line(message)
+    await prepare_protobuf(message)
+    assert all(event.json and event.protobuf for event in events)
+    assert json_line(message).count(b'"mod_revision":"5"') == 2500

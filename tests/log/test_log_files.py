@@ -1,0 +1,122 @@
+"""Log files: opened anew, rotated, tidied."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import signal
+import socket
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from trioetcd.cli.process.log_control import answer_signals
+from trioetcd.config import ConfigError, LogConfig
+from trioetcd.config.log_rotation import Rotation, parse_rotation
+from trioetcd.log import make_logger, open_sink
+from trioetcd.log.files import LogFile
+from trioetcd.log.journal import Journal
+from trioetcd.node.diagnostics.task_tree import render
+
+
+def test_a_large_file_is_replaced_and_old_ones_go(tmp_path: Path) -> None:
+    times = iter(datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=number) for number in range(100))
+    path = tmp_path / "member.log"
+    file = LogFile(path, rotation=Rotation(maxsize=1, maxbackups=2, compress=True), now=lambda: next(times))
+    (tmp_path / "member-notes.log").write_text("somebody else's")
+    for number in range(4):
+        file.write(b"%d" % number * 700_000)
+    assert path.read_bytes() == b"3" * 700_000
+    assert file.wants_tidying
+    file.tidy()
+    kept = sorted(one.name for one in tmp_path.iterdir())
+    assert kept == [
+        "member-2026-01-01T00-00-01.000.log.gz",
+        "member-2026-01-01T00-00-02.000.log.gz",
+        "member-notes.log",
+        "member.log",
+    ]
+    assert gzip.decompress((tmp_path / kept[1]).read_bytes()) == b"2" * 700_000
+    assert (tmp_path / kept[1]).stat().st_mode & 0o077 == 0
+
+
+def test_old_files_live_as_long_as_they_may(tmp_path: Path) -> None:
+    file = LogFile(tmp_path / "log", rotation=Rotation(maxage=3))
+    for days in (1, 5):
+        old = tmp_path / f"log-2020-01-0{days}T00-00-00.000"
+        old.touch()
+        then = datetime.now(UTC).timestamp() - days * 86400
+        os.utime(old, (then, then))
+    file.tidy()
+    assert sorted(one.name for one in tmp_path.iterdir()) == ["log", "log-2020-01-01T00-00-00.000"]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("{", "is not valid JSON"),
+        ("[]", "is not a JSON object"),
+        ('{"size": 1}', "has no key 'size'; expected maxsize, maxage"),
+        ('{"maxsize": -1}', "maxsize is -1; expected a non-negative integer"),
+        ('{"compress": 1}', "compress is 1; expected true or false"),
+    ],
+)
+def test_wrong_settings_are_named(text: str, reason: str) -> None:
+    with pytest.raises(ConfigError, match=reason):
+        parse_rotation(text)
+    assert parse_rotation('{"maxsize": 0, "compress": true}').size_mb == 100
+
+
+async def test_signals_open_files_anew_and_log_the_tasks(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    sink = open_sink([str(path)])
+    log = make_logger(LogConfig(format="auto"), sink=sink)
+    async with trio.open_nursery() as nursery:
+        tasks = partial(render, as_json=False)
+        await nursery.start(partial(answer_signals, log=log, files=sink.files, tasks=tasks))
+        log.info("before")
+        path.rename(tmp_path / "old")
+        os.kill(os.getpid(), signal.SIGHUP)
+        os.kill(os.getpid(), signal.SIGUSR1)
+        with trio.fail_after(5):
+            while not path.exists() or b"task tree" not in path.read_bytes():  # noqa: ASYNC110 # a file has no event
+                await trio.sleep(0.001)
+        nursery.cancel_scope.cancel()
+    assert b'"msg":"before"' in (tmp_path / "old").read_bytes()
+    assert b"answer_signals" in path.read_bytes()
+
+
+def test_lines_go_to_the_journal_with_their_priority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[Journal] = []
+
+    def connect() -> Journal:
+        opened.append(Journal(str(tmp_path / "socket")))
+        return opened[-1]
+
+    monkeypatch.setattr("trioetcd.log.Journal", connect)
+    with pytest.raises(ConfigError, match="cannot connect to the journal"):
+        open_sink(["systemd/journal"])
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
+        journal.bind(str(tmp_path / "socket"))
+        log = make_logger(LogConfig(format="json"), sink=open_sink(["systemd/journal"]))
+        log.warning("two\nlines")
+        head, _, rest = journal.recv(1000).partition(b"MESSAGE\n")
+        assert head == b"PRIORITY=4\nSYSLOG_IDENTIFIER=trioetcd\n"
+        size = int.from_bytes(rest[:8], "little")
+        assert rest[8 + size :] == b"\n"
+        assert b'"msg":"two\\nlines"' in rest[8 : 8 + size]
+        log.error("x" * 500_000)
+        assert len(journal.recv(1_000_000)) > 50_000
+        opened[0].close()
+
+
+def test_a_short_write_does_not_truncate_the_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, write = LogFile(tmp_path / "log"), os.write
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:4]))
+        file.write(b"a complete line\n")
+    file.close()
+    assert file.path.read_bytes() == b"a complete line\n"

@@ -1,0 +1,29 @@
+"""Readers of requests as tests want them."""
+
+from __future__ import annotations
+
+from typing import get_args
+
+from trioetcd.net.http11 import Engine, KnownHeads, Request
+from trioetcd.net.http11.engines import head_parser
+from trioetcd.net.http11.request_reader import RequestReader
+
+ENGINES: tuple[Engine, ...] = get_args(Engine)
+
+
+def make_reader(
+    engine: Engine, *, head_bytes_max: int = 65_536, known_heads: KnownHeads | None = None
+) -> RequestReader:
+    return RequestReader(
+        parse_head=head_parser(engine), known_heads=known_heads or KnownHeads(), head_bytes_max=head_bytes_max
+    )
+
+
+def read(reader: RequestReader, data: bytes) -> list[Request]:
+    """All requests that are there once `data` has come; the body of each goes on to arrive."""
+    reader.feed(data)
+    return list(iter(reader.take, None))
+
+
+def body_of(request: Request) -> bytes:
+    return b"".join(request.parts) if request.body is None else request.body

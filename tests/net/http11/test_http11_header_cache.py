@@ -1,0 +1,159 @@
+"""A known head gives the request that its engine would give, and none is taken from within a message."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.net.http11.readers import ENGINES, body_of, make_reader, read
+from trioetcd.net.http11 import BadRequest, Engine, KnownHeads, Request
+from trioetcd.net.http11.engines import head_parser
+from trioetcd.net.http11.header_cache import HEADS_MAX
+from trioetcd.net.http11.request_reader import RequestReader
+
+
+def post(body: bytes, *, path: str = "/v3/kv/put", fields: str = "") -> bytes:
+    head = f"POST {path} HTTP/1.1\r\nHost: a\r\n{fields}Content-Length: {len(body)}\r\n\r\n"
+    return head.encode() + body
+
+
+def facts(request: Request) -> tuple[object, ...]:
+    return (request.method, request.target, request.headers, body_of(request), request.keep_alive, request.complete)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_head_is_parsed_once(engine: Engine) -> None:
+    parsed = []
+
+    def parse(head: bytes) -> Request:
+        parsed.append(head)
+        return head_parser(engine)(head)
+
+    known = KnownHeads()
+    for _ in range(2):
+        reader = RequestReader(parse_head=parse, known_heads=known, head_bytes_max=65_536)
+        for body in (b"first", b"other", b"third"):
+            [request] = read(reader, post(body))
+            assert facts(request) == (
+                "POST", "/v3/kv/put", {b"host": b"a", b"content-length": b"5"}, body, True, True
+            )  # fmt: skip
+    assert len(parsed) == 1
+    read(reader, post(b"sixsix"))
+    assert len(parsed) == 2, "another length is another head"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        post(b"x", fields="Connection: close\r\n"),
+        post(b"x", fields="Expect: 100-continue\r\n"),
+        b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n",
+        post(b"x").replace(b"HTTP/1.1", b"HTTP/1.0"),
+        post(b"x", fields=f"X: {'y' * 3000}\r\n"),
+        b"GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+    ],
+    ids=["close", "expect", "chunked", "old", "long", "upgrade"],
+)
+def test_what_is_out_of_the_ordinary_is_not_remembered(data: bytes) -> None:
+    known = KnownHeads()
+    assert len(read(make_reader("httptools", known_heads=known), data)) == 1
+    assert make_reader("httptools", known_heads=known).take_known(data) is None
+
+
+def test_a_known_request_is_taken_whole_and_alone() -> None:
+    known = KnownHeads()
+    reader = make_reader("httptools", known_heads=known)
+    read(reader, post(b"four"))
+    read(reader, post(b""))
+    partial = (post(b"four")[:-1], post(b"")[:-1], post(b"")[:-4])
+    for data in (*partial, post(b"four") + b"x", post(b"four") * 2, post(b"three"), b"", b"\r\n\r\n"):
+        assert reader.take_known(data) is None
+    taken = reader.take_known(post(b"body"))
+    assert taken is not None
+    assert taken[1] == b"body"
+    reader.feed(post(b"four")[:-1])
+    assert reader.take_known(post(b"four")) is None, "it is within another"
+
+
+def test_a_known_head_within_a_body_is_body() -> None:
+    reader = make_reader("httptools")
+    inner = post(b"inner")
+    read(reader, inner)
+    outer = post(inner)
+    split = outer.index(inner)
+    [request] = read(reader, outer[:split])  # the head alone; the next receive is, byte for byte, a known request
+    assert reader.take_known(inner) is None
+    assert read(reader, inner) == []
+    assert body_of(request) == inner
+
+
+def test_a_known_head_after_a_broken_message_is_not_served() -> None:
+    reader = make_reader("httptools")
+    read(reader, post(b"known"))
+    reader.feed(b"no HTTP at all\r\n\r\n")
+    assert reader.take_known(post(b"known")) is None
+    for _ in range(2):
+        with pytest.raises(BadRequest):
+            reader.take()
+        assert reader.take_known(post(b"known")) is None
+
+
+def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
+    """Go takes lines that end in a bare LF: then the first CRLF CRLF is that of the second request."""
+    known = KnownHeads()
+    data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
+    requests = read(make_reader("httptools", known_heads=known), data)
+    assert [request.target for request in requests] == ["/v3/kv/put", "/version"]
+    assert make_reader("httptools", known_heads=known).take_known(data) is None
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_what_others_sent_changes_no_refusal(engine: Engine) -> None:
+    """Only the first line of a connection may be that of another protocol; a later one is refused in HTTP's words."""
+    known = KnownHeads()
+    for _ in range(2):
+        reader = make_reader(engine, known_heads=known)
+        if reader.take_known(post(b"x")) is None:
+            read(reader, post(b"x"))
+        with pytest.raises(BadRequest, match="505"):
+            read(reader, post(b"x").replace(b"HTTP/1.1", b"HTTP/2.0"))
+
+
+def test_what_is_remembered_is_bounded() -> None:
+    reader = make_reader("httptools")
+    for number in range(HEADS_MAX + 1):
+        assert len(read(reader, post(b"x", path=f"/{number}"))) == 1
+    assert reader.take_known(post(b"x", path="/0")) is None
+    assert reader.take_known(post(b"x", path=f"/{HEADS_MAX}")) is not None
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("seed", range(20))
+def test_any_stream_in_any_pieces_is_read_alike(engine: Engine, seed: int) -> None:
+    random = Random(seed)
+    kinds = [
+        post(b"abc"),
+        post(b"abd"),
+        post(post(b"abc")),
+        b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n",
+        b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n",
+        post(b"h2c", fields="Connection: Upgrade\r\nUpgrade: h2c\r\n"),
+    ]
+    messages = random.choices(kinds, k=30)
+    pieces: list[bytes] = []
+    for message in messages:
+        cuts = sorted(random.sample(range(1, len(message)), random.choice((0, 0, 0, 1, 3))))
+        pieces += [message[a:b] for a, b in zip((0, *cuts), (*cuts, len(message)), strict=True)]
+    reader = make_reader(engine)
+    taken: list[Request] = []
+    for piece in pieces:
+        if (known := reader.take_known(piece)) is not None:
+            taken.append(known[0].again(known[1]))
+            continue
+        reader.feed(piece)
+        while random.random() < 0.9 and (request := reader.take()) is not None:
+            taken.append(request)
+    taken += iter(reader.take, None)
+    alone = [read(make_reader(engine), message)[0] for message in messages]
+    assert [facts(request) for request in taken] == [facts(request) for request in alone]

@@ -1,0 +1,49 @@
+"""Requests whose HEADERS and DATA frames arrive together."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.net.http2.rig import Clock, block, headers, make_server, split
+from trioetcd.net.http2 import PREFACE, ServerConnection, Stream
+from trioetcd.net.http2 import frames as f
+
+
+def request(stream_id: int, data: bytes, body: bytes = b"=1") -> bytes:
+    return f.frame(f.HEADERS, f.END_HEADERS, stream_id, data) + f.frame(f.DATA, f.END_STREAM, stream_id, body)
+
+
+def opened(streams_max: int = 2) -> ServerConnection:
+    server = make_server(clock=Clock(), streams_max=streams_max)
+    server.receive(PREFACE + f.settings({}) + headers(1))
+    server.take_output()
+    return server
+
+
+@pytest.mark.parametrize(
+    "frames",
+    [
+        request(1, block()),  # the stream exists
+        request(2, block()),  # a client has odd numbers
+        f.frame(f.HEADERS, 0, 3, block()[:3]) + request(3, block()[3:]),  # CONTINUATION is to come
+        request(3, b"\x00\x01A\x01b" + block()),  # an upper-case name
+        request(3, block(("content-length", "9"))),
+    ],
+)
+def test_does_not_answer_what_breaks_the_rules(frames: bytes) -> None:
+    server = opened()
+    server.receive(frames)
+    kinds = {kind for kind, _, _, _ in split(server.take_output())}
+    assert kinds in ({f.GOAWAY}, {f.RST_STREAM})
+
+
+def test_refuses_streams_above_the_limit() -> None:
+    server = opened()
+    server.receive(request(3, block(), b"later") + request(5, block()))
+    assert split(server.take_output()) == [(f.RST_STREAM, 0, 5, f.ErrorCode.REFUSED_STREAM.to_bytes(4))]
+
+
+def test_a_complete_request_is_one_event() -> None:
+    (event,) = opened().receive(request(3, block(), b"body"))
+    assert isinstance(event, Stream)
+    assert (event.id, event.body, event.ended) == (3, b"body", True)

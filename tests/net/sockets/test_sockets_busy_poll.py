@@ -1,0 +1,100 @@
+"""Polling ends when its time is over or the processor is wanted, and is taken up again later."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from trioetcd.net.sockets.busy_poll import LATE_YIELDS_MAX, REVIEW_SECONDS, TURNS_MAX, YIELD_SECONDS_MAX, BusyPoll
+
+LOOK_SECONDS = 0.00001
+
+
+class Machine:
+    """A clock that looks and yields move."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now = 0.0
+        self.yield_seconds = 0.0
+        self.is_scarce = False
+        self.reviews = 0
+        monkeypatch.setattr(os, "sched_yield", self._yield)
+
+    def _yield(self) -> None:
+        self.now += self.yield_seconds
+
+    def review(self) -> bool:
+        self.reviews += 1
+        return self.is_scarce
+
+    def looks(self, poll: BusyPoll, seconds_max: float = 20.5 * LOOK_SECONDS) -> int:
+        found = 0
+        for _ in poll.turns(seconds_max):
+            found += 1
+            self.now += LOOK_SECONDS
+        return found
+
+
+@pytest.fixture
+def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
+    return Machine(monkeypatch)
+
+
+@pytest.fixture
+def poll(machine: Machine) -> BusyPoll:
+    return BusyPoll(stopwatch=lambda: machine.now, is_processor_scarce=machine.review)
+
+
+def test_it_ends_when_its_time_is_over(machine: Machine, poll: BusyPoll) -> None:
+    assert machine.looks(poll) == 21
+    assert machine.looks(poll, seconds_max=1.0) == TURNS_MAX
+
+
+def test_a_busy_neighbour_ends_it_for_a_while(machine: Machine, poll: BusyPoll) -> None:
+    machine.yield_seconds = 0.003
+    assert machine.looks(poll) == 0
+    machine.yield_seconds = 0.0
+    assert machine.looks(poll) == 21, "once is no neighbour"
+    machine.yield_seconds = 0.003
+    for _ in range(LATE_YIELDS_MAX - 1):
+        before = machine.now
+        assert machine.looks(poll) == 0
+        assert machine.now > before, "it was tried"
+    given_away = machine.now
+    machine.now += 0.9 * REVIEW_SECONDS
+    assert machine.looks(poll) == 0
+    assert machine.now == given_away + 0.9 * REVIEW_SECONDS, "the processor was not given away again"
+    machine.now += 0.2 * REVIEW_SECONDS
+    machine.yield_seconds = 0.5 * YIELD_SECONDS_MAX
+    assert machine.looks(poll) > 0
+
+
+def test_a_neighbour_that_stays_is_disturbed_ever_less(machine: Machine, poll: BusyPoll) -> None:
+    pauses = []
+    machine.yield_seconds = 0.003
+    for _ in range(7):
+        for _ in range(LATE_YIELDS_MAX):
+            start = machine.now
+            machine.looks(poll)
+            assert machine.now > start, "it was tried"
+        pause = 0.0
+        while not poll._is_free(machine.now):  # the pause itself: to poll would end it
+            machine.now += 0.25
+            pause += 0.25
+        pauses.append(round(pause))
+    assert pauses == [1, 2, 4, 8, 16, 32, 32]
+
+
+def test_a_quota_ends_it_as_long_as_it_stands(machine: Machine, poll: BusyPoll) -> None:
+    machine.is_scarce = True
+    for _ in range(5):
+        assert machine.looks(poll) == 0
+    assert machine.reviews == 1
+    machine.is_scarce = False
+    machine.now += REVIEW_SECONDS
+    assert machine.looks(poll) == 21
+
+
+def test_it_can_be_switched_off(machine: Machine) -> None:
+    assert machine.looks(BusyPoll(stopwatch=lambda: machine.now, is_enabled=False)) == 0

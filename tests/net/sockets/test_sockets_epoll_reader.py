@@ -1,0 +1,557 @@
+"""Sockets that share one epoll: nothing that arrives is missed, whatever it coincides with."""
+
+from __future__ import annotations
+
+import select
+import socket
+import tracemalloc
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
+from itertools import count
+
+import pytest
+import trio
+import trio.testing
+from trio.testing import wait_all_tasks_blocked
+
+from trioetcd.net.sockets import BusyPoll, EpollReader, LeanSocketStream, epoll_reader
+from trioetcd.net.sockets.epoll_reader import TURN_SECONDS
+
+pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
+
+
+@pytest.fixture
+async def reader(nursery: trio.Nursery) -> AsyncIterator[EpollReader]:
+    shared = EpollReader.create(busy_poll=BusyPoll(stopwatch=lambda: 0.0))
+    assert shared is not None
+    with closing(shared):
+        await nursery.start(shared.run)
+        yield shared
+        nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+def sockets() -> Iterator[tuple[socket.socket, socket.socket]]:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        yield ours, theirs
+
+
+@pytest.fixture
+def stream(reader: EpollReader, sockets: tuple[socket.socket, socket.socket]) -> LeanSocketStream:
+    return LeanSocketStream(sockets[0], reader=reader)
+
+
+@pytest.fixture
+def peer(sockets: tuple[socket.socket, socket.socket]) -> socket.socket:
+    return sockets[1]
+
+
+async def test_data_wakes_the_reader(stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery) -> None:
+    received: list[bytes] = []
+
+    async def read() -> None:
+        received.append(await stream.receive_some())
+
+    nursery.start_soon(read)
+    await wait_all_tasks_blocked()
+    assert received == []
+    peer.sendall(b"hello")
+    with trio.fail_after(5):
+        while not received:
+            await trio.lowlevel.checkpoint()
+    assert received == [b"hello"]
+
+
+async def test_what_came_while_nobody_waited_is_there_for_the_next_read(
+    stream: LeanSocketStream, peer: socket.socket
+) -> None:
+    with trio.fail_after(5):
+        for word in (b"one", b"two", b"three"):
+            peer.sendall(word)
+            await wait_all_tasks_blocked()
+            assert await stream.receive_some() == word
+
+
+async def test_more_than_a_buffer_is_read_without_another_edge(stream: LeanSocketStream, peer: socket.socket) -> None:
+    peer.sendall(b"x" * 100)
+    with trio.fail_after(5):
+        pieces = [await stream.receive_some(30) for _ in range(4)]
+    assert [len(piece) for piece in pieces] == [30, 30, 30, 10]
+
+
+async def test_an_end_that_came_with_the_last_data_is_seen(stream: LeanSocketStream, peer: socket.socket) -> None:
+    peer.sendall(b"last words")
+    peer.shutdown(socket.SHUT_WR)
+    with trio.fail_after(5):
+        assert await stream.receive_some() == b"last words"
+        assert await stream.receive_some() == b""
+        assert await stream.receive_some() == b""
+
+
+async def test_an_end_that_comes_alone_wakes_the_reader(
+    stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery
+) -> None:
+    async def leave() -> None:
+        await wait_all_tasks_blocked()
+        peer.close()
+
+    nursery.start_soon(leave)
+    with trio.fail_after(5):
+        assert await stream.receive_some() == b""
+
+
+async def test_a_cancelled_wait_loses_nothing(stream: LeanSocketStream, peer: socket.socket) -> None:
+    with trio.move_on_after(0.01) as scope:
+        await stream.receive_some()
+    assert scope.cancelled_caught
+    peer.sendall(b"still here")
+    with trio.fail_after(5):
+        assert await stream.receive_some() == b"still here"
+
+
+async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.Nursery) -> None:
+    async def close() -> None:
+        await wait_all_tasks_blocked()
+        await stream.aclose()
+
+    nursery.start_soon(close)
+    with trio.fail_after(5), pytest.raises(trio.ClosedResourceError):
+        await stream.receive_some()
+
+
+async def test_a_descriptor_that_is_used_again_begins_anew(reader: EpollReader) -> None:
+    """Readiness of a closed socket says nothing of the next one under its number."""
+    for _ in range(3):
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
+        stream = LeanSocketStream(ours, reader=reader)
+        theirs.sendall(b"word")
+        theirs.close()
+        await wait_all_tasks_blocked()
+        await stream.aclose()
+    ours, theirs = socket.socketpair()
+    with theirs:
+        ours.setblocking(False)
+        stream = LeanSocketStream(ours, reader=reader)
+        with trio.move_on_after(0.01) as scope:
+            await stream.receive_some()
+        assert scope.cancelled_caught
+        await stream.aclose()
+
+
+async def test_many_sockets_at_once(reader: EpollReader) -> None:
+    pairs = [socket.socketpair() for _ in range(300)]
+    received: list[bytes] = []
+
+    async def read(ours: socket.socket) -> None:
+        ours.setblocking(False)
+        stream = LeanSocketStream(ours, reader=reader)
+        received.append(await stream.receive_some())
+        await stream.aclose()
+
+    with trio.fail_after(10):
+        async with trio.open_nursery() as readers:
+            for ours, _ in pairs:
+                readers.start_soon(read, ours)
+            await wait_all_tasks_blocked()
+            for number, (_, theirs) in enumerate(pairs):
+                theirs.sendall(b"%d" % number)
+    assert sorted(received) == sorted(b"%d" % number for number in range(len(pairs)))
+    for _, theirs in pairs:
+        theirs.close()
+
+
+async def test_a_request_does_not_wait_for_turns_behind_sockets_that_have_ended(
+    reader: EpollReader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(epoll_reader, "_EVENTS_MAX", 4)
+    served = trio.Event()
+
+    class Receiver:
+        def data_received(self, data: bytes) -> bool:
+            if data:
+                served.set()
+            return True
+
+    connections = pairs(reader, 100)
+    async with trio.open_nursery() as nursery:
+        for stream, _ in connections:
+            nursery.start_soon(stream.receive_inline, Receiver())
+        await wait_all_tasks_blocked()
+        *leaving, (_, asking) = connections
+        for _, theirs in leaving:
+            theirs.close()
+        asking.sendall(b"request")
+        for _ in range(3):  # Trio sees that there is news in the first; the tasks of one turn run in any order
+            await trio.lowlevel.checkpoint()
+        assert served.is_set()
+    asking.close()
+    for stream, _ in connections:
+        await stream.aclose()
+
+
+@pytest.mark.parametrize("is_waiting", [True, False])
+async def test_what_follows_an_urgent_byte_is_read(
+    reader: EpollReader, nursery: trio.Nursery, *, is_waiting: bool
+) -> None:
+    """A read stops in front of it, and there is no other edge."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        peer = socket.create_connection(listener.getsockname())
+        ours, _ = listener.accept()
+    ours.setblocking(False)
+    stream = LeanSocketStream(ours, reader=reader)
+    received = bytearray()
+    done = trio.Event()
+
+    class Receiver:
+        def data_received(self, data: bytes) -> bool:
+            received.extend(data)
+            if len(received) == 11:
+                done.set()
+            return done.is_set()
+
+    def send() -> None:
+        peer.send(b"before")
+        peer.send(b"!", socket.MSG_OOB)
+        peer.send(b"after")
+
+    if is_waiting:
+        nursery.start_soon(stream.receive_inline, Receiver())
+        await wait_all_tasks_blocked()
+        send()
+    else:
+        send()
+        await wait_all_tasks_blocked()
+        nursery.start_soon(stream.receive_inline, Receiver())
+    with peer, trio.fail_after(5):
+        await done.wait()
+        assert received == b"beforeafter"
+        await stream.aclose()
+
+
+# -- answers that leave together
+
+
+@pytest.fixture
+def gathering(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As if many connections were served."""
+    monkeypatch.setattr(EpollReader, "is_gathering", lambda _: True)
+
+
+async def test_answers_gather_while_three_connections_are_served(
+    reader: EpollReader, autojump_clock: trio.testing.MockClock
+) -> None:
+    connections = pairs(reader, 3)
+    assert reader.is_gathering()
+    with trio.move_on_after(1):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connections[0][0].receive_some)
+            await wait_all_tasks_blocked()
+            assert not reader.is_gathering(), "one waits for its client"
+            connections[0][1].sendall(b"request")
+            await trio.sleep(0.5)
+            assert reader.is_gathering()
+    for stream, theirs in connections:
+        await stream.aclose()
+        theirs.close()
+    assert not reader.is_gathering()
+
+
+def pairs(reader: EpollReader, count: int) -> list[tuple[LeanSocketStream, socket.socket]]:
+    found = []
+    for _ in range(count):
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
+        theirs.settimeout(5)
+        found.append((LeanSocketStream(ours, reader=reader), theirs))
+    return found
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_gathered_answers_leave_in_the_next_turn(reader: EpollReader) -> None:
+    connections = pairs(reader, 3)
+    for number, (stream, theirs) in enumerate(connections):
+        answer = b"answer %d" % number
+        assert stream.send_soon(answer) == len(answer)
+        theirs.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            theirs.recv(100)
+    await wait_all_tasks_blocked()
+    for number, (stream, theirs) in enumerate(connections):
+        assert theirs.recv(100) == b"answer %d" % number
+        await stream.aclose()
+        theirs.close()
+
+
+class Answering:
+    """Answers each request through a buffer of its own, and notes what had left when the answer was made."""
+
+    def __init__(self, stream: LeanSocketStream, log: list[str]) -> None:
+        self._stream = stream
+        self._log = log
+
+    def data_received(self, data: bytes) -> bool:
+        self._stream.flush_soon(self)
+        self._log.append("answered")
+        return not data
+
+    def flush(self) -> bool:
+        self._log.append("left")
+        return True
+
+    async def finish_sending(self) -> None:
+        raise AssertionError("everything has left")
+
+
+@pytest.mark.parametrize(("clients", "expected"), [(1, ["left", "answered"]), (3, ["answered"] * 3 + ["left"] * 3)])
+async def test_a_lone_answer_leaves_at_once_and_those_of_a_burst_at_its_end(
+    reader: EpollReader, clients: int, expected: list[str]
+) -> None:
+    log: list[str] = []
+    connections = pairs(reader, clients)
+    async with trio.open_nursery() as serving:
+        for stream, _ in connections:
+            serving.start_soon(stream.receive_inline, Answering(stream, log))
+        await wait_all_tasks_blocked()
+        for _, theirs in connections:
+            theirs.sendall(b"?")
+        await wait_all_tasks_blocked()
+        serving.cancel_scope.cancel()
+    assert log == expected
+    for stream, theirs in connections:
+        await stream.aclose()
+        theirs.close()
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_answers_of_one_connection_stay_in_order(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    for piece in (b"one ", b"two ", b"three"):
+        assert stream.send_soon(piece) == len(piece)
+    await wait_all_tasks_blocked()
+    assert theirs.recv(100) == b"one two three"
+    await stream.aclose()
+    theirs.close()
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_closing_sends_what_is_gathered(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    stream.send_soon(b"last words")
+    await stream.aclose()
+    assert theirs.recv(100) == b"last words"
+    assert theirs.recv(100) == b""
+    theirs.close()
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_a_client_that_reads_slowly_gets_the_rest(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    filler = 0
+    while (sent := stream.send_nowait(b"f" * 4096)) == 4096:
+        filler += sent
+    filler += sent
+    assert stream.send_soon(b"answer" * 100) == 600  # gathered: the socket is full, and takes none of it
+    await wait_all_tasks_blocked()
+
+    def read_all() -> bytes:
+        received = b""
+        while len(received) < filler + 600 + 5:
+            received += theirs.recv(65536)
+        return received
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stream.send_all, b"after")
+        received = await trio.to_thread.run_sync(read_all)
+    assert received == b"f" * filler + b"answer" * 100 + b"after"
+    await stream.aclose()
+    theirs.close()
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_a_client_that_left_hurts_nobody(reader: EpollReader) -> None:
+    (gone, theirs), (stream, other) = pairs(reader, 2)
+    theirs.close()
+    gone.send_soon(b"to nobody")
+    stream.send_soon(b"to somebody")
+    await wait_all_tasks_blocked()
+    assert other.recv(100) == b"to somebody"
+    assert await gone.receive_some() == b""
+    await gone.aclose()
+    await stream.aclose()
+    other.close()
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_closing_a_full_connection_can_be_given_up(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    while stream.send_nowait(b"f" * 4096):
+        pass
+    stream.send_soon(b"never read")
+    await wait_all_tasks_blocked()
+    with trio.move_on_after(0.01) as scope:
+        await stream.aclose()
+    assert scope.cancelled_caught
+    with pytest.raises(trio.ClosedResourceError):
+        await stream.receive_some()
+    theirs.close()
+
+
+async def test_a_read_that_is_cancelled_before_it_waited_loses_nothing(
+    stream: LeanSocketStream, peer: socket.socket
+) -> None:
+    peer.sendall(b"a request")
+    await wait_all_tasks_blocked()  # the edge has come, and nobody waited
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        await stream.receive_some()
+    assert scope.cancelled_caught
+    with trio.fail_after(5):
+        assert await stream.receive_some() == b"a request"
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_what_is_gathered_leaves_before_the_end(reader: EpollReader) -> None:
+    """An answer to a body that nobody wants is followed by the end at once."""
+    ((stream, theirs),) = pairs(reader, 1)
+    stream.send_soon(b"last words")
+    await stream.send_eof()
+    assert theirs.recv(100) == b"last words"
+    assert theirs.recv(100) == b""
+    await stream.aclose()
+    theirs.close()
+
+
+def read_exactly(peer: socket.socket, size: int) -> None:
+    while size:
+        received = peer.recv(size)
+        assert received, f"the connection ended {size} bytes too soon"
+        size -= len(received)
+
+
+@pytest.mark.usefixtures("gathering")
+async def test_only_one_task_waits_for_a_full_socket(reader: EpollReader) -> None:
+    """The rest of an answer waits; the client reads, and the next answer fills the socket in the same turn."""
+    ((stream, theirs),) = pairs(reader, 1)
+    filler = 0
+    while sent := stream.send_nowait(b"f" * 4096):
+        filler += sent
+    stream.send_soon(b"answer" * 100)
+    await wait_all_tasks_blocked()  # a task waits for the socket
+    received = theirs.recv(filler)
+    large = b"l" * (4 << 20)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.to_thread.run_sync, read_exactly, theirs, filler - len(received) + 600 + len(large))
+        sent = stream.send_soon(large)
+        await stream.send_all(large[sent:])
+    await stream.aclose()
+    theirs.close()
+
+
+async def test_the_rest_of_a_large_answer_is_not_copied_for_each_piece_of_it(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    size = 4 << 20
+    stream.send_whole(b"l" * size)
+    left = size
+    tracemalloc.start()
+    while left > 1 << 20:
+        left -= len(theirs.recv(65_536))
+        stream.flush()
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < 1 << 20
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.to_thread.run_sync, read_exactly, theirs, left)
+        await stream.finish_sending()
+    await stream.aclose()
+    theirs.close()
+
+
+async def test_what_is_sent_whole_while_the_socket_is_full_stays_in_order(reader: EpollReader) -> None:
+    ((stream, theirs),) = pairs(reader, 1)
+    filled = 0
+    while sent := stream.send_nowait(b"f" * 4096):
+        filled += sent
+    for piece in (b"one ", b"two ", b"three"):
+        stream.send_whole(piece)
+    received = b""
+    while len(received) < filled + len(b"one two three"):
+        received += theirs.recv(65_536)
+        await wait_all_tasks_blocked()
+    assert received == b"f" * filled + b"one two three"
+    await stream.aclose()
+    theirs.close()
+
+
+class Brisk:
+    """A lone client that asks again while it is answered, `requests` times; and somebody else who wants his turns."""
+
+    def __init__(self, reader: EpollReader, *, requests: int) -> None:
+        ((self.stream, self._theirs),) = pairs(reader, 1)
+        self._left = requests
+        self._begun = trio.Event()
+        self.served = 0
+        self.served_between_turns_max = 0
+
+    def data_received(self, data: bytes) -> bool:
+        self._begun.set()
+        self.served += len(data)  # one byte each
+        self._left -= len(data)
+        if self._left > 0:
+            self._theirs.sendall(b"?")
+        return self._left <= 0
+
+    async def run(self) -> None:
+        """Serve them all, while another task takes every turn that it gets."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._count)
+            self._theirs.sendall(b"?")
+            with trio.fail_after(5):
+                await self.stream.receive_inline(self)
+            nursery.cancel_scope.cancel()
+        self._theirs.close()
+        await self.stream.aclose()
+
+    async def _count(self) -> None:
+        await self._begun.wait()
+        seen = self.served
+        while True:
+            await trio.lowlevel.checkpoint()
+            self.served_between_turns_max = max(self.served_between_turns_max, self.served - seen)
+            seen = self.served
+
+
+async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of_the_scheduler() -> None:
+    moments = count()
+    requests_a_turn = 4
+    reader = EpollReader.create(
+        busy_poll=BusyPoll(stopwatch=lambda: 0.0), stopwatch=lambda: next(moments) * 0.3 * TURN_SECONDS
+    )
+    assert reader is not None
+    with closing(reader):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(reader.run)
+            brisk = Brisk(reader, requests=100)
+            await brisk.run()
+            nursery.cancel_scope.cancel()
+    assert brisk.served == 100
+    # The tasks of one turn run in any order, so between two turns of one there may be two of another.
+    assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "and everybody else has a turn now and then"
+
+
+async def test_nothing_is_lingered_for_while_a_request_waits_for_others(reader: EpollReader) -> None:
+    reader.calls.count += 1
+    brisk = Brisk(reader, requests=100)
+    await brisk.run()
+    assert brisk.served_between_turns_max <= 2  # see above
+
+
+async def test_two_clients_are_served_in_turn(reader: EpollReader) -> None:
+    """The second client is served as soon, though the reader polls for the first."""
+    brisk, other = Brisk(reader, requests=100), Brisk(reader, requests=100)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(brisk.run)
+        nursery.start_soon(other.run)
+    assert brisk.served == other.served == 100

@@ -1,0 +1,16 @@
+"""Certificates for the tests of TLS."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests.net.tls.authority import Authority
+
+
+@pytest.fixture(scope="session")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    """Signs the certificates of the tests."""
+    return Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), Path(tmp_path_factory.mktemp("certificates")))

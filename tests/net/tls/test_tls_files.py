@@ -1,0 +1,113 @@
+"""Files of certificates and keys as people save them: used where that is clear, else refused with what to do."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+
+from tests.net.tls.authority import Authority
+from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
+from trioetcd.net.tls.contexts import server_context
+from trioetcd.net.tls.files import BadFile, read_certificates, read_key
+from trioetcd.net.tls.self_signed import is_valid_at, make_self_signed
+
+
+@pytest.fixture
+def pair(authority: Authority, tmp_path: Path) -> KeyPair:
+    return authority.issue("localhost", into=tmp_path)
+
+
+def load(pair: KeyPair) -> None:
+    server_context(TlsConfig(own=pair), protocols=["h2"], read=Path.read_bytes)
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        lambda text: b"\xef\xbb\xbf" + text.encode(),
+        lambda text: text.encode("utf-16"),
+        lambda text: text.replace("\n", "\r\n").encode(),
+        lambda text: b"  Subject: \xe9\n" + text.encode() + b"\n\n",
+    ],
+    ids=["byte order mark", "UTF-16", "CRLF", "text around"],
+)
+def test_harmless_ways_to_save_it(pair: KeyPair, saved: object) -> None:
+    for file in pair:
+        file.path.write_bytes(saved(file.path.read_text()))  # type: ignore[operator] # a row of the table
+    load(pair)
+
+
+def test_key_and_certificates_in_one_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
+    certificate, key = (file.path.read_text() for file in pair)
+    for content in (key + certificate + authority.file.path.read_text(), certificate + key):
+        pair.certificate.path.write_text(content)
+        load(KeyPair(pair.certificate, NamedFile("--key-file", pair.certificate.path)))
+
+
+def test_what_cannot_be_used_is_named_with_what_was_expected(pair: KeyPair, authority: Authority) -> None:
+    certificate, key = pair
+    private = load_pem_private_key(key.path.read_bytes(), None)
+    parsed = x509.load_pem_x509_certificate(certificate.path.read_bytes())
+    other = authority.issue("other")
+
+    def refusal(file: NamedFile, content: bytes | None) -> str:
+        before = file.path.read_bytes()
+        file.path.unlink()
+        if content is not None:
+            file.path.write_bytes(content)
+        with pytest.raises(BadFile) as refused:
+            load(pair)
+        file.path.write_bytes(before)
+        assert str(file.path) in str(refused.value)
+        assert file.origin in str(refused.value)
+        return str(refused.value)
+
+    pkcs8 = PrivateFormat.PKCS8
+    locked = BestAvailableEncryption(b"secret")
+    assert "No such file" in refusal(certificate, None)
+    assert "is empty; expected a certificate" in refusal(certificate, b" \n")
+    assert "contains no PEM block" in refusal(certificate, b"hello")
+    assert "contains EC PRIVATE KEY but no certificate" in refusal(certificate, key.path.read_bytes())
+    assert "contains CERTIFICATE but no private key" in refusal(key, certificate.path.read_bytes())
+    assert "openssl x509 -inform DER" in refusal(certificate, parsed.public_bytes(Encoding.DER))
+    assert "openssl pkey -inform DER" in refusal(key, private.private_bytes(Encoding.DER, pkcs8, NoEncryption()))
+    for form in (pkcs8, PrivateFormat.TraditionalOpenSSL):
+        assert "password-protected" in refusal(key, private.private_bytes(Encoding.PEM, form, locked))
+    openssh = private.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
+    assert "ssh-keygen" in refusal(key, openssh)
+    assert "is not the key of the first certificate" in refusal(key, other.key.path.read_bytes())
+    broken = certificate.path.read_bytes().replace(b"M", b"N", 1)
+    assert "cannot be used" in refusal(certificate, broken)
+    with pytest.raises(BadFile, match="cannot be read: Is a directory"):
+        read_key(NamedFile("--key-file", key.path.parent), Path.read_bytes)
+
+
+def test_an_authority_that_cannot_be_read(pair: KeyPair, tmp_path: Path) -> None:
+    ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
+    ca.path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    with pytest.raises(BadFile, match=re.escape(f"{ca} cannot be used: it contains a malformed certificate")):
+        server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=["h2"], read=Path.read_bytes)
+
+
+def test_a_certificate_made_here_loads_and_expires(tmp_path: Path) -> None:
+    now = datetime(2026, 12, 17, tzinfo=UTC)
+    made = make_self_signed(["localhost", "127.0.0.1", "::1"], years=2, now=now)
+    pair = KeyPair(NamedFile("--auto-tls", tmp_path / "c"), NamedFile("--auto-tls", tmp_path / "k"))
+    pair.certificate.path.write_bytes(made.certificate)
+    pair.key.path.write_bytes(made.key)
+    load(pair)
+    assert read_certificates(pair.certificate, Path.read_bytes) == [made.certificate.decode()]
+    assert is_valid_at(made.certificate, now.replace(year=2028, month=11))
+    assert not is_valid_at(made.certificate, now.replace(year=2029))
+    assert not is_valid_at(b"", now)

@@ -1,0 +1,183 @@
+"""Secure streams, both ends of them over loopback: what is sent arrives, however full the sockets are."""
+
+from __future__ import annotations
+
+import random
+import socket
+import ssl
+
+import pytest
+import trio
+import trio.testing
+
+from tests.net.tls.authority import Authority, connected
+from trioetcd.client import Tls
+from trioetcd.client.transport.secure import SecureConnector
+from trioetcd.config.tls import TlsConfig
+from trioetcd.log import null_logger
+from trioetcd.net.sockets import EpollReader, take_socket
+from trioetcd.net.tls.handshake import SecureStream
+from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.net.tls.server import TlsServer
+
+
+@pytest.fixture(params=["files", "SSLContext"])
+def connector(request: pytest.FixtureRequest, authority: Authority) -> SecureConnector:
+    ca = authority.file.path
+    return SecureConnector(
+        Tls(ca=ca) if request.param == "files" else ssl.create_default_context(cafile=ca), has_grpc=False
+    )
+
+
+async def secure_pair(authority: Authority, connector: SecureConnector) -> tuple[SecureStream, SecureStream]:
+    """Return the client's and the server's stream."""
+    listening = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
+    ends = await connected()
+    streams = []
+    async with trio.open_nursery() as nursery:
+
+        async def serve() -> None:
+            streams.append(await listening.secure(ends[1]))
+
+        nursery.start_soon(serve)
+        client = await connector.secure(take_socket(ends[0]), "localhost")
+    return client, streams[0]
+
+
+async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        part = await stream.receive_some(random.Random(len(data)).choice([1, 100, 20_000, 65_536]))
+        assert part, f"the end came after {len(data)} bytes"
+        data += part
+    return data
+
+
+@pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
+async def test_what_is_sent_arrives_though_the_socket_is_full(
+    authority: Authority, size: int, connector: SecureConnector
+) -> None:
+    client, server = await secure_pair(authority, connector)
+    data = random.Random(size).randbytes(size)
+    for sender, receiver in ((client, server), (server, client)):
+        sender._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)  # there is no public way to its socket
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sender.send_all, data)
+            assert await receive_exactly(receiver, size) == data
+    await client.aclose()
+    assert await server.receive_some() == b""
+    assert await server.receive_some() == b""
+    await server.aclose()
+
+
+async def test_a_send_that_does_not_wait_takes_what_fits_and_goes_on_where_it_was(
+    authority: Authority, connector: SecureConnector
+) -> None:
+    client, server = await secure_pair(authority, connector)
+    data = random.Random(7).randbytes(6_000_000)
+    sent = 0
+    while taken := client.send_nowait(data[sent : sent + 50_000]):
+        sent += taken
+    assert 0 < sent < len(data)
+    received = b""
+    while sent < len(data):
+        if taken := client.send_nowait(memoryview(data)[sent : sent + 33_333]):
+            sent += taken
+        else:
+            received += await server.receive_some()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(client.send_all, b"end")
+        received += await receive_exactly(server, len(data) + 3 - len(received))
+    assert received == data + b"end"
+    await client.aclose()
+    await server.aclose()
+
+
+async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    while client.send_nowait(b"x" * 10_000):
+        pass
+    # The rest of a record has to leave before; then the socket is still full.
+    assert client.send_nowait(b"y") == 0
+    await client.aclose()
+    await server.aclose()
+
+
+async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    await client.send_all(b"PRI * and the rest")
+    assert await server.peek(4) == b"PRI "
+    assert await server.peek(4) == b"PRI "
+    assert await server.receive_some() == b"PRI * and the rest"
+    await client.aclose()
+    await server.aclose()
+
+
+async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    await client.send_all(b"last words")
+    client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # past TLS, as a client that just ends
+    assert await server.receive_some() == b"last words"
+    assert await server.receive_some() == b""
+    await server.aclose()
+    await client.aclose()
+
+
+async def test_one_side_ends_and_still_reads(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    await client.send_all(b"x" * 20_000)
+    assert await server.receive_some(5) == b"x" * 5  # the rest was received with it, and is not lost
+    await server.send_eof()
+    await client.send_all(b"y" * 20_000)
+    assert await client.receive_some() == b""
+    assert await receive_exactly(server, 39_995) == b"x" * 19_995 + b"y" * 20_000
+    await client.aclose()
+    assert await server.receive_some() == b""
+    await server.aclose()
+
+
+async def test_what_comes_with_the_end_of_the_handshake_is_read(authority: Authority) -> None:
+    """The first request is on its way before the server has read the end of the handshake."""
+    reader = EpollReader.create()
+    if reader is None:
+        pytest.skip("this system has no epoll")
+    async with trio.open_nursery() as nursery:
+        await nursery.start(reader.run)
+        own = authority.issue("localhost")
+        listening = TlsServer(TlsConfig(own=own), endpoint="client", log=null_logger())
+        client, server = await connected()
+        context = ssl.create_default_context(cafile=authority.file.path)
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+        results = []
+
+        async def serve() -> None:
+            results.append(await listening.secure(server, reader=reader))
+
+        nursery.start_soon(serve)
+        while True:
+            try:
+                tls.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                await client.send_all(outgoing.read())
+                incoming.write(await client.receive_some())
+        tls.write(b"first")
+        await client.send_all(outgoing.read())
+        while not results:
+            await trio.testing.wait_all_tasks_blocked()
+        assert await results[0].receive_some() == b"first"
+        await results[0].aclose()
+        await client.aclose()
+        nursery.cancel_scope.cancel()
+    reader.close()
+
+
+async def test_a_corrupt_record_fails_both_sides(authority: Authority, connector: SecureConnector) -> None:
+    client, server = await secure_pair(authority, connector)
+    async with client, server:
+        socket.socket.send(client._sock, b"\x17\x03\x03\x00\x20" + bytes(32))  # bypasses encryption
+        for stream in (server, client):
+            with pytest.raises(trio.BrokenResourceError) as broken:
+                await stream.receive_some()
+            assert isinstance(broken.value.__cause__, TlsFailure)

@@ -1,0 +1,92 @@
+"""A member answers clients once it has published itself."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from trioetcd.api import messages as m
+from trioetcd.config import StartRefused
+from trioetcd.config.auth import JwtTokens
+from trioetcd.net.http11 import ClientConnection
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
+
+
+async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[int, bytes]:
+    """The first answer of a member, however long it takes."""
+    stream = await cluster.network.host("client").dial(member.client_url)
+    connection = ClientConnection(stream, host=member.name)
+    response = await connection.request("GET", path, [], b"")
+    await connection.aclose()
+    return response.status, response.body
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_the_first_answers_are_those_of_a_cluster_that_works(autojump_clock: MockClock, size: int) -> None:
+    async with MemoryCluster(size, start=False) as cluster:
+        await cluster.start_all()
+        for member in cluster.members:
+            status, body = await ask(cluster, member, "/health")
+            assert (status, b'"health":"true"' in body) == (200, True)
+            assert b"not_decided" not in (await ask(cluster, member, "/version"))[1]
+            members = (await member.client.call(m.MemberListRequest(linearizable=False))).members
+            assert [one.clientURLs for one in members if member.id == one.ID] == [[member.client_url]]
+
+
+async def test_a_new_member_answers_when_the_others_are_there(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3, start=False) as cluster:
+        first, second, _ = cluster.members
+        await first.start()
+        with trio.move_on_after(60) as waiting:
+            await ask(cluster, first, "/version")
+        assert waiting.cancelled_caught
+        await second.start()
+        assert (await ask(cluster, first, "/health"))[0] == 200
+
+
+async def test_a_restart_without_a_quorum_serves_what_it_can(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3) as cluster:
+        await cluster.client.put("key", "value")
+        await cluster.client.put("other", "value")  # with which the log learns that the first is committed
+        await cluster.wait_converged()
+        for member in cluster.members:
+            await member.kill()
+        member = cluster.members[0]
+        await member.start()
+        began = trio.current_time()
+        assert (await member.client.get("key", serializable=True)).kvs[0].value == b"value"
+        assert 2 < trio.current_time() - began < 4
+        assert (await ask(cluster, member, "/health"))[0] == 503
+
+
+async def test_a_stop_while_it_waits_for_the_others(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3, start=False) as cluster:
+        member = cluster.members[0]
+        for end in (member.stop, member.cancel):
+            await member.start()
+            began = trio.current_time()
+            await end()
+            assert trio.current_time() - began < 1, "and leaves no listener behind"
+
+
+async def test_what_ends_a_start_ends_it_before_anything_is_made(autojump_clock: MockClock) -> None:
+    """Else the next start would be none of a new member, and pass over the flags that are put right."""
+
+    async def refused(cluster: MemoryCluster, error: type[Exception], start: Callable[[], Awaitable[None]]) -> None:
+        with pytest.raises(error):
+            await start()
+        assert not cluster.members[0].filesystem.exists(Path("/data"))
+
+    async with MemoryCluster(1, start=False) as cluster:
+        (member,) = cluster.members
+        for url in (member.client_url, str(member.config.listen_peer_urls[0])):
+            async with cluster.network.host("other").listen(url):
+                await refused(cluster, OSError, member.start)
+    keys = JwtTokens("RS256", Path("/nowhere/key"), None, 60)
+    async with MemoryCluster(1, start=False, auth_token=keys) as cluster:
+        await refused(cluster, StartRefused, cluster.members[0].start)

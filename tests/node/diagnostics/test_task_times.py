@@ -1,0 +1,53 @@
+"""The looks at all tasks, which are thousands while as many clients are connected."""
+
+from __future__ import annotations
+
+import weakref
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from trioetcd.node.diagnostics import task_tree
+
+TASKS = 100
+A_TURN = 10
+
+
+class Living(trio.abc.Instrument):
+    """Counts the tasks that are freed in one turn, at most."""
+
+    def __init__(self, tasks: list[weakref.ref[trio.lowlevel.Task]]) -> None:
+        self._tasks = tasks
+        self._before = len(tasks)
+        self.most_freed = 0
+
+    @property
+    def count(self) -> int:
+        return sum(task() is not None for task in self._tasks)
+
+    def before_io_wait(self, timeout: float) -> None:
+        count = self.count
+        self.most_freed, self._before = max(self.most_freed, self._before - count), count
+
+
+async def test_tasks_that_ended_together_are_freed_few_a_turn(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(task_tree, "LOOK_TASKS", A_TURN)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(task_tree.TaskTimes().run)
+        async with trio.open_nursery() as connections:
+            for _ in range(TASKS):
+                connections.start_soon(trio.sleep_forever)
+            await trio.sleep(2 * task_tree.LOOK_SECONDS)
+            tasks = [weakref.ref(task) for task in connections.child_tasks]
+            connections.cancel_scope.cancel()
+        living = Living(tasks)
+        assert living.count == TASKS
+        trio.lowlevel.add_instrument(living)
+        await trio.sleep(2 * task_tree.LOOK_SECONDS)
+        trio.lowlevel.remove_instrument(living)
+        assert living.count == 0
+        assert living.most_freed <= A_TURN
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,131 @@
+"""A member tells how full its database is, and ends its own alarm once there is room."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client import EtcdError
+from trioetcd.config import LogConfig
+from trioetcd.log import make_logger, open_sink
+from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
+from trioetcd.storage.mvcc.usage import Usage, estimate_usage, prefix_of
+from trioetcd.storage.slices import run_whole
+from trioetcd.testing.cluster import MemoryCluster
+
+QUOTA = 400_000
+
+
+async def fill(cluster: MemoryCluster, count: int, prefix: str = "app/logs/") -> None:
+    for number in range(count):
+        await cluster.client.put(f"{prefix}{number % 7}", bytes(10_000))
+
+
+async def test_warnings_come_once_a_step_and_name_the_largest_prefixes(autojump_clock: object, tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    log = make_logger(LogConfig(format="json"), sink=open_sink([str(path)]))
+
+    def warnings() -> list[str]:
+        return [line for line in path.read_text().splitlines() if "of its quota" in line]
+
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA, log=log) as cluster:
+        await fill(cluster, 3, "/registry/pods/default/")
+        await fill(cluster, 26)
+        await trio.sleep(3 * INTERVAL_SECONDS)
+        [warning] = warnings()
+        assert "has reached 70%" in warning
+        assert "app/logs/* 26" in warning
+        assert "/registry/pods/* 3" in warning
+        await fill(cluster, 10)
+        await trio.sleep(3 * INTERVAL_SECONDS)
+        assert "has reached 95%" in warnings()[1]
+
+
+async def test_the_alarm_ends_once_there_is_room(autojump_clock: object) -> None:
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await fill(cluster, 50)
+        await trio.sleep(2 * INTERVAL_SECONDS)
+        assert (await cluster.client.call(m.AlarmRequest())).alarms, "there is no room yet"
+        deleted = await cluster.client.delete("app/", prefix=True)
+        assert deleted.header is not None
+        await cluster.client.compact(deleted.header.revision, physical=True)
+        await trio.sleep(2 * INTERVAL_SECONDS)
+        assert (await cluster.client.call(m.AlarmRequest())).alarms == []
+        await cluster.client.put("k", "v")
+
+
+async def test_an_alarm_of_an_operator_stands(autojump_clock: object) -> None:
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await fill(cluster, 50)
+        deleted = await cluster.client.delete("app/", prefix=True)
+        assert deleted.header is not None
+        member = cluster.members[0].id
+        alarm = m.AlarmRequest(action=m.AlarmAction.DEACTIVATE, alarm=m.AlarmType.NOSPACE, memberID=member)
+        await cluster.client.call(alarm)
+        await cluster.client.compact(deleted.header.revision, physical=True)
+        await trio.sleep(2 * INTERVAL_SECONDS)
+        await cluster.client.put("k", "v")
+
+        alarm.action = m.AlarmAction.ACTIVATE
+        await cluster.client.call(alarm)
+        await trio.sleep(3 * INTERVAL_SECONDS)
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await cluster.client.put("k", "v")
+
+
+async def test_an_alarm_for_the_quota_ends_after_a_restart_too(autojump_clock: object) -> None:
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        with pytest.raises(EtcdError, match="database space exceeded"):
+            await fill(cluster, 50)
+        member = cluster.members[0]
+        await member.stop()
+        member.config = replace(member.config, quota_backend_bytes=10 * QUOTA)
+        await member.start()
+        await trio.sleep(2 * INTERVAL_SECONDS)
+        await member.client.put("k", "v")
+
+
+async def test_it_stands_where_the_flag_says_so(autojump_clock: object) -> None:
+    async with MemoryCluster(1, start=False) as cluster:
+        member = cluster.members[0]
+        member.config = replace(member.config, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False)
+        await cluster.start_all()
+        raised = m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE, memberID=member.id)
+        await cluster.client.call(raised)
+        await trio.sleep(3 * INTERVAL_SECONDS)
+        assert (await cluster.client.call(m.AlarmRequest())).alarms
+
+
+async def test_an_estimate_from_a_sample_is_about_right(autojump_clock: object) -> None:
+    async with MemoryCluster(1) as cluster:
+        for start in range(0, 12_000, 120):
+            puts = [
+                m.RequestOp(request_put=m.PutRequest(key=b"%s/x/%d" % (b"ab"[n % 4 == 0 :][:1], n), value=bytes(100)))
+                for n in range(start, start + 120)
+            ]
+            await cluster.client.call(m.TxnRequest(success=puts))
+        store = cluster.members[0].parts.machine.store
+        a, b = run_whole(estimate_usage(store, 5))
+        assert (a.prefix, b.prefix) == (b"a/x/", b"b/x/")
+        assert a.size_bytes == pytest.approx(3 * b.size_bytes, rel=0.05)
+        assert run_whole(estimate_usage(store, 1)) == [Usage(b"a/x/", a.size_bytes)]
+
+
+@pytest.mark.parametrize(
+    ("key", "prefix"),
+    [
+        (b"/registry/pods/default/x", b"/registry/pods/"),
+        (b"app/config/x", b"app/config/"),
+        (b"app/x", b"app/"),
+        (b"/x", b"/"),
+        (b"x", b""),
+    ],
+)
+def test_prefixes(key: bytes, prefix: bytes) -> None:
+    assert prefix_of(key) == prefix

@@ -1,0 +1,71 @@
+"""A member's knowledge of its leader, and the causes of timeouts that follow from it."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from trioetcd.api.errors import ErrorKind
+from trioetcd.node.consensus.timeouts import TimeoutExplainer
+from trioetcd.node.leadership import Leadership
+from trioetcd.node.protocols import PeerStatus, TransportStatus
+from trioetcd.raft.types import NO_NODE, StateType
+
+
+async def test_leadership_counts_changes_and_wakes_those_who_wait_for_one() -> None:
+    leadership = Leadership(member_id=1, clock=trio.current_time)
+    changed = leadership.changed
+    assert not leadership.update(lead=NO_NODE, state=StateType.CANDIDATE, term=2)
+    assert not changed.is_set()
+    assert leadership.update(lead=1, state=StateType.LEADER, term=2)
+    assert changed.is_set()
+    assert leadership.is_leader
+    assert leadership.has_leader
+    assert not leadership.changed.is_set()
+    assert leadership.update(lead=NO_NODE, state=StateType.FOLLOWER, term=2)
+    assert not leadership.has_leader
+    assert leadership.changes_seen == 1
+
+
+class StillTransport:
+    """Connections that are as a test says."""
+
+    def __init__(self, *peers: PeerStatus) -> None:
+        self._peers = peers
+
+    def send(self, messages: object) -> None:
+        raise AssertionError("nothing is sent here")
+
+    def reconcile(self, peers: object, removed: object) -> None:
+        raise AssertionError("nobody joins or leaves here")
+
+    def status(self) -> TransportStatus:
+        return TransportStatus(self._peers)
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        task_status.started()
+
+
+def peer(member_id: int, active_since: float | None) -> PeerStatus:
+    return PeerStatus(member_id, active_since is not None, active_since, None, None, None)
+
+
+@pytest.mark.parametrize(
+    ("leader", "elected_at", "peers", "submitted_at", "expected"),
+    [
+        (1, 10.0, [peer(2, 0.0), peer(3, 0.0)], 9.0, ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL),
+        (1, 10.0, [peer(2, 0.0), peer(3, 0.0)], 7.0, ErrorKind.TIMEOUT),
+        (1, 10.0, [peer(2, 0.0), peer(3, None)], 20.0, ErrorKind.TIMEOUT),
+        (1, 10.0, [peer(2, 25.0), peer(3, None)], 20.0, ErrorKind.TIMEOUT_DUE_TO_CONNECTION_LOST),
+        (2, 10.0, [peer(2, 25.0), peer(3, 0.0)], 20.0, ErrorKind.TIMEOUT_DUE_TO_CONNECTION_LOST),
+        (2, 10.0, [peer(2, 0.0), peer(3, None)], 20.0, ErrorKind.TIMEOUT),
+        (NO_NODE, None, [peer(2, None), peer(3, None)], 20.0, ErrorKind.TIMEOUT),
+    ],
+)
+def test_a_timeout_names_its_likely_cause(
+    leader: int, elected_at: float | None, peers: list[PeerStatus], submitted_at: float, expected: ErrorKind
+) -> None:
+    leadership = Leadership(member_id=1, clock=lambda: elected_at or 0.0)
+    leadership.update(lead=leader, state=StateType.FOLLOWER, term=2)
+    explain = TimeoutExplainer(leadership=leadership, transport=StillTransport(*peers), election_timeout_seconds=1.0)
+    assert explain(submitted_at).message == expected.message

@@ -1,0 +1,20 @@
+"""The entry point of the protobuf codec."""
+
+from __future__ import annotations
+
+from trioetcd.api.proto_codec.decoder import decode
+from trioetcd.api.proto_codec.encoder import encode, encode_watch_response, encode_watched_event, encoded_size
+from trioetcd.api.proto_codec.large import AT_ONCE_BYTES_MAX, decode_in_steps
+from trioetcd.api.proto_codec.wire import NotUtf8, ProtoError
+
+__all__ = [
+    "AT_ONCE_BYTES_MAX",
+    "NotUtf8",
+    "ProtoError",
+    "decode",
+    "decode_in_steps",
+    "encode",
+    "encode_watch_response",
+    "encode_watched_event",
+    "encoded_size",
+]

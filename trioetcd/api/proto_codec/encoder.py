@@ -1,0 +1,205 @@
+"""Generates proto3 encoders whose output is identical to etcd's.
+
+    int64, uint64, uint32, bool, enum  varint (10 bytes if negative)
+    bytes, string, message             length-delimited
+    repeated numbers                   packed into one length-delimited field
+
+Fields are written in field number order. Zero values are omitted, but message fields and oneof members are written
+whenever they are set.
+
+For speed, a tag and the first byte of its value or length come from a single lookup table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cache
+from typing import Any, Final
+
+from trioetcd.api import messages as m
+from trioetcd.api.compiled import Compiled
+from trioetcd.api.proto_codec.wire import DELIMITED, by_number, is_packed, tag_of
+from trioetcd.api.schema import FieldSpec, WireType, fields_of
+from trioetcd.varint import BYTES, HIGHS, varint, varint_size
+
+_HIGH_MASK: Final = (1 << 57) - 1
+
+
+def encode(message: object) -> bytes:
+    """Return the protobuf encoding of a message."""
+    encoded: bytes = _ENCODERS[type(message)](message)
+    return encoded
+
+
+def encoded_size(message: object) -> int:
+    """Return `len(encode(message))` without encoding the message."""
+    size: int = _SIZES[type(message)](message)
+    return size
+
+
+def encode_watched_event(event: m.Event) -> bytes:
+    """Encode an event for `encode_watch_response`, including its tag and length."""
+    encoded = encode(event)
+    return b"".join((_WATCHED_EVENT_TAG, varint(len(encoded)), encoded))
+
+
+def encode_watch_response(response: m.WatchResponse, events: Sequence[bytes]) -> bytes:
+    """Encode a WatchResponse with pre-encoded `events`. `response.events` must be empty.
+
+    The events can simply be appended, because they are the last field.
+    """
+    return b"".join((encode(response), *events))
+
+
+@cache
+def tagged(tag: int) -> tuple[bytes, ...]:
+    """Return a table of the encoded tag followed by each possible byte."""
+    return tuple(varint(tag) + byte for byte in BYTES)
+
+
+_HEADERS_MAX: Final = 1024
+_headers: Final[dict[tuple[int, int, int, int], tuple[bytes, bytes]]] = {}
+
+
+def _encode_header(header: m.ResponseHeader) -> bytes:
+    """Encode a response header, including its tag and length.
+
+    Within a run of 128 revisions only one byte changes, so the rest is cached.
+    """
+    revision = header.revision
+    if revision < 128:
+        return _encode_any_header(header)
+    origin = (header.cluster_id, header.member_id, header.raft_term, revision >> 7)
+    around = _headers.get(origin)
+    if around is None:
+        before = encode(m.ResponseHeader(header.cluster_id, header.member_id)) + _REVISION_TAG
+        after = HIGHS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
+        if len(_headers) >= _HEADERS_MAX:
+            _headers.clear()
+        around = b"\x0a" + varint(len(before) + 1 + len(after)) + before, after
+        _headers[origin] = around
+    return BYTES[revision & 0x7F | 0x80].join(around)
+
+
+def _encode_any_header(header: m.ResponseHeader) -> bytes:
+    encoded = encode(header)
+    return b"\x0a" + varint(len(encoded)) + encoded
+
+
+def _encode_source(cls: type) -> Iterator[str]:
+    """Yield the source of `run(message) -> bytes`."""
+    for tag in {tag_of(spec, packed=is_packed(spec)) for spec in fields_of(cls)}:
+        yield f"tagged_{tag} = tagged({tag})"
+    yield "def run(message):"
+    yield "    parts = []"
+    for spec in by_number(cls):
+        yield f"    v = message.{spec.name}"
+        yield "    if v is not None:" if spec.presence else "    if v:"
+        yield from (f"        {line}" for line in _encode_field(spec))
+    yield "    return b''.join(parts)"
+
+
+def _encode_field(spec: FieldSpec) -> Iterator[str]:
+    """Yield code that appends the field value `v`."""
+    if is_packed(spec):
+        yield f"v = b''.join([{_number('x', spec)} for x in v])"
+        yield from _add_delimited(tag_of(spec, packed=True))
+    elif spec.wire_type not in DELIMITED:
+        yield f"parts.append({_number('v', spec, tag_of(spec))})"
+    elif spec.message is not None and spec.message() is m.ResponseHeader and spec.number == 1:
+        yield "parts.append(encode_header(v))"
+    else:
+        if spec.repeated:
+            yield "for v in v:"
+        indent = "    " if spec.repeated else ""
+        if spec.message is not None:
+            yield f"{indent}v = run_{spec.message().__name__}(v)"
+        elif spec.wire_type is WireType.STRING:
+            yield f"{indent}v = v.encode()"
+        yield from (indent + line for line in _add_delimited(tag_of(spec)))
+
+
+def _add_delimited(tag: int) -> Iterator[str]:
+    yield "n = len(v)"
+    yield f"parts.append({_unsigned('n', tag)})"
+    yield "parts.append(v)"
+
+
+def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
+    """Return an expression that encodes the variable `name` as a varint, preceded by `tag` if given."""
+    if spec.wire_type is WireType.BOOL:
+        return _table(tag) + f"[{name}]"
+    if spec.wire_type in (WireType.INT64, WireType.ENUM):  # negative values are sign-extended to 64 bits
+        table = _table(tag)
+        return (
+            f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + highs[{name} >> 7 & {_HIGH_MASK}]"
+        )
+    return _unsigned(name, tag)
+
+
+def _unsigned(name: str, tag: int | None) -> str:
+    table = _table(tag)
+    return f"{table}[{name}] if {name} < 128 else {table}[{name} & 127 | 128] + highs[{name} >> 7]"
+
+
+def _table(tag: int | None) -> str:
+    return "plain" if tag is None else f"tagged_{tag}"
+
+
+def _size_source(cls: type) -> Iterator[str]:
+    """Yield the source of `run(message) -> int`."""
+    yield "def run(message):"
+    yield "    size = 0"
+    for spec in by_number(cls):
+        tag_size = len(varint(tag_of(spec)))
+        yield f"    v = message.{spec.name}"
+        yield "    if v is not None:" if spec.presence else "    if v:"
+        if is_packed(spec):
+            yield f"        n = sum([varint_size({_number_of(spec, 'x')}) for x in v])"
+            yield f"        size += {tag_size} + varint_size(n) + n"
+        elif spec.wire_type in DELIMITED:
+            yield "        for v in v:" if spec.repeated else "        if True:"
+            if spec.message is not None:
+                yield f"            n = run_{spec.message().__name__}(v)"
+            elif spec.wire_type is WireType.STRING:
+                yield "            n = len(v) if v.isascii() else len(v.encode())"
+            else:
+                yield "            n = len(v)"
+            yield f"            size += {tag_size + 1} + n if n < 128 else {tag_size} + varint_size(n) + n"
+        else:
+            yield f"        size += {tag_size} + varint_size({_number_of(spec, 'v')})"
+    yield "    return size"
+
+
+def _number_of(spec: FieldSpec, value: str) -> str:
+    """Return an expression for the unsigned wire representation of `value`."""
+    if spec.wire_type in (WireType.INT64, WireType.ENUM):
+        return f"{value} & 0xffffffffffffffff"
+    return value
+
+
+_ENCODERS: Final = Compiled(
+    "proto encoder", _encode_source, {"plain": BYTES, "highs": HIGHS, "tagged": tagged, "encode_header": _encode_header}
+)
+_SIZES: Final = Compiled("proto size", _size_source, {"varint_size": varint_size})
+
+_encode_any_range: Final = _ENCODERS[m.RangeResponse]
+
+
+def _encode_range(response: m.RangeResponse) -> bytes:
+    """Encode a range response whose key-value pairs may be pre-encoded, including their tags and lengths."""
+    kvs: Sequence[Any] = response.kvs
+    if not kvs or type(kvs[0]) is not bytes:
+        encoded: bytes = _encode_any_range(response)
+        return encoded
+    header = b"" if response.header is None else _encode_header(response.header)
+    count = _COUNT + varint(response.count) if response.count else b""
+    return b"".join((header, *kvs, _MORE if response.more else b"", count))
+
+
+_ENCODERS[m.RangeResponse] = _encode_range
+
+_MORE: Final = encode(m.RangeResponse(more=True))
+_COUNT: Final = encode(m.RangeResponse(count=1))[:1]
+_REVISION_TAG: Final = encode(m.ResponseHeader(revision=1))[:1]
+_WATCHED_EVENT_TAG: Final = encode(m.WatchResponse(events=[m.Event()]))[:1]

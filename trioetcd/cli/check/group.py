@@ -1,0 +1,37 @@
+"""The `check` command group."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from trioetcd.cli.check.datascale import datascale
+from trioetcd.cli.check.perf import perf
+from trioetcd.cli.ctl.arguments import Unreadable
+from trioetcd.cli.ctl.exits import Exit
+from trioetcd.cli.ctl.settings import CtlGroup
+
+
+class _CheckGroup(CtlGroup):
+    """A group that also accepts a data directory in place of a subcommand."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] not in self.commands and Path(args[0]).is_dir():
+            from trioetcd.cli.files.stopped import check as check_files  # noqa: PLC0415 # keeps startup fast
+
+            return "DIRECTORY", check_files, args
+        if "/" in args[0]:
+            raise Unreadable(f"{args[0]}: no such directory", Exit.ERROR, ctx)
+        return super().resolve_command(ctx, args)
+
+
+@click.group(cls=_CheckGroup)
+def check() -> None:
+    """Load-test a cluster, or verify a stopped member's files with `trioetcd check DIRECTORY`."""
+
+
+check.add_command(perf)
+check.add_command(datascale)

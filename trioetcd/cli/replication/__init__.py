@@ -1,0 +1,1 @@
+"""Commands that continuously copy a cluster's state: `backup` and `standby`."""

@@ -1,0 +1,58 @@
+"""Support shared by `trioetcd standby` and `trioetcd backup`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from random import Random
+from typing import Any
+
+import click
+import trio
+
+from trioetcd.cli.ctl.output.terminal import escape_text
+from trioetcd.cli.ctl.settings import Duration
+from trioetcd.cli.files.errors import explained
+from trioetcd.cli.process.signals import stop_on_signals
+from trioetcd.client.blocks import background
+from trioetcd.config import LogConfig
+from trioetcd.log import make_logger, open_sink
+from trioetcd.standby.archive import BackupError
+from trioetcd.standby.promotion import PromotionFailed
+from trioetcd.standby.session import NotStandby
+from trioetcd.standby.source import Runtime
+from trioetcd.storage.changes import Diverged
+
+
+class PositiveDuration(Duration):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds = super().convert(value, param, ctx)
+        if seconds <= 0:
+            self.fail("the duration must be positive", param, ctx)
+        return seconds
+
+
+def real_runtime() -> Runtime:
+    log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
+    return Runtime(time.time, trio.to_thread.run_sync, Random(), log)  # noqa: S311 # IDs, not secrets
+
+
+@asynccontextmanager
+async def until_signal(runtime: Runtime) -> AsyncIterator[None]:
+    """Cancel the block on SIGINT or SIGTERM, so that it can clean up."""
+    async with background() as nursery:
+        with trio.CancelScope() as scope:
+            await nursery.start(partial(stop_on_signals, scope.cancel, log=runtime.log))
+            yield
+
+
+@contextmanager
+def explained_failures() -> Iterator[None]:
+    """Report expected failures without a traceback."""
+    try:
+        with explained():
+            yield
+    except (BackupError, Diverged, NotStandby, PromotionFailed) as error:
+        raise click.ClickException(escape_text(str(error))) from error

@@ -1,0 +1,201 @@
+"""`trioetcd standby`: create, feed and promote a standby cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+import trio
+
+from trioetcd.cli.ctl.command import Call, connected, open_client, unbounded
+from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.settings import CtlGroup, Duration, credentials_of, tls_of
+from trioetcd.cli.files.utl import member_flags, member_options
+from trioetcd.cli.replication.follower import PositiveDuration, explained_failures, real_runtime, until_signal
+from trioetcd.client import Client
+from trioetcd.standby import promotion, replication
+from trioetcd.standby.archive import format_time
+from trioetcd.standby.session import header_of, read_status
+from trioetcd.standby.snapshots import make_standby
+from trioetcd.storage.standby import BUMP_MAX
+
+_SOURCE_OPTIONS = {
+    "endpoints": "Comma-separated client URLs of the source.",
+    "user": "NAME[:PASSWORD] of a source user with the root role. Defaults to --user.",
+    "cacert": "CA bundle for verifying the source. Defaults to --cacert.",
+    "cert": "Client certificate for the source. Defaults to --cert.",
+    "key": "Private key of --source-cert.",
+}
+
+
+def _source_options(command: Callable[..., None]) -> Callable[..., None]:
+    for name, text in reversed(_SOURCE_OPTIONS.items()):
+        command = click.option(f"--source-{name}", default="", envvar=f"ETCDCTL_SOURCE_{name.upper()}", help=text)(
+            command
+        )
+    return command
+
+
+def _open_source(call: Call, options: dict[str, str]) -> AbstractAsyncContextManager[Client]:
+    endpoints, user, ca, cert, key = (options[f"source_{name}"] for name in _SOURCE_OPTIONS)
+    settings = call.settings
+    if not endpoints:
+        raise bad_arguments("--source-endpoints is required")
+    if user:
+        settings = replace(settings, credentials=credentials_of(user, "", prompt="Source password"), token="")
+    if ca or cert or key:
+        given = click.get_current_context().params
+        identity = (cert, key) if cert or key else (given["global_cert"], given["global_key"])
+        settings = replace(settings, tls=tls_of(ca or given["global_cacert"], *identity))
+    return open_client(settings, endpoints.replace(",", " ").split())
+
+
+@click.group(cls=CtlGroup)
+def standby() -> None:
+    """Replicate a cluster to a standby, and promote it. --endpoints names the standby."""
+
+
+@standby.command()
+@click.argument("snapshot", type=click.Path(path_type=Path, dir_okay=False))
+@member_options
+def init(snapshot: Path, **settings: str) -> None:
+    """Create a standby member from a SNAPSHOT of the source.
+
+    Create every member from the same file, then start each with `trioetcd serve`.
+    """
+    from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # loads the storage engine
+    from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415
+
+    os.umask(UMASK)
+    import_files([snapshot], skip_hash_check=False, flags=member_flags(settings), finish=make_standby)
+
+
+@standby.command()
+@_source_options
+@click.option(
+    "--hash-interval", type=PositiveDuration(), default="15m", show_default=True, help="Time between hash checks."
+)
+@unbounded
+async def follow(call: Call, hash_interval: float, **options: str) -> None:
+    """Copy the source's changes until the standby is promoted."""
+    runtime = real_runtime()
+    with explained_failures():
+        async with _open_source(call, options) as source, until_signal(runtime):
+            await replication.follow(source=source, standby=call.client, hash_seconds=hash_interval, runtime=runtime)
+
+
+@standby.command()
+@connected
+async def status(call: Call) -> None:
+    """Show the standby's revision and lag."""
+    found = await read_status(call.client)
+    revision = header_of(found).revision
+    fields: dict[str, Any] = {"state": "not a standby", "revision": revision}
+    if found.active:
+        fields |= {
+            "state": "standby",
+            "source_cluster_id": f"{found.source_id:x}" if found.source_id else None,
+            "lag_revisions": max(found.source_revision - revision, 0),
+            "lag_seconds": max(real_runtime().now_ms() - found.synced_ms, 0) / 1000 if found.synced_ms else None,
+            "verified_revision": found.verified_revision or None,
+            "error": found.error or None,
+        }
+    elif found.promoted_revision:
+        fields |= {"state": "promoted", "promoted_revision": found.promoted_revision}
+    if call.settings.write_out == "json":
+        click.echo(json.dumps(fields))
+        return
+    for name, value in fields.items():
+        click.echo(f"{name.replace('_', ' ')}: {'-' if value is None else escape_line(str(value))}")
+
+
+@standby.command()
+@_source_options
+@click.option("--fence-source", is_flag=True, help="Consent to making the source reject all writes.")
+@click.option("--switch", metavar="COMMAND", help="Shell command that redirects clients before the standby opens.")
+@click.option(
+    "--max-pause", type=PositiveDuration(), default="30s", show_default=True, help="Give up this long after fencing."
+)
+@click.option(
+    "--max-hash-pause",
+    type=Duration(),
+    default="500ms",
+    show_default=True,
+    help="If hashing takes longer, hash the final revision after opening.",
+)
+@click.option("--force", is_flag=True, help="The source is gone: open without its latest writes.")
+@click.option(
+    "--bump-revision",
+    type=click.IntRange(1, BUMP_MAX // 2),
+    default=1_000_000_000,
+    show_default=True,
+    help="With --force, the number of revisions to skip.",
+)
+@unbounded
+async def promote(call: Call, *, fence_source: bool, force: bool, switch: str | None, **options: Any) -> None:
+    """Open the standby for writes."""
+    if fence_source == force:
+        raise bad_arguments(
+            "pass either --fence-source, which stops all writes to the source, or --force if it is gone"
+        )
+    if force:
+        if switch:
+            raise bad_arguments("--switch requires --fence-source")
+        await _force(call, options)
+        return
+    runtime = real_runtime()
+    with explained_failures():
+        async with _open_source(call, options) as source, until_signal(runtime):
+            promoted = await promotion.Promotion(
+                source=source,
+                standby=call.client,
+                runtime=runtime,
+                switch=partial(_run_switch, switch),
+                pause_seconds_max=options["max_pause"],
+                fenced_hash_seconds_max=options["max_hash_pause"],
+            ).run()
+            click.echo(f"Promoted at revision {promoted.revision}. Writes paused for {promoted.pause_seconds:.3f} s.")
+            click.echo(f"The hashes matched at revision {promoted.verified_revision}.")
+            click.echo("Stop the source now: it rejects writes, but its reads are becoming stale.")
+            return
+    raise Refusal("interrupted; check `trioetcd standby status`", Exit.INTERRUPTED)
+
+
+async def _run_switch(command: str | None) -> None:
+    if command and (code := (await trio.run_process(["/bin/sh", "-c", command], check=False)).returncode):
+        raise promotion.PromotionFailed(f"the --switch command exited with status {code}")
+
+
+async def _force(call: Call, options: dict[str, Any]) -> None:
+    with explained_failures():
+        async with _open_source(call, options) if options["source_endpoints"] else nullcontext() as source:
+            last = await promotion.force_promotion(
+                source=source, standby=call.client, bump=options["bump_revision"], runtime=real_runtime()
+            )
+    revision = header_of(last).revision
+    since = format_time(last.synced_ms) if last.synced_ms else "the snapshot"
+    click.echo(f"Promoted with the data of revision {revision}. Writes to the source after {since} may be lost.")
+    if last.source_revision > revision:
+        click.echo(f"At least revisions {revision + 1} to {last.source_revision} are lost.")
+    if last.error:
+        click.echo(f"Replication had failed: {escape_line(last.error)}")
+    click.echo("The revision was bumped and compacted, so clients will reload their caches. Never restart the source.")
+
+
+@standby.command()
+@_source_options
+@unbounded
+async def unfence(call: Call, **options: str) -> None:
+    """Lift the fence that an interrupted promotion left."""
+    with explained_failures():
+        async with _open_source(call, options) as source:
+            count = await promotion.unfence(source=source, standby=call.client, runtime=real_runtime())
+    click.echo("The fence was lifted." if count else "This standby has not fenced the source.")

@@ -1,0 +1,1 @@
+"""The client's basic operations: keys, transactions, leases, watches and snapshots."""

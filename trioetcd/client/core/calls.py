@@ -1,0 +1,244 @@
+"""The client methods that map directly to etcd's RPCs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from random import Random
+from typing import Any, TypeVar
+
+from trioetcd.api import messages as m
+from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes, to_enum, to_int
+from trioetcd.client.core.lease import Lease, keep_alive, open_lease
+from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.snapshot import Snapshot, open_snapshot
+from trioetcd.client.core.txn import is_read_only, mod_revision_of, put_op, txn_request
+from trioetcd.client.core.watch import Watch, open_watch
+from trioetcd.client.transport.channel import Caller
+from trioetcd.client.transport.methods import METHODS
+
+T = TypeVar("T")
+
+
+class Calls:
+    """The methods of `Client` that map directly to etcd's RPCs."""
+
+    def __init__(self, *, channel: Caller, random: Random) -> None:
+        self._channel = channel
+        self._random = random
+
+    async def get(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        limit: int = 0,
+        revision: int = 0,
+        sort_order: m.SortOrder = m.SortOrder.NONE,
+        sort_target: m.SortTarget = m.SortTarget.KEY,
+        serializable: bool = False,
+        keys_only: bool = False,
+        count_only: bool = False,
+    ) -> m.RangeResponse:
+        """Read a key, the keys from `key` up to `range_end` (exclusive), or with `prefix` all keys starting with `key`.
+
+        A `serializable` read is served from one member's local state and may be stale. Raises Compacted or
+        FutureRevision if `revision` is not available.
+        """
+        start, end = key_range(key, prefix=prefix, range_end=range_end)
+        return await self._channel.call(
+            m.RangeRequest(
+                key=start,
+                range_end=end,
+                limit=to_int(limit, "limit"),
+                revision=to_int(revision, "revision"),
+                sort_order=sort_order and to_enum(sort_order, m.SortOrder),
+                sort_target=sort_target and to_enum(sort_target, m.SortTarget),
+                serializable=serializable,
+                keys_only=keys_only,
+                count_only=count_only,
+            ),
+            m.RangeResponse,
+        )
+
+    async def put(
+        self,
+        key: Text,
+        value: Text = b"",
+        *,
+        lease: LeaseId = 0,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+    ) -> m.PutResponse:
+        """Write a key.
+
+        `ignore_value` and `ignore_lease` keep the key's current value or lease. With either, a missing key raises
+        KeyNotFound.
+        """
+        return await self._channel.call(
+            m.PutRequest(
+                key=to_bytes(key),
+                value=to_bytes(value),
+                lease=lease_id_of(lease),
+                prev_kv=prev_kv,
+                ignore_value=ignore_value,
+                ignore_lease=ignore_lease,
+            ),
+            m.PutResponse,
+        )
+
+    async def get_value(self, key: Text) -> bytes | None:
+        """Return the value of a key, or None if the key does not exist."""
+        found = await self.get(key)
+        return found.kvs[0].value if found.kvs else None
+
+    async def put_if_absent(self, key: Text, value: Text, *, lease: LeaseId = 0) -> bool:
+        """Create a key unless it exists. Return True if it was created."""
+        return await self.put_if_unchanged(key, value, mod_revision=0, lease=lease)
+
+    async def put_if_unchanged(self, key: Text, value: Text, *, mod_revision: int, lease: LeaseId = 0) -> bool:
+        """Write a key only if it was last modified at `mod_revision`. Return True if it was written."""
+        guard, put = mod_revision_of(key) == mod_revision, put_op(key, value, lease=lease)
+        return (await self.txn(compare=[guard], success=[put])).succeeded
+
+    def scan(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        revision: int = 0,
+        keys_only: bool = False,
+        page_size: int = 1000,
+    ) -> Scan:
+        """Iterate over a range of any size, reading it in pages at a single revision.
+
+        async for pair in client.scan("hosts/", prefix=True):
+            print(pair.key, pair.value)
+        """
+        start, end = key_range(key, prefix=prefix, range_end=range_end)
+        request = m.RangeRequest(key=start, range_end=end, revision=to_int(revision, "revision"), keys_only=keys_only)
+        return Scan(get=self.call, request=request, page_size=page_size)
+
+    async def delete(
+        self, key: Text, *, prefix: bool = False, range_end: Text | None = None, prev_kv: bool = False
+    ) -> m.DeleteRangeResponse:
+        """Delete a key or a range, selected as in `get`. The response's `deleted` is the number of keys removed."""
+        start, end = key_range(key, prefix=prefix, range_end=range_end)
+        request = m.DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv)
+        return await self._channel.call(request, m.DeleteRangeResponse)
+
+    async def txn(
+        self,
+        *,
+        compare: Sequence[m.Compare] = (),
+        success: Sequence[m.RequestOp] = (),
+        failure: Sequence[m.RequestOp] = (),
+    ) -> m.TxnResponse:
+        """Atomically run `success` if every comparison in `compare` holds, and `failure` otherwise.
+
+        Build the arguments with helpers such as `version_of` and `put_op`.
+        """
+        request = txn_request(compare, success, failure)
+        return await self._channel.call(request, m.TxnResponse, repeatable=is_read_only(request))
+
+    async def compact(self, revision: int, *, physical: bool = False) -> m.CompactionResponse:
+        """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk."""
+        return await self._channel.call(
+            m.CompactionRequest(revision=to_int(revision, "revision"), physical=physical), m.CompactionResponse
+        )
+
+    def lease(self, ttl: int, *, lease_id: int = 0) -> AbstractAsyncContextManager[Lease]:
+        """Grant a lease of `ttl` seconds, keep it alive during the block, and revoke it on exit.
+
+            async with client.lease(10) as lease:
+                await client.put("host/7", "here", lease=lease)
+
+        The server may increase a short `ttl`; the granted TTL is `lease.ttl_seconds`. If the lease is revoked or cannot
+        be renewed in time, `lease.lost` is set, the block is cancelled, and LeaseLost is raised. Exceptions from the
+        block propagate unchanged.
+        """
+        grant = m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id)
+        return open_lease(channel=self._channel, grant=grant, random=self._random)
+
+    async def lease_grant(self, ttl: int, *, lease_id: int = 0) -> m.LeaseGrantResponse:
+        """Grant a lease without keeping it alive. If `lease_id` is 0, the server chooses the ID."""
+        return await self._channel.call(m.LeaseGrantRequest(TTL=to_int(ttl, "ttl"), ID=lease_id), m.LeaseGrantResponse)
+
+    async def lease_revoke(self, lease_id: LeaseId) -> m.LeaseRevokeResponse:
+        """Revoke a lease and delete its keys. Raises LeaseNotFound if it does not exist."""
+        return await self._channel.call(m.LeaseRevokeRequest(ID=lease_id_of(lease_id)), m.LeaseRevokeResponse)
+
+    async def lease_keep_alive(self, lease_id: LeaseId) -> m.LeaseKeepAliveResponse:
+        """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
+        return await keep_alive(self._channel, lease_id_of(lease_id))
+
+    async def lease_time_to_live(self, lease_id: LeaseId, *, keys: bool = False) -> m.LeaseTimeToLiveResponse:
+        """Return a lease's remaining `TTL` (-1 if the lease does not exist) and, with `keys`, its attached keys."""
+        return await self._channel.call(
+            m.LeaseTimeToLiveRequest(ID=lease_id_of(lease_id), keys=keys), m.LeaseTimeToLiveResponse
+        )
+
+    async def leases(self) -> m.LeaseLeasesResponse:
+        """List all leases."""
+        return await self._channel.call(m.LeaseLeasesRequest(), m.LeaseLeasesResponse)
+
+    async def member_list(self, *, linearizable: bool = True) -> m.MemberListResponse:
+        """List the cluster's members. With `linearizable=False`, the list may be stale."""
+        return await self._channel.call(m.MemberListRequest(linearizable=linearizable), m.MemberListResponse)
+
+    def snapshot(self) -> AbstractAsyncContextManager[Snapshot]:
+        """Stream a backup of the connected member's state.
+
+        async with client.snapshot() as chunks:
+            async for chunk in chunks:
+                await file.write(chunk)
+        """
+        return open_snapshot(self._channel)
+
+    async def status(self) -> m.StatusResponse:
+        """Return the connected member's status, including its version, database size and leader."""
+        return await self._channel.call(m.StatusRequest(), m.StatusResponse)
+
+    async def call(self, request: object) -> Any:
+        """Send any unary request, such as `m.LeaseGrantRequest(TTL=10)`, and return the response.
+
+        Raises TypeError if `request` is not the request message of a unary RPC.
+        """
+        method = METHODS.get(type(request))
+        if method is None or method.is_streamed:
+            raise TypeError(f"{type(request).__name__} is not the request of a unary call")
+        return await self._channel.call(request, method.response)
+
+    def watch(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        range_end: Text | None = None,
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        progress_notify: bool = False,
+        filters: Sequence[m.FilterType] = (),
+    ) -> AbstractAsyncContextManager[Watch]:
+        """Watch a key or a range, selected as in `get`, starting at `start_revision` (default: now).
+
+            async with client.watch("config/", prefix=True) as watch:
+                async for event in watch:
+                    ...
+
+        The block is entered once the server has created the watch. After a connection or member fails, the watch
+        resumes without missing or repeating events. It raises Compacted if those events are no longer available.
+        """
+        start, end = key_range(key, prefix=prefix, range_end=range_end)
+        request = m.WatchCreateRequest(
+            key=start,
+            range_end=end,
+            start_revision=to_int(start_revision, "start_revision"),
+            prev_kv=prev_kv,
+            progress_notify=progress_notify,
+            filters=[to_enum(each, m.FilterType) for each in filters],
+        )
+        return open_watch(channel=self._channel, request=request, random=self._random)

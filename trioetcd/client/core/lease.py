@@ -1,0 +1,175 @@
+"""A lease tied to a block: a background task keeps it alive, and cancels the block if it cannot.
+
+The local deadline is the time at which the last successful renewal was sent, plus the TTL in its response. A server
+never expires a lease earlier, so the block is cancelled before another client can take over what the lease protects,
+even when no server is reachable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
+from trioetcd.api.go_compat.text import lease_text
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import HELD_LEASES, sole_error
+from trioetcd.client.errors import DeadlineExceeded, EtcdError, LeaseLost, Unavailable
+from trioetcd.client.transport.channel import Caller
+
+REVOKE_SECONDS: Final = 2.0
+"""The timeout for revoking a lease when its block exits or is cancelled."""
+
+_CANCELLED_GRANT_REVOKE_SECONDS: Final = 0.5
+"""The revoke timeout after a cancelled grant. It is short because the server may be unreachable."""
+
+_EXISTS: Final = ErrorKind.LEASE_EXIST.message
+_ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
+
+
+class Lease:
+    """A lease that is kept alive; created by `Client.lease`.
+
+    Attributes:
+        id: The lease ID.
+        ttl_seconds: The TTL that the server granted.
+        lost: An event that is set if the lease is lost. The lease's block is then cancelled.
+    """
+
+    def __init__(self, *, channel: Caller, lease_id: int, ttl_seconds: int, granted_at: float) -> None:
+        self.id = lease_id
+        self.ttl_seconds = ttl_seconds
+        self.lost = trio.Event()
+        self._channel = channel
+        self._renewed_at = granted_at  # never later than the server's renewal time
+        self._life = trio.CancelScope(deadline=granted_at + ttl_seconds)
+        self._clock = trio.lowlevel.current_clock()
+        self._block: trio.CancelScope | None = None  # while the block runs
+
+    def __repr__(self) -> str:
+        return f"<Lease {lease_text(self.id)}, {self.ttl_seconds} s{', lost' if self.lost.is_set() else ''}>"
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the lease may have expired. Reads the clock, so it is correct right after a process pause."""
+        return (self._block is not None and self._clock.current_time() >= self._life.deadline) or self.lost.is_set()
+
+    def lost_error(self) -> LeaseLost:
+        return LeaseLost(
+            f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
+        )
+
+    def abandon(self) -> None:
+        """Set `lost` and cancel the block."""
+        self.lost.set()
+        if self._block is not None:
+            self._block.cancel()
+
+    @contextmanager
+    def guarding(self, block: trio.CancelScope) -> Iterator[None]:
+        """Have each request from the current task check this lease first, in case the event loop was stalled."""
+        self._block = block
+        HELD_LEASES.set((*HELD_LEASES.get(), self))
+        try:
+            yield
+        finally:
+            if self.is_lost:
+                self.lost.set()
+            self._block = None
+            HELD_LEASES.set(tuple(lease for lease in HELD_LEASES.get() if lease is not self))
+
+    async def catch_up(self) -> None:
+        """Renew the lease if granting it, including retries, took longer than its TTL."""
+        while trio.current_time() >= self._life.deadline and await self._send_keep_alive():
+            pass
+
+    async def keep(self, block: trio.CancelScope) -> None:
+        """Renew the lease until cancelled. If it is lost, set `lost` and cancel `block`."""
+        HELD_LEASES.set(())  # renewals need no check of the enclosing leases
+        with self._life:
+            while await self._renew():
+                pass
+        self.lost.set()
+        block.cancel()
+
+    async def _renew(self) -> bool:
+        """Renew the lease after a third of its TTL. Return False if it no longer exists."""
+        await trio.sleep_until(self._renewed_at + self.ttl_seconds / 3)
+        attempt_seconds = self.ttl_seconds / _ATTEMPTS
+        while True:
+            sent_at = trio.current_time()
+            with trio.move_on_after(attempt_seconds):  # on timeout, the channel moves to the next endpoint
+                try:
+                    return await self._send_keep_alive()
+                except EtcdError as error:
+                    if not isinstance(error, Unavailable):  # on Unavailable, the channel has already failed over
+                        self._channel.prefer_next()
+            await trio.sleep_until(sent_at + attempt_seconds)
+
+    async def _send_keep_alive(self) -> bool:
+        sent_at = trio.current_time()
+        ttl_seconds = (await keep_alive(self._channel, self.id)).TTL
+        self._renewed_at, self._life.deadline = sent_at, sent_at + ttl_seconds
+        return ttl_seconds > 0
+
+
+async def keep_alive(channel: Caller, lease_id: int) -> m.LeaseKeepAliveResponse:
+    """Renew a lease once. The response's `TTL` is 0 if the lease does not exist."""
+    return await channel.call(m.LeaseKeepAliveRequest(ID=lease_id), m.LeaseKeepAliveResponse)
+
+
+@asynccontextmanager
+async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Random) -> AsyncIterator[Lease]:
+    """Grant a lease, keep it alive during the block, and revoke it on exit."""
+    granted_at = trio.current_time()
+    granted = await (_grant_new(channel, grant, random) if grant.ID == 0 else channel.call(grant, m.LeaseGrantResponse))
+    lease = Lease(channel=channel, lease_id=granted.ID, ttl_seconds=granted.TTL, granted_at=granted_at)
+    error: BaseException | None = None
+    try:
+        await lease.catch_up()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lease.keep, nursery.cancel_scope)
+            with lease.guarding(nursery.cancel_scope):
+                yield lease
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        error = sole_error(group)
+    finally:
+        if not lease.lost.is_set():
+            await _revoke(channel, lease.id, random)
+    if error is not None:
+        raise error
+    if lease.lost.is_set():
+        raise lease.lost_error()
+
+
+async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, random: Random) -> m.LeaseGrantResponse:
+    """Grant a lease with a client-chosen ID, so that it can be retried or revoked if the response is lost."""
+    grant = replace(grant, ID=random.getrandbits(63) or 1)
+    try:
+        return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)
+    except trio.Cancelled:
+        await _revoke(channel, grant.ID, random, seconds_max=_CANCELLED_GRANT_REVOKE_SECONDS)
+        raise
+    except EtcdError as error:
+        if error.message != _EXISTS:
+            raise
+        return m.LeaseGrantResponse(ID=grant.ID, TTL=(await keep_alive(channel, grant.ID)).TTL)
+
+
+async def _revoke(channel: Caller, lease_id: int, random: Random, *, seconds_max: float = REVOKE_SECONDS) -> None:
+    """Try to revoke a lease, for a short time. If that fails, the lease expires by itself."""
+    backoff = Backoff(random)
+    request = m.LeaseRevokeRequest(ID=lease_id)
+    with trio.move_on_after(seconds_max, shield=True), suppress(EtcdError):
+        while True:
+            with suppress(Unavailable, DeadlineExceeded):
+                await channel.call(request, m.LeaseRevokeResponse)
+                return
+            await trio.sleep(backoff.next_seconds())

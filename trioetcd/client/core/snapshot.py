@@ -1,0 +1,46 @@
+"""Streams a member's state for backups."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
+from trioetcd.client.errors import Unavailable
+from trioetcd.client.transport import BROKEN, Messages, Untouched
+from trioetcd.client.transport.channel import Caller
+
+
+class Snapshot:
+    """An async iterator over the chunks of a backup. The last 32 bytes are the SHA-256 of the preceding data."""
+
+    def __init__(self, messages: Messages) -> None:
+        self.remaining_bytes = 0
+        """The number of bytes remaining, as reported with the latest chunk."""
+        self.version = ""
+        """The storage version, which etcd 3.6 and later report with the first chunk."""
+        self._messages = messages
+
+    def __aiter__(self) -> Snapshot:
+        return self
+
+    async def __anext__(self) -> bytes:
+        try:
+            piece: m.SnapshotResponse | None = await self._messages.receive()
+        except (*BROKEN, Untouched) as error:
+            raise Unavailable(Code.UNAVAILABLE, f"the connection broke during the snapshot: {error}") from error
+        if piece is None:
+            if self.remaining_bytes:
+                raise Unavailable(Code.UNAVAILABLE, f"the snapshot ended {self.remaining_bytes} bytes too early")
+            raise StopAsyncIteration
+        self.remaining_bytes = piece.remaining_bytes
+        self.version = self.version or piece.version
+        return piece.blob
+
+
+@asynccontextmanager
+async def open_snapshot(channel: Caller) -> AsyncIterator[Snapshot]:
+    """Stream the connected member's current state during the block."""
+    async with channel.stream(m.SnapshotRequest()) as messages:
+        yield Snapshot(messages)

@@ -1,0 +1,130 @@
+"""Builders for the comparisons and operations of a transaction.
+
+await client.txn(
+compare=[version_of("lock") == 0],
+success=[put_op("lock", "mine")],
+failure=[get_op("lock")],
+)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, Generic, TypeVar
+
+from trioetcd.api import messages as m
+from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes
+
+V = TypeVar("V", int, Text, LeaseId)
+_TEXT_FIELD: Final = "value"
+_LEASE_FIELD: Final = "lease"
+
+
+class Operand(Generic[V]):
+    """The left side of a comparison. Comparing it with a value returns an `m.Compare`."""
+
+    __hash__ = None  # type: ignore[assignment] # `==` does not test equality
+
+    def __init__(self, target: m.CompareTarget, field: str, key: Text, *, prefix: bool) -> None:
+        self._target = target
+        self._field = field
+        self._key, self._range_end = key_range(key, prefix=prefix, range_end=None)
+
+    def __eq__(self, value: V) -> m.Compare:  # type: ignore[override] # returns a Compare, not a bool
+        return self._compare(m.CompareResult.EQUAL, value)
+
+    def __ne__(self, value: V) -> m.Compare:  # type: ignore[override] # returns a Compare, not a bool
+        return self._compare(m.CompareResult.NOT_EQUAL, value)
+
+    def __gt__(self, value: V) -> m.Compare:
+        return self._compare(m.CompareResult.GREATER, value)
+
+    def __lt__(self, value: V) -> m.Compare:
+        return self._compare(m.CompareResult.LESS, value)
+
+    def __ge__(self: Operand[int], value: int) -> m.Compare:
+        return self > value - 1
+
+    def __le__(self: Operand[int], value: int) -> m.Compare:
+        return self < value + 1
+
+    def _compare(self, result: m.CompareResult, value: V) -> m.Compare:
+        if self._field == _TEXT_FIELD:
+            operand: dict[str, Any] = {self._field: to_bytes(value)}  # type: ignore[arg-type] # V is Text for this field
+        elif self._field == _LEASE_FIELD:
+            operand = {self._field: lease_id_of(value)}  # type: ignore[arg-type] # V is LeaseId for this field
+        elif isinstance(value, int):
+            operand = {self._field: value}
+        else:
+            raise TypeError(f"the {self._field} of a key must be compared with an int, not {value!r:.60}")
+        return m.Compare(result=result, target=self._target, key=self._key, range_end=self._range_end, **operand)
+
+
+def version_of(key: Text, *, prefix: bool = False) -> Operand[int]:
+    """Compare a key's version: the number of writes since its creation, or 0 if it does not exist."""
+    return Operand(m.CompareTarget.VERSION, "version", key, prefix=prefix)
+
+
+def create_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
+    """Compare the revision at which a key was created, or 0 if it does not exist."""
+    return Operand(m.CompareTarget.CREATE, "create_revision", key, prefix=prefix)
+
+
+def mod_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
+    """Compare the revision at which a key was last modified, or 0 if it does not exist."""
+    return Operand(m.CompareTarget.MOD, "mod_revision", key, prefix=prefix)
+
+
+def value_of(key: Text, *, prefix: bool = False) -> Operand[Text]:
+    """Compare a key's value. The comparison always fails if the key does not exist."""
+    return Operand(m.CompareTarget.VALUE, "value", key, prefix=prefix)
+
+
+def lease_of(key: Text, *, prefix: bool = False) -> Operand[LeaseId]:
+    """Compare a key's lease ID, or 0 if it has no lease."""
+    return Operand(m.CompareTarget.LEASE, "lease", key, prefix=prefix)
+
+
+def get_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, **options: Any) -> m.RequestOp:
+    """Return an operation that reads a key or a range. `options` are fields of `m.RangeRequest`."""
+    start, end = key_range(key, prefix=prefix, range_end=range_end)
+    return m.RequestOp(request_range=m.RangeRequest(key=start, range_end=end, **options))
+
+
+def put_op(key: Text, value: Text, *, lease: LeaseId = 0, **options: Any) -> m.RequestOp:
+    """Return an operation that writes a key. `options` are fields of `m.PutRequest`."""
+    put = m.PutRequest(key=to_bytes(key), value=to_bytes(value), lease=lease_id_of(lease), **options)
+    return m.RequestOp(request_put=put)
+
+
+def delete_op(key: Text, *, prefix: bool = False, range_end: Text | None = None, prev_kv: bool = False) -> m.RequestOp:
+    """Return an operation that deletes a key or a range."""
+    start, end = key_range(key, prefix=prefix, range_end=range_end)
+    return m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv))
+
+
+def txn_op(request: m.TxnRequest) -> m.RequestOp:
+    """Return an operation that runs a nested transaction."""
+    return m.RequestOp(request_txn=request)
+
+
+def txn_request(
+    compare: Sequence[m.Compare], success: Sequence[m.RequestOp], failure: Sequence[m.RequestOp]
+) -> m.TxnRequest:
+    """Build a transaction request. Raises TypeError if a comparison or an operation has the wrong type."""
+    request = m.TxnRequest(compare=list(compare), success=list(success), failure=list(failure))
+    for guard in request.compare:
+        if not isinstance(guard, m.Compare):
+            raise TypeError(f'expected comparisons such as version_of("key") == 0, not {guard!r:.60}')
+    for op in (*request.success, *request.failure):
+        if not isinstance(op, m.RequestOp):
+            raise TypeError(f"expected an operation from put_op, get_op, delete_op or txn_op, not {op!r:.60}")
+    return request
+
+
+def is_read_only(request: m.TxnRequest) -> bool:
+    """Return True if neither branch writes, so that the transaction is safe to retry."""
+    return all(
+        op.request_range is not None or (op.request_txn is not None and is_read_only(op.request_txn))
+        for op in (*request.success, *request.failure)
+    )

@@ -1,0 +1,262 @@
+"""A watch that resumes after connection failures, without missing or repeating events.
+
+Over JSON, each watch has its own stream, and a slow reader applies backpressure to the server. Over gRPC, watches share
+a stream, so a slow reader's watch is cancelled and later recreated (see `grpc_watches`).
+
+A watch resumes at `next_revision`, which is one past the revision of the latest event or progress notification. Without
+a start revision, it is initialized from the `created` response. This relies on servers never splitting a revision's
+events across responses.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code, ErrorKind
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.errors import Compacted, DeadlineExceeded, EtcdError, RolledBack, Unavailable, error_of_reason
+from trioetcd.client.transport import BROKEN, Messages, Untouched
+from trioetcd.client.transport.channel import STALE_TOKEN, Caller
+from trioetcd.client.transport.grpc_watches import FellBehind
+
+_EVENT_TYPES: Final = {int(kind): kind for kind in m.EventType}
+"""Converts decoded integers to enum members, so that `event.type is EventType.DELETE` works."""
+_BROKEN: Final = (*BROKEN, Untouched, Unavailable)
+"""Errors after which another attempt, at the same or another endpoint, may succeed."""
+
+
+class Watch:
+    """An async iterator over the events of a key or a range; created by `Client.watch`.
+
+    The watch resumes automatically after a connection or member fails. Iteration raises `Compacted` if the next
+    revision has been compacted, or another `EtcdError` if the server rejects the watch. Cancellation does not lose
+    events. Use a watch from one task at a time.
+    """
+
+    def __init__(self, *, channel: Caller, request: m.WatchCreateRequest, random: Random) -> None:
+        self._channel = channel
+        self._request = request
+        self._backoff = Backoff(random)
+        self._next_revision = request.start_revision  # if 0, set by the `created` response
+        self.header = m.ResponseHeader()  # from the latest response
+        self.reconnects = True
+        """If False, a broken connection raises Unavailable instead of resuming the watch."""
+        self._highest_revision = 0  # in any response header
+        self._events: deque[m.Event] = deque()
+        self._failure: EtcdError | None = None
+        self._connection = AsyncExitStack()
+        self._messages: Messages | None = None
+
+    @property
+    def next_revision(self) -> int:
+        """Every event before this revision has been received; a later watch can start here."""
+        return self._next_revision
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> m.Event:
+        if self._events:
+            await trio.lowlevel.checkpoint()
+        elif self._failure is not None:
+            await trio.lowlevel.checkpoint()
+            raise self._failure
+        while not self._events:
+            await self._receive()
+        return self._events.popleft()
+
+    async def next_response(self) -> m.WatchResponse:
+        """Return the next response that contains events or a progress notification."""
+        while True:
+            if self._failure is not None:
+                await trio.lowlevel.checkpoint()
+                raise self._failure
+            response = await self._receive()
+            if response is not None and not response.created:
+                events = [*self._events]
+                self._events.clear()
+                if events or not response.events:
+                    return replace(response, events=events)
+
+    def revisions(self) -> Revisions:
+        """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
+        return Revisions(self)
+
+    async def next_revision_events(self) -> list[m.Event]:
+        """Return all events of the next revision."""
+        events = [await anext(self)]
+        revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
+        while self._events and _revision_of(self._events[0]) == revision:
+            events.append(self._events.popleft())
+        return events
+
+    async def start(self) -> None:
+        """Wait until a server has created the watch. All later writes will be reported.
+
+        Raises Unavailable if no endpoint succeeds within `retry_seconds`, or another EtcdError if the server rejects
+        the watch.
+        """
+        deadline = self._channel.retry_deadline()
+        # Try at least twice before backing off, because the first attempt may only reveal an expired token.
+        attempts = max(self._channel.endpoint_count, 2)
+        while True:
+            attempts -= 1
+            try:
+                await self._connect()
+            except _BROKEN as error:
+                if attempts <= 0 and not await self._backoff.wait_until(deadline):
+                    if isinstance(error, Unavailable):
+                        raise
+                    raise Unavailable(Code.UNAVAILABLE, f"the watch could not be created: {error}") from error
+            else:
+                self._backoff.reset()
+                return
+
+    async def aclose(self) -> None:
+        """Close the watch and cancel it on the server."""
+        self._messages = None
+        await self._connection.aclose()
+
+    async def _receive(self) -> m.WatchResponse | None:
+        """Return the next response, or None after losing or reopening the connection."""
+        try:
+            if self._messages is None:
+                await self._connect()
+            else:
+                response = await self._next_response(self._messages)
+                self._backoff.reset()
+                self._take(response)
+                return response
+        except FellBehind:  # the next call recreates the watch at `next_revision`
+            await self.aclose()
+        except _BROKEN as error:
+            self._messages = None
+            # Passing the error on lets the channel move away from the endpoint that failed.
+            await self._connection.__aexit__(type(error), error, error.__traceback__)
+            if not self.reconnects:
+                raise Unavailable(Code.UNAVAILABLE, f"the watch was interrupted: {error}") from error
+            await trio.sleep(self._backoff.next_seconds())
+        return None
+
+    async def _connect(self) -> None:
+        """Open a stream and wait until the watch is created. Close the stream on failure."""
+        async with AsyncExitStack() as connection:
+            request = m.WatchRequest(create_request=self._create_request())
+            messages = await connection.enter_async_context(self._channel.stream(request))
+            try:
+                response = await self._next_response(messages)
+            except EtcdError as error:
+                refused = self._refused(error)
+                if refused is error:
+                    raise
+                raise refused from error
+            self._take(response)
+            await self._check_rollback()
+            self._connection = connection.pop_all()
+            self._messages = messages
+
+    async def _check_rollback(self) -> None:
+        """Raise RolledBack if the cluster has lost revisions. A resumed watch would silently skip their successors."""
+        seen = min(self._highest_revision, self._next_revision - 1)
+        if not 0 < self.header.revision < seen:
+            return
+        # The member may only be lagging. A linearizable read returns the revision of the cluster.
+        request = m.RangeRequest(key=self._request.key or b"\0", count_only=True)
+        try:
+            header = (await self._channel.call(request, m.RangeResponse)).header
+        except DeadlineExceeded as error:
+            raise Unavailable(Code.UNAVAILABLE, error.message) from error
+        if header is not None and header.revision < seen:
+            message = f"the cluster went back from revision {seen} to {header.revision}: it was restored or replaced"
+            raise self._refused(RolledBack(Code.OUT_OF_RANGE, message, header.revision))
+
+    def _create_request(self) -> m.WatchCreateRequest:
+        asked = self._request
+        return m.WatchCreateRequest(
+            key=asked.key,
+            range_end=asked.range_end,
+            start_revision=self._next_revision,
+            progress_notify=asked.progress_notify,
+            filters=asked.filters,
+            prev_kv=asked.prev_kv,
+        )
+
+    @staticmethod
+    async def _next_response(messages: Messages) -> m.WatchResponse:
+        response: m.WatchResponse | None = await messages.receive()
+        if response is None:
+            raise Unavailable(Code.UNAVAILABLE, "the server closed the watch stream")
+        return response
+
+    def _take(self, response: m.WatchResponse) -> None:
+        """Buffer a response's events and advance `next_revision`. Raises if the server cancelled the watch."""
+        self.header = response.header or self.header
+        revision = response.header.revision if response.header is not None else 0
+        self._highest_revision = max(self._highest_revision, revision)
+        if response.canceled:
+            raise self._refused(_cancellation(response))
+        if response.created:
+            self._next_revision = self._next_revision or revision + 1
+        elif response.events:
+            self._events.extend(_without_repetitions(response.events, self._next_revision))
+            self._next_revision = max(self._next_revision, _revision_of(response.events[-1]) + 1)
+        else:
+            self._next_revision = max(self._next_revision, revision + 1)
+
+    def _refused(self, error: EtcdError) -> EtcdError:
+        """Return the error to raise, and record it as permanent unless a retry can succeed."""
+        if error.message in STALE_TOKEN and self._channel.has_credentials:
+            return Unavailable(Code.UNAVAILABLE, error.message)
+        if not isinstance(error, Unavailable):
+            self._failure = error
+        return error
+
+
+class Revisions:
+    """The iterator returned by `Watch.revisions`."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+
+    def __aiter__(self) -> Revisions:
+        return self
+
+    async def __anext__(self) -> list[m.Event]:
+        return await self._watch.next_revision_events()
+
+
+def _cancellation(response: m.WatchResponse) -> EtcdError:
+    if response.compact_revision:
+        code, message = ErrorKind.COMPACTED.value
+        return Compacted(code, message, response.compact_revision)
+    return error_of_reason(response.cancel_reason or "etcdserver: watch canceled")
+
+
+def _revision_of(event: m.Event) -> int:
+    return event.kv.mod_revision if event.kv is not None else 0
+
+
+def _without_repetitions(events: list[m.Event], next_revision: int) -> Iterator[m.Event]:
+    for event in events:
+        if _revision_of(event) >= next_revision:
+            event.type = _EVENT_TYPES.get(event.type, event.type)
+            yield event
+
+
+@asynccontextmanager
+async def open_watch(*, channel: Caller, request: m.WatchCreateRequest, random: Random) -> AsyncIterator[Watch]:
+    """Create a watch on the server, and close it when the block exits."""
+    watch = Watch(channel=channel, request=request, random=random)
+    try:
+        await watch.start()
+        yield watch
+    finally:
+        await watch.aclose()

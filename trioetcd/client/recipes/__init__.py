@@ -1,0 +1,1 @@
+"""Coordination recipes built on the core operations: locks, elections, queues and others."""

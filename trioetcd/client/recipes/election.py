@@ -1,0 +1,153 @@
+"""Leader elections. Observers can follow the current leader and the value that it proclaims."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import Protocol
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.core.keys import Text
+from trioetcd.client.core.lease import Lease
+from trioetcd.client.core.watch import Watch
+from trioetcd.client.errors import Compacted
+from trioetcd.client.recipes.key_queue import KeyQueue, Place, Turn
+
+
+class WatchOpener(Protocol):
+    """Opens a watch on a prefix, starting at a revision."""
+
+    def __call__(self, prefix: bytes, *, start_revision: int) -> AbstractAsyncContextManager[Watch]: ...
+
+
+def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
+    """Accept `line`, the name that `queue` had in version 0.1.0."""
+    given = [one for one in (queue, line) if one is not None]
+    if len(given) != 1:
+        raise TypeError("expected exactly one of the keyword arguments 'queue' and 'line'")
+    return given[0]
+
+
+class Leadership(Turn):
+    """A won election. Fence writes with `guard` or `revision`."""
+
+    def __init__(
+        self, *, queue: KeyQueue | None = None, place: Place, lease: Lease, line: KeyQueue | None = None
+    ) -> None:
+        super().__init__(place=place, lease=lease)
+        self._queue = _either(queue, line)
+
+    async def proclaim(self, value: Text) -> None:
+        """Update the leader's value. Raises LeaseLost if leadership has been lost."""
+        await self._queue.write(self._place, value)
+
+
+class Observation:
+    """An async iterator over an election's leaders and their proclaimed values. Use it from one task at a time.
+
+    It starts with the current leader, if any, and resumes after connection failures. No leader is missed unless the
+    history was compacted while the client was disconnected.
+    """
+
+    def __init__(self, *, queue: KeyQueue | None = None, open_watch: WatchOpener, line: KeyQueue | None = None) -> None:
+        self._queue = _either(queue, line)
+        self._open_watch = open_watch
+        self._connection = AsyncExitStack()
+        self._watch: Watch | None = None
+        self._candidates: dict[bytes, m.KeyValue] = {}
+        self._last_leader: m.KeyValue | None = None
+        self.header = m.ResponseHeader()
+        """The header of the response that reported the latest leader."""
+
+    def __aiter__(self) -> Observation:
+        return self
+
+    async def __anext__(self) -> m.KeyValue:
+        await trio.lowlevel.checkpoint()
+        while True:
+            if self._watch is None:
+                await self._reload()
+            leader = min(self._candidates.values(), key=lambda kv: kv.create_revision, default=None)
+            if leader is not None and leader != self._last_leader:
+                self._last_leader = leader
+                return leader
+            await self._follow()
+
+    async def aclose(self) -> None:
+        """Close the underlying watch."""
+        self._watch = None
+        await self._connection.aclose()
+
+    async def _reload(self) -> None:
+        """Read the current candidates and start watching for changes."""
+        found = await self._queue.candidates()
+        assert found.header is not None, "every range has a header"
+        self._candidates = {kv.key: kv for kv in found.kvs}
+        self.header = found.header
+        watch = self._open_watch(self._queue.prefix, start_revision=found.header.revision + 1)
+        self._watch = await self._connection.enter_async_context(watch)
+
+    async def _follow(self) -> None:
+        """Wait for the next change to the candidates and apply it."""
+        assert self._watch is not None
+        try:
+            event = await anext(self._watch)
+        except Compacted:
+            await self.aclose()
+            return
+        self.header = self._watch.header
+        assert event.kv is not None, "every event has a key"
+        if event.is_delete:
+            self._candidates.pop(event.kv.key, None)
+        elif self._queue.is_candidate(event.kv):
+            self._candidates[event.kv.key] = event.kv
+
+
+class Election:
+    """A named leader election; created by `Client.election`. Compatible with elections in etcd's Go client."""
+
+    def __init__(
+        self,
+        *,
+        queue: KeyQueue | None = None,
+        open_lease: Callable[[int], AbstractAsyncContextManager[Lease]],
+        open_watch: WatchOpener,
+        line: KeyQueue | None = None,
+    ) -> None:
+        self._queue = _either(queue, line)
+        self._open_lease = open_lease
+        self._open_watch = open_watch
+
+    @asynccontextmanager
+    async def campaign(self, value: Text = b"", *, ttl: int = 10) -> AsyncIterator[Leadership]:
+        """Wait until elected, remain the leader during the block, and resign on exit.
+
+            async with client.election("scheduler").campaign("host-7") as leadership:
+                await leadership.proclaim("host-7, 12 jobs")
+
+        The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost, while waiting or as leader,
+        the block is cancelled and LeaseLost is raised.
+        """
+        async with self._open_lease(ttl) as lease:
+            place = await self._queue.take_turn(lease.id, value)
+            yield Leadership(queue=self._queue, place=place, lease=lease)
+
+    async def leader(self) -> m.KeyValue | None:
+        """Return the leader's key and proclaimed value, or None if there is no leader."""
+        return await self._queue.first()
+
+    @asynccontextmanager
+    async def observe(self) -> AsyncIterator[Observation]:
+        """Follow the election.
+
+        async with client.election("scheduler").observe() as leaders:
+            async for leader in leaders:
+                print(leader.value)
+        """
+        observation = Observation(queue=self._queue, open_watch=self._open_watch)
+        try:
+            yield observation
+        finally:
+            await observation.aclose()

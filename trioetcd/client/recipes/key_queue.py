@@ -1,0 +1,182 @@
+"""The wait queue behind locks and elections. It uses etcd's key layout, so it interoperates with other clients.
+
+Each waiter creates the key `<name>/<lease ID in hex>`, attached to its lease. The oldest key holds the lock, and every
+other waiter watches its predecessor. Joining the queue is safe to retry: the key is derived from the lease, so a second
+attempt finds the key that the first one created.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from random import Random
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.core.keys import Text, prefix_end, to_bytes
+from trioetcd.client.core.lease import Lease
+from trioetcd.client.core.txn import create_revision_of, get_op, put_op
+from trioetcd.client.core.watch import open_watch
+from trioetcd.client.errors import Compacted, DeadlineExceeded, LeaseLost, Unavailable
+from trioetcd.client.transport.channel import Caller
+
+T = TypeVar("T")
+
+
+class Place(NamedTuple):
+    """A position in the queue: a key and its create revision. Deleting the key gives up the position."""
+
+    key: bytes
+    revision: int
+    lease: int
+
+    @property
+    def guard(self) -> m.Compare:
+        """A comparison that holds until the key is deleted."""
+        return create_revision_of(self.key) == self.revision
+
+
+class Turn:
+    """A held lock or a won election. It lasts as long as its key, which is attached to `lease`."""
+
+    def __init__(self, *, place: Place, lease: Lease) -> None:
+        self._place = place
+        self.lease = lease
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} of revision {self.revision}>"
+
+    @property
+    def lost(self) -> bool:
+        """True if the lease is lost, so that another client may have taken over."""
+        return self.lease.is_lost
+
+    @property
+    def key(self) -> bytes:
+        """The key that represents ownership."""
+        return self._place.key
+
+    @property
+    def revision(self) -> int:
+        """The key's create revision. It increases with each new holder, so it can serve as a fencing token."""
+        return self._place.revision
+
+    @property
+    def guard(self) -> m.Compare:
+        """A transaction comparison that succeeds only while this client is still the holder."""
+        return self._place.guard
+
+
+class KeyQueue:
+    """The wait queue of a lock or an election."""
+
+    def __init__(self, *, channel: Caller, random: Random, name: Text) -> None:
+        self.prefix = to_bytes(name) + b"/"
+        self._channel = channel
+        self._random = random
+
+    async def take_turn(self, lease: int, value: Text) -> Place:
+        """Join the queue and wait to reach its front. Revoke the lease to leave, including after a cancellation.
+
+        Raises LeaseLost if the key was deleted while waiting.
+        """
+        place = await self._enter(self._key_of(lease), lease, value)
+        while (ahead := await self._ahead_of(place)) is not None:
+            with suppress(Compacted):  # read the queue again
+                await self._wait_deleted(*ahead)
+        own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
+        if not own.kvs or own.kvs[0].create_revision != place.revision:
+            raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
+        return place
+
+    async def write(self, place: Place, value: Text) -> None:
+        """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
+        put = put_op(place.key, value, lease=place.lease)
+        if not (await self._txn(m.TxnRequest(compare=[place.guard], success=[put]))).succeeded:
+            raise LeaseLost(f"the key {place.key!r} was deleted")
+
+    def is_candidate(self, pair: m.KeyValue) -> bool:
+        """Return True if the key belongs to a waiter. Unrelated keys may share the prefix."""
+        return pair.lease != 0 and pair.key == self._key_of(pair.lease)
+
+    async def candidates(self) -> m.RangeResponse:
+        """Read the keys of all waiters, including the holder."""
+        found = await self._range(m.RangeRequest(key=self.prefix, range_end=prefix_end(self.prefix)))
+        found.kvs = [pair for pair in found.kvs if self.is_candidate(pair)]
+        return found
+
+    async def first(self) -> m.KeyValue | None:
+        """Return the holder's key, or None if the queue is empty."""
+        while True:
+            pair, _ = await self._created_next(m.SortOrder.ASCEND)
+            if pair is None:
+                return None
+            found = await self._range(m.RangeRequest(key=pair.key))
+            if found.kvs and found.kvs[0].create_revision == pair.create_revision:
+                return found.kvs[0]  # otherwise the holder changed between the two reads
+
+    def _key_of(self, lease: int) -> bytes:
+        return self.prefix + f"{lease:x}".encode()
+
+    async def _enter(self, key: bytes, lease: int, value: Text) -> Place:
+        request = m.TxnRequest(
+            compare=[create_revision_of(key) == 0],
+            success=[put_op(key, value, lease=lease), get_op(key)],
+            failure=[get_op(key)],  # no put, so that a delayed retry cannot overwrite a proclaimed value
+        )
+        response = await self._repeat(lambda: self._txn(request))
+        found = response.responses[-1].response_range
+        assert found is not None, "the last part of both branches is a range"
+        return Place(key, found.kvs[0].create_revision, lease)
+
+    async def _ahead_of(self, place: Place) -> tuple[bytes, int] | None:
+        """Return the predecessor's key and the revision at which it was read, or None if `place` is first."""
+        before = place.revision - 1
+        pair, seen_at = await self._repeat(lambda: self._created_next(m.SortOrder.DESCEND, max_create_revision=before))
+        return None if pair is None else (pair.key, seen_at)
+
+    async def _created_next(self, order: m.SortOrder, *, max_create_revision: int = 0) -> tuple[m.KeyValue | None, int]:
+        """Return the first waiter when sorted by create revision, and the revision of the read.
+
+        Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses.
+        """
+        request = m.RangeRequest(
+            key=self.prefix,
+            range_end=prefix_end(self.prefix),
+            max_create_revision=max_create_revision,
+            sort_order=order,
+            sort_target=m.SortTarget.CREATE,
+            limit=1,
+        )
+        found = await self._range(request)
+        if found.kvs and not self.is_candidate(found.kvs[0]):
+            request.limit = 0  # an unrelated key sorts first, so read them all
+            found = await self._range(request)
+        pair = next(filter(self.is_candidate, found.kvs), None)
+        return pair, found.header.revision if found.header else 0
+
+    async def _wait_deleted(self, key: bytes, seen_at: int) -> None:
+        request = m.WatchCreateRequest(key=key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT])
+
+        async def watch_once() -> None:
+            async with open_watch(channel=self._channel, request=request, random=self._random) as watch:
+                await anext(watch)
+
+        await self._repeat(watch_once)
+
+    async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
+        return await self._channel.call(request, m.TxnResponse)
+
+    async def _range(self, request: m.RangeRequest) -> m.RangeResponse:
+        return await self._channel.call(request, m.RangeResponse)
+
+    async def _repeat(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Retry until a server responds. The caller's timeout or lease bounds the wait."""
+        backoff = Backoff(self._random)
+        while True:
+            with suppress(Unavailable, DeadlineExceeded):
+                return await call()
+            await trio.sleep(backoff.next_seconds())

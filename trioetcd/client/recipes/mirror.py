@@ -1,0 +1,184 @@
+"""A mapping that follows a key range: read once at one revision, then kept up to date by a watch.
+
+    read at revision R -> watch from R + 1 -> apply each revision's events atomically
+         ^                                          |
+         +--- compaction, or a broken connection ---+
+
+The mapping always equals the server's state at `revision`, although it may lag. The range is read again after a broken
+connection because the cluster may have been restored from a backup, which revision numbers do not always reveal.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from random import Random
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import beside
+from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.core.scan import Scan
+from trioetcd.client.core.watch import Watch
+from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, Unavailable
+
+Schedule = Callable[[Callable[[], None]], object]
+
+
+class Contents(Mapping[bytes, bytes]):
+    """The keys and values of a range at one revision. A single read never sees part of an update, in any thread."""
+
+    def __init__(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
+        self.revision = revision
+        """The cluster revision at which the mapping is exact."""
+        self._pairs = pairs
+        self._lock = threading.RLock()
+        self._replicas: list[tuple[Contents, Schedule]] = []
+
+    def __getitem__(self, key: Text) -> bytes:
+        return self.pair(key).value
+
+    def __contains__(self, key: object) -> bool:
+        with self._lock:
+            return isinstance(key, str | bytes) and to_bytes(key) in self._pairs
+
+    def __iter__(self) -> Iterator[bytes]:
+        with self._lock:
+            return iter([*self._pairs])
+
+    def __len__(self) -> int:
+        with self._lock:
+            return len(self._pairs)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
+
+    def pair(self, key: Text) -> m.KeyValue:
+        """Return a key with its revisions, version and lease. Raises KeyError."""
+        with self._lock:
+            return self._pairs[to_bytes(key)]
+
+    def snapshot(self) -> Contents:
+        """Return a copy that stays at the current revision."""
+        with self._lock:
+            return Contents(self._pairs.copy(), self.revision)
+
+    def replicate(self, schedule: Schedule) -> Contents:
+        """Return a copy whose updates are passed to `schedule`, to be run in another thread's event loop."""
+        with self._lock:
+            replica = self.snapshot()
+            self._replicas.append((replica, schedule))
+            return replica
+
+    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+        with self._lock:
+            for key, pair in changes.items():
+                if pair is None:
+                    self._pairs.pop(key, None)
+                else:
+                    self._pairs[key] = pair
+            self.revision = revision
+            for replica, schedule in self._replicas:
+                schedule(partial(Contents._update, replica, changes, revision))
+
+
+class Mirror(Contents):
+    """A read-only mapping that follows a key range; created by `Client.mirror`. Keys may be given as text."""
+
+    def __init__(self) -> None:
+        super().__init__({}, 0)
+        self._changed = trio.Event()
+        self._rollbacks = 0
+        self._rolled_back_from = 0
+
+    def changes(self) -> Changes:
+        """Yield the revision now and after each change: `async for revision in mirror.changes()`.
+
+        Changes that arrive while the loop body runs are reported as one.
+        """
+        return Changes(self)
+
+    async def wait_changed(self, since: int | None = None) -> int:
+        """Wait for a change after revision `since` (default: the current one), and return the new revision.
+
+        A restore of the cluster also counts as a change. The returned revision may then be lower than `since`.
+        """
+        seen = self.revision if since is None else since  # before the checkpoint, during which a change may arrive
+        rollbacks = self._rollbacks
+        await trio.lowlevel.checkpoint()
+        if not self.revision < seen == self._rolled_back_from:
+            while self.revision <= seen and self._rollbacks == rollbacks:
+                await self._changed.wait()
+        return self.revision
+
+    def replace(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
+        """Replace the contents with the result of a full read."""
+        if pairs == self._pairs and 0 < self.revision <= revision:
+            return
+        if revision <= self.revision:
+            self._rollbacks += 1
+            self._rolled_back_from = self.revision
+        self._update(dict.fromkeys(self._pairs) | pairs, revision)
+
+    def apply(self, events: list[m.Event]) -> None:
+        """Apply the events of one revision."""
+        if events and (last := events[-1].kv) is not None:
+            self._update({event.key: None if event.is_delete else event.kv for event in events}, last.mod_revision)
+
+    def _update(self, changes: Mapping[bytes, m.KeyValue | None], revision: int) -> None:
+        super()._update(changes, revision)
+        self._changed.set()
+        self._changed = trio.Event()
+
+
+class Changes:
+    """The iterator returned by `Mirror.changes`."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        self._next_change = trio.Event()
+        self._next_change.set()
+
+    def __aiter__(self) -> Changes:
+        return self
+
+    async def __anext__(self) -> int:
+        await self._next_change.wait()
+        self._next_change = self._mirror._changed  # noqa: SLF001 # the mirror's own iterator
+        return self._mirror.revision
+
+
+@asynccontextmanager
+async def open_mirror(
+    *, read: Callable[[], Scan], watch: Callable[[int], AbstractAsyncContextManager[Watch]], random: Random
+) -> AsyncIterator[Mirror]:
+    """Fill a mirror and keep it up to date during the block."""
+    mirror = Mirror()
+
+    async def follow(*, task_status: trio.TaskStatus[None]) -> None:
+        backoff = Backoff(random)
+        while True:
+            scan = read()
+            try:
+                pairs = {pair.key: pair async for pair in scan}
+                async with watch(scan.revision + 1) as events:
+                    events.reconnects = False
+                    mirror.replace(pairs, scan.revision)
+                    task_status.started()
+                    task_status = trio.TASK_STATUS_IGNORED
+                    async for revision in events.revisions():
+                        mirror.apply(revision)
+                        backoff.reset()
+            except (Compacted, FutureRevision):
+                continue  # the next read includes whatever was missed
+            except (Unavailable, DeadlineExceeded):
+                if not mirror.revision:
+                    raise
+                await trio.sleep(backoff.next_seconds())
+
+    async with beside(follow):
+        yield mirror

@@ -1,0 +1,82 @@
+"""Optimistic transactions written as functions, known as STM in etcd's Go client.
+
+All reads use the revision of the first read. Writes are buffered until the function returns, then committed atomically
+if no key that was read or written has changed. Otherwise the function runs again.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TypeVar
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.core.calls import Calls
+from trioetcd.client.core.keys import LeaseId, Text, to_bytes
+from trioetcd.client.core.txn import delete_op, mod_revision_of, put_op
+
+T = TypeVar("T")
+
+
+class Transaction:
+    """One attempt at a transaction; passed to the function given to `Client.transact`."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls = calls
+        self._revision = 0
+        self._seen: dict[bytes, m.KeyValue | None] = {}
+        self._written: dict[bytes, tuple[bytes | None, m.RequestOp]] = {}
+
+    async def get(self, key: Text) -> bytes | None:
+        """Return the value of a key, or None if it does not exist. The transaction sees its own writes."""
+        name = to_bytes(key)
+        if name in self._written:
+            await trio.lowlevel.checkpoint()
+            return self._written[name][0]
+        if name not in self._seen:
+            found = await self._calls.get(name, revision=self._revision)
+            if not self._revision and found.header is not None:
+                self._revision = found.header.revision
+            self._seen[name] = found.kvs[0] if found.kvs else None
+        pair = self._seen[name]
+        return None if pair is None else pair.value
+
+    def put(self, key: Text, value: Text, *, lease: LeaseId = 0) -> None:
+        """Write a key when the transaction commits."""
+        self._written[to_bytes(key)] = (to_bytes(value), put_op(key, value, lease=lease))
+
+    def delete(self, key: Text) -> None:
+        """Delete a key when the transaction commits."""
+        self._written[to_bytes(key)] = (None, delete_op(key))
+
+    async def commit(self) -> bool:
+        """Apply the buffered writes atomically. Return False on a conflict."""
+        if not self._written:
+            return True  # reads at a single revision are already consistent
+        compare = [mod_revision_of(key) == (pair.mod_revision if pair else 0) for key, pair in self._seen.items()]
+        if self._revision:
+            unread = self._written.keys() - self._seen.keys()
+            compare += [mod_revision_of(key) < self._revision + 1 for key in sorted(unread)]
+        writes = [op for _, op in self._written.values()]
+        return (await self._calls.txn(compare=compare, success=writes)).succeeded
+
+
+class Attempts:
+    """Creates and commits the attempts of one transaction, with backoff between conflicts."""
+
+    def __init__(self, calls: Calls, random: Random) -> None:
+        self._calls = calls
+        self._backoff = Backoff(random)
+
+    def begin(self) -> Transaction:
+        """Start a new attempt."""
+        return Transaction(self._calls)
+
+    async def commit(self, transaction: Transaction) -> bool:
+        """Commit an attempt. On a conflict, back off and return False."""
+        is_done = await transaction.commit()
+        if not is_done:
+            await trio.sleep(self._backoff.next_seconds())
+        return is_done

@@ -1,0 +1,57 @@
+"""Connections, failover and retries. This module defines the interface and errors that JSON and gRPC share."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final, Protocol
+
+import trio
+
+from trioetcd.client.transport.methods import Method
+
+
+class Messages(Protocol):
+    """The responses of a streaming call."""
+
+    async def receive(self) -> Any:
+        """Return the next response, or None at the end of the stream. Raises EtcdError if the server sent an error.
+
+        Cancellation does not lose messages.
+        """
+        ...
+
+
+class Connection(Protocol):
+    """A connection to a server. Connection failures raise one of BROKEN."""
+
+    async def call(self, method: Method, request: object, token: str | None) -> Any:
+        """Send a request and return its first response. Raises EtcdError if the server rejects it."""
+        ...
+
+    def stream(self, method: Method, request: object, token: str | None) -> AbstractAsyncContextManager[Messages]:
+        """Send a request and stream its responses during the block."""
+        ...
+
+
+class ConnectionFailed(Exception):
+    """The connection closed, or the server violated the protocol, after a request was sent."""
+
+
+class ServerGone(ConnectionFailed):
+    """The server closed the connection before responding."""
+
+
+class ServerSilent(ConnectionFailed):
+    """The server became unresponsive after the request was sent."""
+
+
+BROKEN: Final = (trio.BrokenResourceError, ConnectionFailed)
+"""Errors after which the server may have seen the request."""
+
+
+class Untouched(Exception):
+    """The server did not process the request, so even a write is safe to retry."""
+
+
+class NoGrpc(Untouched):
+    """The endpoint does not serve gRPC."""

@@ -1,0 +1,422 @@
+"""Sends calls to a working endpoint: failover, retries and auth tokens.
+
+This module is the only place that decides which calls are retried:
+
+    connecting failed, or the server        any call moves to the next endpoint, because no server processed it
+    refused the stream
+    no endpoint accepts connections         any call is retried for `retry_seconds`
+    the connection broke after sending      reads are retried, first at the same endpoint if the connection was reused;
+                                            a write raises Unavailable, because it may have been applied
+    no endpoint agrees on TLS or gRPC       raises Unavailable immediately, with the reasons
+    the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
+    the token is invalid or outdated        any call is sent once more with a new token, which one call requests
+    auth is disabled                        calls carry no token until a server requires one
+
+After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
+from random import Random
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code, ErrorKind
+from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import HELD_LEASES
+from trioetcd.client.errors import EtcdError, Unavailable
+from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched
+from trioetcd.client.transport.endpoints import Endpoint, parse_endpoints
+from trioetcd.client.transport.link import CannotConnect, Link, SaysNothing, reason_of
+from trioetcd.client.transport.links import Links
+from trioetcd.client.transport.methods import METHODS, Method
+from trioetcd.client.transport.scheme import WrongScheme
+from trioetcd.net.tls.reasons import TlsFailure
+
+T = TypeVar("T")
+
+_START_SECONDS: Final = 3.0
+"""How long a restarted member waits for a quorum before it serves requests that do not need one."""
+
+_SUSPECT_SECONDS: Final = 0.04
+"""A call that is cancelled after waiting this long counts against its endpoint, which may be frozen or partitioned."""
+
+STALE_TOKEN: Final = (
+    ErrorKind.INVALID_AUTH_TOKEN.message,
+    ErrorKind.AUTH_OLD_REVISION.message,
+    ErrorKind.USER_EMPTY.message,  # auth was enabled after the client last tried to authenticate
+)
+"""Errors after which the call succeeds with a new token."""
+
+_AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
+
+
+class Credentials(NamedTuple):
+    """The user and password of a client."""
+
+    user: str
+    password: str
+
+    @classmethod
+    def of(cls, given: tuple[str, str]) -> Credentials:
+        """Validate the caller's credentials. Raises TypeError unless they are a pair."""
+        if isinstance(given, str) or len(given) != 2:  # the message omits the value, which may contain a password
+            raise TypeError("expected credentials as a pair: (user, password)")
+        return cls(*given)
+
+
+class Caller(Protocol):
+    """Sends requests to a cluster: a `Channel`, or a wrapper such as `Namespace`."""
+
+    def at(self, url: str) -> Caller:
+        """Return a caller that uses only the given endpoint."""
+        ...
+
+    async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
+        """Send a unary request. `repeatable` allows retries; by default, only reads are retried."""
+        ...
+
+    def stream(self, request: object) -> AbstractAsyncContextManager[Messages]:
+        """Open a response stream for the duration of the block."""
+        ...
+
+    def retry_deadline(self) -> float:
+        """Return the time, on Trio's clock, at which to stop retrying a call that starts now."""
+        ...
+
+    @property
+    def endpoint_count(self) -> int: ...
+
+    @property
+    def has_credentials(self) -> bool:
+        """True if a rejected token can be replaced by authenticating again."""
+        ...
+
+    def prefer_next(self) -> None:
+        """Fail over to the next endpoint."""
+
+
+class Session:
+    """The auth token shared by a client's calls: None until authenticated, and empty if auth is disabled."""
+
+    def __init__(self, credentials: Credentials | None) -> None:
+        self.credentials = credentials
+        self.token: str | None = None if credentials is not None else ""
+
+    def may_renew(self, token: str, error: EtcdError) -> bool:
+        """Return True, and discard `token`, if authenticating again can fix `error`."""
+        if self.credentials is None or error.message not in STALE_TOKEN:
+            return False
+        if self.token == token:  # otherwise another call has already replaced it
+            self.token = None
+        return True
+
+
+class _Login:
+    """A pending Authenticate request, shared by all calls that need a token."""
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+        self.error: EtcdError | None = None
+
+
+class Channel:
+    """Sends calls over `links`, starting with the endpoint that last responded."""
+
+    def __init__(
+        self,
+        *,
+        links: Links,
+        session: Session,
+        retry_seconds: float,
+        random: Random,
+        methods: Mapping[type[Any], Method] = METHODS,
+    ) -> None:
+        self._links = links
+        self._session = session
+        self._retry_seconds = retry_seconds
+        self._random = random
+        self._methods = methods
+        self._login: _Login | None = None
+
+    def at(self, url: str) -> Channel:
+        """Return a channel that uses only the given endpoint. Raises ValueError if the endpoint is unknown."""
+        return Channel(
+            links=self._links.at(url), session=self._session, retry_seconds=self._retry_seconds, random=self._random
+        )
+
+    def with_token(self, token: str) -> Channel:
+        """Return a channel that sends the given auth token, or no token if it is empty."""
+        session = Session(None)
+        session.token = token
+        return Channel(links=self._links, session=session, retry_seconds=self._retry_seconds, random=self._random)
+
+    async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
+        """Send a unary request. A cancelled write may or may not have been applied."""
+        for lease in HELD_LEASES.get():
+            if lease.is_lost:
+                lease.abandon()  # the next checkpoint, which precedes sending, raises Cancelled
+        token = self._session.token
+        if token is None:
+            token = await self._get_token()
+        method = self._methods[type(request)]
+        may_repeat = method.repeatable if repeatable is None else repeatable
+        try:
+            preferred = self._links.preferred
+            shared = preferred.shared
+            if shared is not None:  # the common case: the preferred endpoint has an open gRPC connection
+                started_at = trio.current_time()
+                try:
+                    response: T = await shared.call(method, request, token)
+                    return response
+                except trio.Cancelled:
+                    self._note_cancelled(preferred, started_at)
+                    raise
+                except (Untouched, *BROKEN, EtcdError) as error:
+                    self._record_or_raise(preferred, error, [], repeatable=may_repeat)
+            return await self._call(request, response_type, token, repeatable=may_repeat)
+        except EtcdError as error:
+            if not self._session.may_renew(token, error):
+                raise
+        return await self._call(request, response_type, await self._get_token(), repeatable=may_repeat)
+
+    def forwarding(self, token: str, method: Method, request_type: type[Any]) -> Channel:
+        """Return a channel on which the gRPC proxy forwards one RPC with its client's metadata."""
+        session = Session(None)
+        session.token = token
+        return Channel(
+            links=self._links,
+            session=session,
+            retry_seconds=0.0 if method.requires_leader else self._retry_seconds,  # such a client wants to fail fast
+            random=self._random,
+            methods={request_type: method},
+        )
+
+    @property
+    def endpoints(self) -> list[Endpoint]:
+        """The current endpoints, starting with the preferred one."""
+        return [link.endpoint for link in self._links.in_order()]
+
+    async def _get_token(self) -> str:
+        """Return the auth token, authenticating if needed. Concurrent callers share one request."""
+        session, deadline = self._session, self.retry_deadline()
+        while session.token is None:
+            login = self._login
+            if login is None:
+                await self._log_in()
+                continue
+            await login.done.wait()
+            is_over = not isinstance(login.error, Unavailable) or trio.current_time() >= deadline
+            if login.error is not None and is_over:  # otherwise retry until this call's own deadline
+                raise login.error
+        return session.token
+
+    async def _log_in(self) -> None:
+        credentials = self._session.credentials
+        assert credentials is not None, "without credentials there is no token to request"
+        request = m.AuthenticateRequest(name=credentials.user, password=credentials.password)
+        login = self._login = _Login()
+        try:
+            self._session.token = (await self._call(request, m.AuthenticateResponse, "", repeatable=True)).token
+        except EtcdError as error:
+            if error.message != _AUTH_IS_OFF:
+                login.error = error
+                raise
+            self._session.token = ""
+        finally:
+            self._login = None
+            login.done.set()
+
+    async def _call(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
+        try:
+            return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
+        except _AllEndpointsFailed as error:
+            failure = error
+        backoff, deadline = Backoff(self._random), self.retry_deadline()
+        if failure.may_be_starting:
+            deadline = max(deadline, trio.current_time() + _START_SECONDS)
+        while await backoff.wait_until(deadline) and not self._links.preferred.closed:
+            try:
+                return await self._try_endpoints(request, response_type, token, repeatable=repeatable)
+            except _AllEndpointsFailed as error:
+                failure = error
+        raise Unavailable(failure.code, failure.message) from failure.__cause__
+
+    async def _try_endpoints(self, request: object, response_type: type[T], token: str, *, repeatable: bool) -> T:
+        """Try each endpoint once. Raises `_AllEndpointsFailed` if the call can be retried."""
+        method = self._methods[type(request)]
+        failures: list[Exception] = []
+        for link in self._links.in_order():
+            started_at = trio.current_time()
+            try:
+                response = await link.call(method, request, token, repeatable=repeatable)
+            except trio.Cancelled:
+                self._note_cancelled(link, started_at)
+                raise
+            except (CannotConnect, *BROKEN, EtcdError) as error:
+                self._record_or_raise(link, error, failures, repeatable=repeatable)
+                self._links.avoid(link)
+                if link.closed:
+                    break
+            else:
+                self._links.preferred = link
+                assert isinstance(response, response_type)
+                return response
+        if all(_is_final(failure) for failure in failures):
+            raise _unavailable("no endpoint could serve the request", failures) from failures[-1]
+        raise _AllEndpointsFailed(failures) from failures[-1]
+
+    def _note_cancelled(self, link: Link, started_at: float) -> None:
+        if trio.current_time() - started_at >= _SUSPECT_SECONDS:
+            self._links.avoid(link)
+
+    def _record_or_raise(self, link: Link, error: Exception, failures: list[Exception], *, repeatable: bool) -> None:
+        """Append `error` to `failures` if the call can move to another endpoint; otherwise raise."""
+        if isinstance(error, CannotConnect | Untouched):
+            failures.append(_at(link, "cannot connect", error))
+        elif isinstance(error, BROKEN):
+            failures.append(_at(link, "the connection broke", error))
+            if not repeatable:
+                self._links.avoid(link)
+                raise _unavailable("the request may or may not have taken effect", failures) from error
+        elif isinstance(error, Unavailable):
+            self._links.avoid(link)
+            failures.append(error)
+            if not repeatable:
+                raise error
+        else:
+            self._links.preferred = link
+            raise error
+
+    @asynccontextmanager
+    async def stream(self, request: object) -> AsyncIterator[Messages]:
+        """Open a response stream at the first reachable endpoint.
+
+        Raises Unavailable if no endpoint is reachable, and one of BROKEN if the connection fails later. If the block
+        raises a stale-token error, the next call authenticates again.
+        """
+        token = await self._get_token()
+        try:
+            async with AsyncExitStack() as stack:
+                messages = await self._open_stream(request, token, stack)
+                if self._methods[type(request)].has_one_request:
+
+                    async def open_again() -> Messages:
+                        return await self._open_stream(request, await self._get_token(), stack)
+
+                    messages = _ReauthenticatingStream(messages, partial(self._session.may_renew, token), open_again)
+                yield messages
+        except EtcdError as error:
+            self._session.may_renew(token, error)
+            raise
+
+    async def _open_stream(self, request: object, token: str, stack: AsyncExitStack) -> Messages:
+        failures: list[Exception] = []
+        for link in self._links.in_order():
+            try:
+                messages = await stack.enter_async_context(self._stream_at(link, request, token))
+            except (CannotConnect, Untouched) as error:
+                failures.append(_at(link, "cannot connect", error))
+            else:
+                self._links.preferred = link
+                return messages
+        raise _unavailable("cannot connect to any endpoint", failures) from failures[-1]
+
+    @asynccontextmanager
+    async def _stream_at(self, link: Link, request: object, token: str) -> AsyncIterator[Messages]:
+        started_at, is_open = trio.current_time(), False
+        try:
+            async with link.stream(self._methods[type(request)], request, token) as messages:
+                is_open = True
+                yield messages
+        except (CannotConnect, Untouched, Unavailable, *BROKEN):
+            self._links.avoid(link)
+            raise
+        except trio.Cancelled:
+            # Cancellation is the normal end of a stream. `Watch` passes it on only while waiting to be created.
+            if not is_open or isinstance(request, m.WatchRequest):
+                self._note_cancelled(link, started_at)
+            raise
+
+    async def sync_endpoints(self) -> None:
+        """Replace the endpoints with the client URLs of the voting members.
+
+        Raises EtcdError if the member list cannot be fetched.
+        """
+        listed = await self.call(m.MemberListRequest(linearizable=True), m.MemberListResponse)
+        urls = [url for member in listed.members if member.name and not member.isLearner for url in member.clientURLs]
+        if urls:
+            self._links.replace(parse_endpoints(urls))
+
+    def retry_deadline(self) -> float:
+        return trio.current_time() + self._retry_seconds
+
+    @property
+    def endpoint_count(self) -> int:
+        return len(self._links)
+
+    @property
+    def has_credentials(self) -> bool:
+        return self._session.credentials is not None
+
+    def prefer_next(self) -> None:
+        self._links.prefer_next()
+
+
+class _ReauthenticatingStream:
+    """A response stream that is reopened once if the server rejects its token."""
+
+    def __init__(
+        self, messages: Messages, may_renew: Callable[[EtcdError], bool], open_again: Callable[[], Awaitable[Messages]]
+    ) -> None:
+        self._messages: Messages | None = messages
+        self._may_renew = may_renew
+        self._open_again = open_again
+        self._may_repeat = True  # until the first response or the first retry
+
+    async def receive(self) -> Any:
+        if self._messages is None:
+            self._messages = await self._open_again()
+        try:
+            message = await self._messages.receive()
+        except EtcdError as error:
+            if not self._may_repeat or not self._may_renew(error):
+                raise
+            self._messages, self._may_repeat = None, False
+            return await self.receive()
+        self._may_repeat = False
+        return message
+
+
+def _at(link: Link, what: str, cause: Exception) -> Exception:
+    error = OSError(f"{link.endpoint.url}: {what}: {reason_of(cause)}")
+    error.__cause__ = cause
+    return error
+
+
+def _is_final(failure: BaseException | None) -> bool:
+    """Return True for a TLS, certificate or protocol mismatch, which retrying cannot fix."""
+    while failure is not None and not isinstance(failure, TlsFailure | WrongScheme | NoGrpc):
+        failure = failure.__cause__
+    return failure is not None
+
+
+class _AllEndpointsFailed(Unavailable):
+    """No endpoint processed the call, so it is safe to retry."""
+
+    def __init__(self, failures: Sequence[Exception]) -> None:
+        super().__init__(Code.UNAVAILABLE, _summary("no endpoint could serve the request", failures))
+        self.may_be_starting = any(isinstance(failure.__cause__, SaysNothing) for failure in failures)
+
+
+def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:
+    return Unavailable(Code.UNAVAILABLE, _summary(what, failures))
+
+
+def _summary(what: str, failures: Sequence[Exception]) -> str:
+    return "; ".join([what, *(str(failure) for failure in failures)])

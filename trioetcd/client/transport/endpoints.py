@@ -1,0 +1,109 @@
+"""Parses endpoint URLs and opens connections to them."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import urlsplit
+
+import trio
+
+from trioetcd.client.transport.tls import Tls
+from trioetcd.net.sockets import LeanSocketStream, take_socket
+
+if TYPE_CHECKING:
+    from trioetcd.client.transport.secure import SecureConnector
+
+
+class Endpoint(NamedTuple):
+    """A member's client URL. For a Unix socket, `host` is the path and `port` is 0."""
+
+    url: str
+    host: str
+    port: int
+    tls: bool
+
+    @property
+    def authority(self) -> str:
+        """The value of the Host header."""
+        if self.is_path:
+            return "localhost"
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}"
+
+    @property
+    def is_path(self) -> bool:
+        """True if the endpoint is a Unix socket."""
+        return self.port == 0
+
+
+OpenStream = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
+"""A function that opens a connection, or raises OSError or trio.BrokenResourceError."""
+
+_PORT: Final = 2379
+_SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme uses TLS
+_KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
+
+
+def parse_endpoint(text: str, *, scheme: str = "http") -> Endpoint:
+    """Parse `[http[s]://]HOST[:PORT]` or `unix[s]://PATH`. `scheme` is the default scheme."""
+    url = text if "://" in text else f"{scheme}://{text}"
+    kind, _, path = url.partition("://")
+    if kind in _SCHEMES_OF_PATHS and path:
+        return Endpoint(url, path, 0, _SCHEMES_OF_PATHS[kind])
+    expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
+    try:
+        parts = urlsplit(url)
+        port = parts.port or _PORT
+        host = parts.hostname or ("localhost" if parts.netloc.startswith(":") else "")  # Go accepts `:2379`
+    except ValueError as error:
+        raise ValueError(f"{text!r} is not an endpoint: {error}; {expected}") from error
+    if parts.scheme not in ("http", "https") or not host or parts.path not in ("", "/"):
+        raise ValueError(f"{text!r} is not an endpoint: {expected}")
+    return Endpoint(url.rstrip("/"), host, port, parts.scheme == "https")
+
+
+def parse_endpoints(texts: Sequence[str], *, scheme: str = "http") -> tuple[Endpoint, ...]:
+    """Parse a non-empty list of endpoints."""
+    if isinstance(texts, str) or not texts:
+        raise ValueError(f"expected a list of endpoints such as ['http://127.0.0.1:2379'], not {texts!r}")
+    return tuple(parse_endpoint(text, scheme=scheme) for text in texts)
+
+
+def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
+    """Return a function that opens TCP or Unix connections, with TLS if the endpoint requires it.
+
+    With `has_grpc`, ALPN offers only HTTP/2, because servers that are offered both may prefer HTTP/1.1. Connecting then
+    raises NoGrpc if the server rejects HTTP/2. Raises ValueError if a TLS file is unusable.
+    """
+
+    def make_connector() -> SecureConnector:
+        from trioetcd.client.transport.secure import SecureConnector  # noqa: PLC0415 # only needed for TLS
+
+        return SecureConnector(tls, has_grpc=has_grpc)
+
+    connector = None if tls is None else make_connector()
+
+    async def open_stream(endpoint: Endpoint) -> trio.abc.Stream:
+        if endpoint.is_path:
+            sock = take_socket(await trio.open_unix_socket(endpoint.host))
+        else:
+            sock = take_socket(await trio.open_tcp_stream(endpoint.host, endpoint.port))
+            _keep_alive(sock)
+        if not endpoint.tls:
+            return LeanSocketStream(sock)
+        nonlocal connector
+        connector = connector or make_connector()  # lazy, because loading the system CAs is slow
+        return await connector.secure(sock, "localhost" if endpoint.is_path else endpoint.host)
+
+    return open_stream
+
+
+def _keep_alive(sock: socket.socket) -> None:
+    """Enable TCP keepalive, so that an idle watch detects a dead server within 25 s."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEPALIVE:
+        if hasattr(socket, name):  # not available on all platforms
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -1,0 +1,131 @@
+"""Calls over the JSON gateway: one HTTP/1.1 connection, one call at a time."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any, Final
+
+import trio
+
+from trioetcd.api import json_codec
+from trioetcd.api.errors import Code
+from trioetcd.client.errors import ProtocolError, Unavailable, error_of
+from trioetcd.client.transport import ConnectionFailed, ServerGone
+from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.wire import LINES, error_of_body
+from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
+from trioetcd.net.http11 import ServerGone as HttpServerGone
+
+_CONTENT: Final = (b"Content-Type", b"application/json")
+_LINE_BYTES_MAX: Final = 512 * 1024 * 1024
+_REQUIRE_LEADER: Final = (b"Grpc-Metadata-hasleader", b"true")
+"""Makes a stream fail when its member has no leader, instead of stalling until one is elected."""
+
+
+class JsonConnection:
+    """An HTTP/1.1 connection to the JSON gateway."""
+
+    def __init__(self, stream: trio.abc.Stream, *, authority: str) -> None:
+        self._http = ClientConnection(stream, host=authority)
+        self.since = trio.current_time()
+        """The time at which the connection became idle."""
+
+    @property
+    def reusable(self) -> bool:
+        return self._http.reusable
+
+    async def call(self, method: Method, request: object, token: str | None) -> Any:
+        """Send a unary request. After a cancellation, the connection cannot be reused."""
+        with _failures():
+            response = await self._http.request("POST", method.json_path, _headers(token), json_codec.encode(request))
+        self.since = trio.current_time()
+        if response.status != 200:
+            raise error_of_body(response.status, response.body)
+        return _line(method, response.body) if method.is_streamed else _decoded(method.response, response.body, method)
+
+    async def greet(self) -> None:
+        """Check that the server responds, with any status."""
+        with _failures():
+            await self._http.request("GET", "/version")
+        self.since = trio.current_time()
+
+    @asynccontextmanager
+    async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[JsonMessages]:
+        """Open a response stream.
+
+        Only one request can be sent, because Go's HTTP/1.1 server does not respond until the request body is complete.
+        """
+        headers = [*_headers(token), _REQUIRE_LEADER]
+        with _failures():
+            async with self._http.stream("POST", method.json_path, headers, json_codec.encode(request)) as exchange:
+                yield JsonMessages(exchange, method)
+
+    async def discard(self) -> None:
+        """Close the connection immediately, even when cancelled, without a closing handshake."""
+        with trio.CancelScope(shield=True) as scope:
+            scope.cancel()
+            await self._http.aclose()
+
+
+class JsonMessages:
+    """The responses of a JSON stream, one per line."""
+
+    def __init__(self, exchange: ClientExchange, method: Method) -> None:
+        self._exchange = exchange
+        self._method = method
+        self._buffer = bytearray()
+        self._has_begun = False
+
+    async def receive(self) -> Any:
+        with _failures():
+            return await self._receive()
+
+    async def _receive(self) -> Any:
+        if not self._has_begun:
+            status, _ = await self._exchange.receive_head()
+            if status != 200:
+                raise error_of_body(status, await self._exchange.receive_body())
+            self._has_begun = True
+        searched = 0
+        while (end := self._buffer.find(b"\n", searched)) < 0:
+            searched = len(self._buffer)
+            if searched > _LINE_BYTES_MAX:
+                raise ProtocolError(Code.UNKNOWN, f"a line of the stream has more than {_LINE_BYTES_MAX} bytes")
+            data = await self._exchange.receive_some()
+            if not data:
+                if self._buffer:
+                    raise Unavailable(Code.UNAVAILABLE, "the stream ended in the middle of a message")
+                return None
+            self._buffer += data
+        line = bytes(self._buffer[:end])
+        del self._buffer[: end + 1]
+        return _line(self._method, line)
+
+
+@contextmanager
+def _failures() -> Iterator[None]:
+    """Translate HTTP errors into transport errors."""
+    try:
+        yield
+    except HttpError as error:
+        kind = ServerGone if isinstance(error, HttpServerGone) else ConnectionFailed
+        raise kind(str(error)) from error
+
+
+def _headers(token: str | None) -> list[tuple[bytes, bytes]]:
+    return [_CONTENT] if not token else [_CONTENT, (b"Authorization", token.encode())]
+
+
+def _line(method: Method, data: bytes) -> Any:
+    line = _decoded(LINES[method.response], data, method)
+    if line.error is not None:
+        raise error_of(line.error.grpc_code, line.error.message)
+    return line.result or method.response()
+
+
+def _decoded(cls: type[Any], data: bytes, method: Method) -> Any:
+    try:
+        return json_codec.decode(cls, data)
+    except json_codec.JsonError as error:
+        raise ProtocolError(Code.UNKNOWN, f"the response is not a {method.response.__name__}: {error}") from error

@@ -1,0 +1,332 @@
+"""Connection pooling and protocol negotiation for one endpoint.
+
+    gRPC    one shared connection, opened in its own task so that cancelling one caller does not affect others
+    JSON    one connection per concurrent call, pooled for reuse
+
+HTTP/2 is tried first. Over TLS it is negotiated with ALPN. Over plaintext, an HTTP/2 server sends its preface before
+any request, while other servers close the connection or respond in HTTP/1.1. The link then falls back to JSON.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+import trio
+
+from trioetcd.client.blocks import Tasks
+from trioetcd.client.transport import BROKEN, Messages, NoGrpc, ServerGone, ServerSilent, Untouched
+from trioetcd.client.transport.endpoints import Endpoint, OpenStream
+from trioetcd.client.transport.grpc_transport import GrpcConnection
+from trioetcd.client.transport.methods import Method
+from trioetcd.client.transport.scheme import WrongScheme, refuse_wrong_scheme
+from trioetcd.client.transport.silence import SilenceWatch
+
+if TYPE_CHECKING:
+    from trioetcd.client.transport.json_transport import JsonConnection
+
+Transport = Literal["auto", "grpc", "json"]
+
+IDLE_SECONDS_MAX: Final = 60.0
+"""The maximum idle time of a pooled connection. Some servers and proxies close idle connections after 60 s."""
+
+_CANNOT_CONNECT: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError)
+_MAYBE_REJECTED: Final = "if the server rejected our certificate, its log has the reason"
+"""Servers check CRLs after the TLS handshake, and then close the connection without an alert."""
+
+
+class CannotConnect(Exception):
+    """No connection could be opened: nothing was sent."""
+
+
+class SaysNothing(CannotConnect):
+    """The server accepts connections but does not respond. It is frozen, or is waiting for a quorum at startup."""
+
+
+class _Dial:
+    """A pending connection attempt, shared by all calls that need it."""
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+        self.error: Exception | None = None
+
+
+class Link:
+    """The connections to one endpoint."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        *,
+        open_stream: OpenStream,
+        open_grpc: OpenStream,
+        dial_seconds: float,
+        transport: Transport,
+        json_calls: trio.CapacityLimiter,
+        tasks: Tasks,
+    ) -> None:
+        self.endpoint = endpoint
+        self._open_stream = open_stream
+        self._open_grpc = open_grpc
+        self._dial_seconds = dial_seconds
+        self._transport = transport
+        self._json_calls = json_calls
+        self._tasks = tasks
+        self._has_grpc = transport != "json"
+        self._grpc: GrpcConnection | None = None
+        self._dial: _Dial | None = None
+        self._kept: list[JsonConnection] = []
+        self._has_responded = False  # the server has responded over HTTP/1.1 since the last failure
+        self._silence = SilenceWatch(self._is_alive, tasks)
+        self.closed = False
+
+    @property
+    def shared(self) -> GrpcConnection | None:
+        """The gRPC connection, if it is open and accepts new calls."""
+        connection = self._grpc
+        return connection if connection is not None and connection.usable else None
+
+    async def call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
+        """Send a unary request. A read that fails on a reused connection is retried on a new one.
+
+        Raises CannotConnect or Untouched if the request was not processed, one of BROKEN if it may have been, and
+        EtcdError if the server rejected it.
+        """
+        while self._has_grpc and (taken := await self._take_grpc()) is not None:
+            connection, was_kept = taken
+            try:
+                return await connection.call(method, request, token)
+            except NoGrpc as error:
+                self._note_no_grpc(error)
+            except Untouched as error:
+                if connection.usable or not was_kept:  # not a stale connection: the server refused this stream
+                    raise CannotConnect(str(error)) from error
+            except BROKEN:
+                if connection.usable or not (repeatable and was_kept):
+                    raise
+        self._raise_if_closed()
+        async with self._json_calls:
+            return await self._call_json(method, request, token, repeatable=repeatable)
+
+    async def _call_json(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
+        kept = await self._take_kept()
+        connection = kept or await self._dial_json(must_greet=not repeatable)
+        try:
+            with self._silence.wait():
+                return await connection.call(method, request, token)
+        except ServerSilent:
+            raise
+        except BROKEN as error:
+            if self.endpoint.tls and not self._has_responded:
+                error.add_note(_MAYBE_REJECTED)
+            self._has_responded = False
+            if kept is None or not repeatable:
+                raise
+        finally:
+            await self._put_back(connection)
+        connection = await self._dial_json()
+        try:
+            with self._silence.wait():
+                return await connection.call(method, request, token)
+        finally:
+            await self._put_back(connection)
+
+    @asynccontextmanager
+    async def stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[Messages]:
+        """Open a response stream for the duration of the block. Over JSON, it uses a dedicated connection."""
+        connection = await self._take_for_stream()
+        try:
+            async with connection.stream(method, request, token) as messages:
+                yield messages if isinstance(connection, GrpcConnection) else _Watched(messages, self._silence)
+        except NoGrpc as error:
+            self._note_no_grpc(error)
+            raise
+        finally:
+            if not isinstance(connection, GrpcConnection):
+                await connection.discard()
+
+    async def _take_for_stream(self) -> GrpcConnection | JsonConnection:
+        if self._has_grpc and (taken := await self._take_grpc()) is not None:
+            return taken[0]
+        self._raise_if_closed()
+        return await self._take_kept() or await self._dial_json()
+
+    async def aclose(self) -> None:
+        """Close the pooled JSON connections. gRPC connections close when their tasks are cancelled."""
+        self.closed = True
+        while self._kept:
+            await self._kept.pop().discard()
+
+    # -- gRPC
+
+    async def _take_grpc(self) -> tuple[GrpcConnection, bool] | None:
+        """Return the gRPC connection and whether it is reused, or None if the endpoint does not support gRPC."""
+        connection = self._grpc
+        if connection is not None and connection.usable:
+            return connection, True
+        self._raise_if_closed()
+        if self._dial is None:
+            self._dial = _Dial()
+            self._tasks.start_soon(self._dial_grpc, self._dial)
+        dial = self._dial
+        await dial.done.wait()
+        if isinstance(dial.error, _CANNOT_CONNECT):
+            raise CannotConnect(reason_of(dial.error)) from dial.error
+        if dial.error is not None:
+            raise dial.error
+        return None if self._grpc is None or not self._has_grpc else (self._grpc, False)
+
+    async def _dial_grpc(self, dial: _Dial) -> None:
+        connection: GrpcConnection | None = None
+        try:
+            with trio.fail_after(self._dial_seconds):
+                stream = await self._open_grpc(self.endpoint)
+                if self.endpoint.tls and getattr(stream, "protocol", None) != "h2":
+                    await self._put_back(self._speak_json(stream))
+                    raise NoGrpc("the server chose HTTP/1.1")
+                scheme = "https" if self.endpoint.tls else "http"
+                connection = GrpcConnection(stream, scheme=scheme, authority=self.endpoint.authority)
+                await self._tasks.start(connection.run)
+                self._grpc = connection
+        except NoGrpc as error:
+            self._has_responded = False
+            try:
+                if connection is not None and connection.is_silent and self.endpoint.tls:
+                    error.add_note(_MAYBE_REJECTED)
+                elif connection is not None and (connection.is_silent or self._transport == "grpc"):
+                    await self._refuse_wrong_scheme()  # otherwise the JSON fallback detects a wrong scheme
+                if connection is not None and connection.is_silent and self._transport == "grpc":
+                    raise CannotConnect(f"the server is down or does not serve gRPC: {reason_of(error)}") from None
+                self._note_no_grpc(error)
+            except CannotConnect as failure:
+                dial.error = failure
+        except ConnectionResetError as error:
+            dial.error = error
+            try:
+                await self._refuse_wrong_scheme()
+            except CannotConnect as failure:
+                dial.error = failure
+        except Exception as error:  # noqa: BLE001 # re-raised in the waiting calls
+            dial.error = error
+        finally:
+            self._dial = None
+            dial.done.set()
+
+    def _note_no_grpc(self, error: NoGrpc) -> None:
+        if self._transport == "grpc":
+            raise CannotConnect(f"the server does not serve gRPC: {reason_of(error)}") from error
+        self._has_grpc = False
+
+    # -- JSON
+
+    async def _take_kept(self) -> JsonConnection | None:
+        """Return a reusable connection from the pool, closing any stale ones."""
+        while self._kept:
+            connection = self._kept.pop()
+            if trio.current_time() - connection.since < IDLE_SECONDS_MAX and connection.reusable:
+                return connection
+            await connection.discard()
+        return None
+
+    async def _dial_json(self, *, must_greet: bool = False) -> JsonConnection:
+        """Open a connection. Before the first call and before a write, check that a server responds on it.
+
+        A frozen server and a TCP proxy in front of a dead one both accept connections. A write sent there could not be
+        retried at another endpoint.
+        """
+        connection = await self._open_json()
+        if self._has_responded and not must_greet:
+            return connection
+        return await self._greet(connection, is_new=True) or await self._open_json()
+
+    async def _greet(self, connection: JsonConnection, *, is_new: bool = False) -> JsonConnection | None:
+        """Probe the server, and return the connection if it is still reusable. Raises CannotConnect."""
+        is_usable = False
+        try:
+            with trio.fail_after(self._dial_seconds):
+                await connection.greet()
+            is_usable = connection.reusable
+        except trio.TooSlowError as error:
+            raise SaysNothing("the server accepts connections but does not respond") from error
+        except BROKEN as error:
+            if not is_new:
+                return None
+            self._has_grpc = self._transport != "json"  # a closed connection says nothing about gRPC support
+            if self.endpoint.tls:
+                error.add_note(_MAYBE_REJECTED)
+            elif isinstance(error, ServerGone):
+                await self._refuse_wrong_scheme()
+                error.add_note("if the server uses TLS, use https://")
+            raise CannotConnect(reason_of(error)) from error
+        finally:
+            if not is_usable:
+                await connection.discard()
+        self._has_responded = True
+        return connection if is_usable else None
+
+    async def _is_alive(self) -> bool:
+        """Return False if a probe times out. A server that refuses connections may still finish its pending calls."""
+        self._has_responded = False
+        kept = await self._take_kept()
+        try:
+            await self._put_back((kept and await self._greet(kept)) or await self._dial_json())
+        except CannotConnect as error:
+            return not isinstance(error.__cause__, trio.TooSlowError)
+        return True
+
+    async def _open_json(self) -> JsonConnection:
+        if self.closed:
+            raise CannotConnect("this client was closed")
+        try:
+            with trio.fail_after(self._dial_seconds):
+                stream = await self._open_stream(self.endpoint)
+        except _CANNOT_CONNECT as error:
+            self._has_grpc = self._transport != "json"  # negotiate again, because the server may be replaced
+            if isinstance(error, ConnectionResetError):
+                await self._refuse_wrong_scheme()
+            raise CannotConnect(reason_of(error)) from error
+        return self._speak_json(stream)
+
+    def _speak_json(self, stream: trio.abc.Stream) -> JsonConnection:
+        from trioetcd.client.transport.json_transport import JsonConnection  # noqa: PLC0415 # only needed without gRPC
+
+        return JsonConnection(stream, authority=self.endpoint.authority)
+
+    async def _refuse_wrong_scheme(self) -> None:
+        """Raise CannotConnect if the URL's scheme does not match the server's use of TLS."""
+        try:
+            await refuse_wrong_scheme(self.endpoint, self._open_stream, seconds=self._dial_seconds)
+        except WrongScheme as error:
+            raise CannotConnect(str(error)) from error
+
+    async def _put_back(self, connection: JsonConnection) -> None:
+        if connection.reusable and not self.closed and self._transport != "grpc":
+            self._kept.append(connection)
+        else:
+            await connection.discard()
+
+    def _raise_if_closed(self) -> None:
+        if self.closed:
+            raise RuntimeError("this client is closed: its `async with` block has ended")
+
+
+class _Watched:
+    """A response stream that fails if the server becomes unresponsive."""
+
+    def __init__(self, messages: Messages, silence: SilenceWatch) -> None:
+        self._messages = messages
+        self._silence = silence
+
+    async def receive(self) -> Any:
+        with self._silence.wait():
+            return await self._messages.receive()
+
+
+def reason_of(error: Exception) -> str:
+    """Return an error's message, followed by its notes."""
+    text = str(error) or ("timed out" if isinstance(error, trio.TooSlowError) else type(error).__name__)
+    if type(error) is OSError:  # Trio wraps the errors of all attempted addresses
+        causes = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error.__cause__,)
+        text = ", ".join(dict.fromkeys(cause.strerror or "" for cause in causes if isinstance(cause, OSError))) or text
+    return "; ".join((text, *getattr(error, "__notes__", ())))

@@ -1,0 +1,63 @@
+"""A client's endpoints and its preferred one. Both can change while calls are in progress."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from trioetcd.client.transport.endpoints import Endpoint
+from trioetcd.client.transport.link import Link
+
+
+class Links:
+    """The links to the endpoints, shared by all channels of a client."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], make_link: Callable[[Endpoint], Link]) -> None:
+        self._make_link = make_link
+        self._known: dict[Endpoint, Link] = {}
+        self._active = self._find(endpoints)
+        self.preferred = self._active[0]
+        """The link that new calls try first."""
+
+    def __len__(self) -> int:
+        return len(self._active)
+
+    def in_order(self) -> list[Link]:
+        """Return the active links, starting with the preferred one."""
+        active = self._active
+        first = active.index(self.preferred) if self.preferred in active else 0
+        return active[first:] + active[:first]
+
+    def at(self, url: str) -> Links:
+        """Return a view with only the given endpoint. Raises ValueError if the endpoint is unknown."""
+        for link in self._active:
+            if link.endpoint.url == url.rstrip("/"):
+                return Links([link.endpoint], self._known.__getitem__)
+        known = ", ".join(link.endpoint.url for link in self._active)
+        raise ValueError(f"{url!r} is not an endpoint of this client: expected one of {known}")
+
+    def prefer_next(self) -> None:
+        """Fail over to the next endpoint."""
+        order = self.in_order()
+        self.preferred = order[1 % len(order)]
+
+    def avoid(self, link: Link) -> None:
+        """Move on from an endpoint that failed. Any number of failures at one endpoint move the preference once."""
+        if link is self.preferred:
+            self.prefer_next()
+
+    def replace(self, endpoints: Sequence[Endpoint]) -> None:
+        """Send new calls to these endpoints, which must not be empty. Calls in progress are not affected."""
+        self._active = self._find(endpoints)
+        if self.preferred not in self._active:
+            self.preferred = self._active[0]
+
+    async def aclose(self) -> None:
+        for link in self._known.values():
+            await link.aclose()
+
+    def _find(self, endpoints: Sequence[Endpoint]) -> list[Link]:
+        """Return the link for each endpoint, reusing the links of previously removed endpoints."""
+        for endpoint in endpoints:
+            if endpoint not in self._known:
+                self._known[endpoint] = self._make_link(endpoint)
+        return [self._known[endpoint] for endpoint in dict.fromkeys(endpoints)]

@@ -1,0 +1,57 @@
+"""An HTTP/1.1 client and server for Trio streams. Only this package imports h11 and httptools.
+
+`ServerConnection` and `ClientConnection` each drive one connection. A `Reaper` enforces server timeouts. The server is
+fastest on a `LeanSocketStream` with an `EpollReader`.
+
+As in h11, the *head* of a message is its request line or status line plus its headers.
+"""
+
+from __future__ import annotations
+
+from trioetcd.net.http11.client import ClientConnection, ClientExchange
+from trioetcd.net.http11.engines import Engine
+from trioetcd.net.http11.header_cache import KnownHeads
+from trioetcd.net.http11.messages import (
+    BadBody,
+    BadRequest,
+    BadResponse,
+    BodyTooLarge,
+    ClientGone,
+    HeaderList,
+    Headers,
+    HttpError,
+    Limits,
+    NotHttp,
+    Request,
+    Response,
+    ServerGone,
+)
+from trioetcd.net.http11.reaper import Reaper
+from trioetcd.net.http11.responses import DateField, prepare_head
+from trioetcd.net.http11.server import PendingResponse, Phase, ServerConnection
+
+__all__ = [
+    "BadBody",
+    "BadRequest",
+    "BadResponse",
+    "BodyTooLarge",
+    "ClientConnection",
+    "ClientExchange",
+    "ClientGone",
+    "DateField",
+    "Engine",
+    "HeaderList",
+    "Headers",
+    "HttpError",
+    "KnownHeads",
+    "Limits",
+    "NotHttp",
+    "PendingResponse",
+    "Phase",
+    "Reaper",
+    "Request",
+    "Response",
+    "ServerConnection",
+    "ServerGone",
+    "prepare_head",
+]

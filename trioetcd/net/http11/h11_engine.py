@@ -1,0 +1,31 @@
+"""The portable, pure-Python request parser, based on h11. It is about ten times slower than httptools."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import h11
+
+from trioetcd.net.http11.go_rules import make_request
+from trioetcd.net.http11.messages import BadRequest, Request, join_headers
+
+_CONTROLS: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+def parse_head(head: bytes) -> Request:
+    """Parse a request line and headers. Raises BadRequest."""
+    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=len(head) + 1)
+    try:
+        connection.receive_data(head)
+        event = connection.next_event()
+    except h11.RemoteProtocolError as error:
+        raise BadRequest(400) from error
+    if not isinstance(event, h11.Request):
+        raise BadRequest(400)
+    headers = join_headers(list(event.headers))
+    if any(_CONTROLS.search(value) for value in headers.values()):  # h11 accepts some control characters
+        raise BadRequest(400)
+    major, _, minor = event.http_version.partition(b".")
+    version = (int(major), int(minor))
+    return make_request(method=event.method.decode("ascii"), target=event.target, headers=headers, version=version)

@@ -1,0 +1,50 @@
+"""The sending half of a server connection."""
+
+from __future__ import annotations
+
+import trio
+
+from trioetcd.net.http11.responses import LAST_CHUNK, DateField
+from trioetcd.net.sockets import InlineStream
+
+
+class Outgoing:
+    """Writes responses using as few system calls as possible."""
+
+    def __init__(self, stream: trio.abc.Stream, *, date: DateField) -> None:
+        self._stream = stream
+        self._inline_stream = stream if isinstance(stream, InlineStream) else None
+        self._date = date
+        self._pending_head = b""  # headers to send with the first chunk
+        self._chunked = True
+
+    def start_stream(self, head: bytes, fields: bytes, *, chunked: bool) -> None:
+        """Start a streaming response. `fields` holds connection headers; all headers are sent with the first chunk."""
+        self._chunked = chunked
+        framing = b"Transfer-Encoding: chunked\r\n" if chunked else b""
+        self._pending_head = b"%bDate: %b\r\n%b%b\r\n" % (head, self._date.value(), framing, fields)
+
+    async def send_head(self) -> None:
+        """Send the headers without waiting for the first chunk."""
+        head, self._pending_head = self._pending_head, b""
+        await self.send(head)
+
+    async def send_chunk(self, data: bytes) -> None:
+        head, self._pending_head = self._pending_head, b""
+        await self.send(head + (b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data))
+
+    async def end_stream(self) -> None:
+        head, self._pending_head = self._pending_head, b""
+        await self.send_last(head + LAST_CHUNK if self._chunked else head)
+
+    async def send(self, data: bytes) -> None:
+        """Send immediately, blocking only if the socket's buffer is full."""
+        sent = 0 if self._inline_stream is None else self._inline_stream.send_nowait(data)
+        if sent < len(data):
+            await self._stream.send_all(memoryview(data)[sent:] if sent else data)
+
+    async def send_last(self, data: bytes) -> None:
+        """Send the last part of a response, which may be batched with other connections."""
+        sent = 0 if self._inline_stream is None else self._inline_stream.send_soon(data)
+        if sent < len(data):
+            await self._stream.send_all(memoryview(data)[sent:] if sent else data)

@@ -1,0 +1,106 @@
+"""Enforces timeouts for many connections from one task, avoiding a cancel scope per request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import takewhile
+from typing import Final
+
+import trio
+
+from trioetcd.net.http11.server import Phase, ServerConnection
+from trioetcd.net.sockets import pace
+
+_SWEEP_SECONDS: Final = 0.25
+
+
+class Reaper:
+    """Closes connections on a header timeout, an idle timeout, or a client disconnect during a request.
+
+    Connections are checked every `sweep_seconds`, which sets the precision of the timeouts. A request that spans two
+    sweeps gets a task that detects disconnects, so fast requests never pay for one. Idle and waiting connections are
+    skipped until they time out or become active again.
+    """
+
+    def __init__(self, *, sweep_seconds: float = _SWEEP_SECONDS) -> None:
+        self._sweep_seconds = sweep_seconds
+        self._active: set[_Guard] = set()
+        self._idle: dict[_Guard, float] = {}  # deadlines, earliest first
+        self._work = trio.Event()
+
+    @contextmanager
+    def guard(self, connection: ServerConnection) -> Iterator[trio.CancelScope]:
+        """Monitor a connection, and cancel the `with` block if it must be closed."""
+        with trio.CancelScope() as scope:
+            guard = _Guard(connection, scope)
+            self._activate(guard)
+            try:
+                yield scope
+            finally:
+                self._active.discard(guard)
+                self._idle.pop(guard, None)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Check connections periodically until canceled."""
+        async with trio.open_nursery() as nursery:
+            task_status.started()
+            while True:
+                if not self._active and not self._idle:
+                    self._work = trio.Event()
+                    await self._work.wait()
+                await trio.sleep(self._sweep_seconds)
+                for guard in self._sweep(nursery, trio.current_time()):
+                    pace(guard.end)  # thousands that were opened together time out together
+
+    def _sweep(self, nursery: trio.Nursery, now: float) -> list[_Guard]:
+        """Check the connections and return those that have timed out."""
+        overdue = []
+        for guard in list(takewhile(lambda guard: self._idle[guard] <= now, self._idle)):
+            del self._idle[guard]
+            overdue.append(guard)
+        for guard in list(self._active):
+            connection = guard.connection
+            seen = phase, _ = connection.phase, connection.requests_served
+            if seen != guard.seen:
+                guard.seen, guard.since = seen, now
+            elif phase is Phase.IDLE:
+                self._deactivate(guard)
+                self._idle[guard] = guard.since + connection.limits.idle_seconds
+            elif phase is Phase.BUSY:
+                if connection.watch_departure(nursery, guard.scope):
+                    self._deactivate(guard)
+            elif now - guard.since >= connection.limits.head_seconds:
+                self._deactivate(guard)
+                overdue.append(guard)
+        return overdue
+
+    def _deactivate(self, guard: _Guard) -> None:
+        self._active.remove(guard)
+        guard.connection.on_activity = partial(self._activate, guard)
+
+    def _activate(self, guard: _Guard) -> None:
+        """Include a new or newly active connection in future sweeps."""
+        guard.connection.on_activity = None
+        guard.seen = None
+        self._idle.pop(guard, None)
+        self._active.add(guard)
+        self._work.set()
+
+
+class _Guard:
+    """A connection's phase and request count at the last sweep, and the time they last changed."""
+
+    __slots__ = ("connection", "scope", "seen", "since")
+
+    def __init__(self, connection: ServerConnection, scope: trio.CancelScope) -> None:
+        self.connection = connection
+        self.scope = scope
+        self.seen: tuple[Phase, int] | None = None
+        self.since = trio.current_time()
+
+    def end(self) -> None:
+        """Cancel the connection, unless it has become active again."""
+        if self.connection.on_activity is not None:
+            self.scope.cancel()

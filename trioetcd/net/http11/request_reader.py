@@ -1,0 +1,164 @@
+"""Parses the bytes of one connection into requests.
+
+The request line and headers are buffered until complete, and then tried against the following, in order:
+
+    KnownHeads        a cache shared by all connections
+    the engine        httptools or h11
+    parse_go_head     a fallback that follows Go's net/http, which etcd uses
+
+Because of the fallback, both engines accept the same requests and report the same errors. Pipelined requests stay in
+the buffer until `take` is called.
+
+If the first line of a connection is not HTTP/1, the connection is closed without a response, as etcd's connection
+multiplexer (cmux) does.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from trioetcd.net.http11.bodies import BodyReader, ChunkedBody, SizedBody
+from trioetcd.net.http11.go_parser import parse_go_head
+from trioetcd.net.http11.header_cache import HEAD_END, KnownHeads
+from trioetcd.net.http11.messages import BadRequest, HttpError, NotHttp, Request
+
+_HEAD_END: Final = re.compile(rb"\n\r?\n")  # Go accepts bare LF line endings
+_HEAD_END_BYTES_MAX: Final = 3
+_FIRST_LINE: Final = re.compile(rb"[^ \n]* [^ \n]* HTTP/\+?0*1\.\+?[0-9]+\r?\n")
+_FIRST_LINE_BYTES_MAX: Final = 4096
+
+
+HeadParser = Callable[[bytes], Request]
+"""Parses a request up to and including the blank line. If it raises BadRequest, the fallback parser is tried."""
+
+
+class RequestReader:
+    """A sans-I/O request parser."""
+
+    def __init__(self, *, parse_head: HeadParser, known_heads: KnownHeads, head_bytes_max: int) -> None:
+        self.error: HttpError | None = None  # a parse error, which is fatal to the connection
+        self._parse_head = parse_head
+        self._known_heads = known_heads
+        self._find_known = known_heads.find
+        self._head_bytes_max = head_bytes_max
+        self._buffer = bytearray()
+        self._searched = 0  # offset at which to resume searching for the blank line
+        self._is_first = True  # the connection's first line has not been checked yet
+        self._body: BodyReader | None = None  # reads the body of `_open`
+        self._open: Request | None = None  # the request whose body is incomplete
+
+    @property
+    def in_head(self) -> bool:
+        """True if the buffer holds the start of an unparsed request."""
+        return self._open is None and bool(self._buffer)
+
+    @property
+    def leftover(self) -> bytes:
+        """The bytes that have arrived after the last request."""
+        return bytes(self._buffer)
+
+    def take_known(self, data: bytes) -> tuple[Request, bytes] | None:
+        """Return (request, body) if `data` is one complete request with cached headers and nothing is pending.
+
+        The request object is shared; `Request.again` creates a copy with the body. If the result is None, nothing was
+        consumed and the caller must `feed` the data.
+        """
+        if self._buffer or self._open is not None or self.error is not None:
+            return None
+        head, end, body = data.partition(HEAD_END)
+        request = self._find_known(head)
+        if request is None or len(body) != request.body_bytes or not end:
+            return None
+        self._is_first = False
+        return request, body
+
+    def feed(self, data: bytes) -> None:
+        """Buffer received data, moving body data to the current request's `parts`."""
+        self._buffer += data
+        if self._open is not None:
+            self._read_body(self._open)
+
+    def take(self) -> Request | None:
+        """Return the next request, or None if its headers or the previous body are incomplete.
+
+        Raises BadRequest, NotHttp, or a pending error from the previous body.
+        """
+        if self.error is not None:
+            raise self.error
+        if self._open is not None or not self._buffer:
+            return None
+        try:
+            return self._take()
+        except HttpError as error:
+            self.error = error
+            raise
+
+    def _take(self) -> Request | None:
+        if self._is_first and not self._check_first_line():
+            return None
+        found = _HEAD_END.search(self._buffer, self._searched)
+        end = len(self._buffer) if found is None else found.end()
+        if end >= self._head_bytes_max:
+            raise BadRequest(431)
+        if found is None:
+            self._searched = max(0, end - _HEAD_END_BYTES_MAX + 1)
+            return None
+        self._searched = 0
+        head = bytes(self._buffer[:end])
+        request = self._known_heads.get(head)
+        if request is None:
+            request = self._parse(head)
+            self._known_heads.learn(head, request)
+        del self._buffer[:end]
+        self._start_body(request)
+        return request
+
+    def _check_first_line(self) -> bool:
+        """Return True once the first line is complete. Raises NotHttp if it is not an HTTP/1 request line."""
+        line = self._buffer[:_FIRST_LINE_BYTES_MAX]
+        if b"\n" not in line and len(line) < _FIRST_LINE_BYTES_MAX:
+            return False
+        if not _FIRST_LINE.match(line):
+            raise NotHttp("the connection did not start with an HTTP/1 request line")
+        self._is_first = False
+        return True
+
+    def _parse(self, head: bytes) -> Request:
+        try:
+            return self._parse_head(head)
+        except BadRequest:
+            return parse_go_head(head)
+
+    def _start_body(self, request: Request) -> None:
+        """Attach the buffered body data to the request.
+
+        With an Expect header, the handler must always read the body explicitly, because Go's server sends `100
+        Continue` even if the client did not wait for it.
+        """
+        size = request.body_bytes
+        if size is not None and len(self._buffer) >= size:
+            request.complete = True
+            body = bytes(self._buffer[:size])
+            del self._buffer[:size]
+        else:
+            self._open = request
+            self._body = ChunkedBody(request) if size is None else SizedBody(request, size)
+            self._read_body(request)
+            if not request.complete:
+                return
+            body = request.take_parts()
+        if b"expect" in request.headers:
+            request.parts.append(body)
+        else:
+            request.body = body
+
+    def _read_body(self, request: Request) -> None:
+        assert self._body is not None
+        try:
+            self._body.read(self._buffer)
+        except HttpError as error:
+            self.error = error
+        if request.complete:
+            self._open = self._body = None

@@ -1,0 +1,33 @@
+"""A sans-I/O HTTP/2 client and server, independent of the application protocol."""
+
+from __future__ import annotations
+
+from trioetcd.net.http2.blocks import NO_TRAILERS, Block, encode_block
+from trioetcd.net.http2.client import ClientConnection, ClientStream, Fields
+from trioetcd.net.http2.connection import ServerConnection
+from trioetcd.net.http2.frames import PREFACE, ConnectionFault, ErrorCode
+from trioetcd.net.http2.headers import HeadCache, RequestHead, decode_string
+from trioetcd.net.http2.streams import DataReceived, Drained, Event, PingAnswered, Pinged, Stream, StreamReset
+
+__all__ = [
+    "NO_TRAILERS",
+    "PREFACE",
+    "Block",
+    "ClientConnection",
+    "ClientStream",
+    "ConnectionFault",
+    "DataReceived",
+    "Drained",
+    "ErrorCode",
+    "Event",
+    "Fields",
+    "HeadCache",
+    "PingAnswered",
+    "Pinged",
+    "RequestHead",
+    "ServerConnection",
+    "Stream",
+    "StreamReset",
+    "decode_string",
+    "encode_block",
+]

@@ -1,0 +1,464 @@
+"""The client side of an HTTP/2 connection (RFC 9113), without I/O.
+
+`open` queues a request, and `take_output` returns the bytes to send. `receive` parses incoming data and returns the
+updated streams, whose owners then read `head`, `parts` and `trailers`.
+
+The connection's receive window has the maximum size and is replenished as data arrives, so an unread stream cannot
+block the others. A stream's window is replenished by `take`, which limits its buffer to `STREAM_WINDOW` bytes. With
+`is_read_whole`, it is replenished as data arrives.
+
+We advertise an HPACK table size of 0. Once the server has applied it, header blocks are stateless and can be cached.
+Most responses differ only in their data, and `_Form` parses those in one step.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from struct import Struct
+from typing import Any, Final
+
+from hpack import Decoder, HPACKError
+
+from trioetcd.net.http2 import frames as f
+from trioetcd.net.http2.blocks import NO_TABLE, Block
+from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, Setting
+from trioetcd.net.http2.headers import HEADER_LIST_BYTES_MAX
+
+STREAM_WINDOW: Final = 1 << 20
+_CREDIT_BYTES: Final = 1 << 29  # threshold for a connection-level WINDOW_UPDATE
+_STREAM_CREDIT_BYTES: Final = STREAM_WINDOW // 2
+_FORM: Final = f.END_HEADERS | f.PADDED | f.PRIORITY_FLAG
+_CACHED_BLOCKS_MAX: Final = 1024
+_CACHED_BLOCK_BYTES_MAX: Final = 1024
+_INITIAL_STREAMS_MAX: Final = 100  # until the server's SETTINGS arrive
+
+_LAST_ID: Final = f.STREAM_MAX
+
+Fields = Mapping[bytes, bytes]
+"""Header fields by lowercase name."""
+
+
+class ClientStream:
+    """A request and its response.
+
+    `head` holds the response headers. `owner` is reserved for the application.
+    """
+
+    head: Fields | None = None
+    trailers: Fields | None = None
+    owner: Any = None
+    is_closed: bool = False
+    """True if no more frames will be received."""
+    reset_code: int | None = None
+    """The error code, if the server reset the stream or the connection was lost."""
+    is_untouched: bool = False
+    """True if the server did not process the request, so it is safe to retry."""
+
+    # Flow control: the send window is the initial window plus `credit`. `uncredited` counts received bytes not yet
+    # covered by a WINDOW_UPDATE.
+    uncredited: int = 0
+    credit: int = 0
+    unsent: deque[memoryview] | None = None
+    ends_request: bool = False
+
+    def __init__(self, stream_id: int, is_read_whole: bool) -> None:  # noqa: FBT001 # positional for speed
+        """With `is_read_whole`, the stream is only reported when its response is complete."""
+        self.id = stream_id
+        self.is_read_whole = is_read_whole
+        self.parts: list[bytes] = []
+
+
+class _Form:
+    """The frame layout of a response with known headers, one DATA frame and known trailers.
+
+    Matching a complete response against this layout is twice as fast as parsing each frame.
+    """
+
+    __slots__ = ("front", "front_bytes", "head", "head_fields", "rear", "rear_bytes", "trailers", "trailers_fields")
+
+    def __init__(self, head: bytes, head_fields: Fields, trailers: bytes, trailers_fields: Fields) -> None:
+        front, rear = Struct(f">5sL{len(head)}sIBL"), Struct(f">5sL{len(trailers)}s")
+        self.head, self.trailers = Block(head), Block(trailers)
+        self.head_fields, self.trailers_fields = head_fields, trailers_fields
+        self.front, self.front_bytes = front.unpack_from, front.size  # before the data
+        self.rear, self.rear_bytes = rear.unpack_from, rear.size  # after the data
+
+
+class ClientConnection:
+    def __init__(self) -> None:
+        self.streams: Final[dict[int, ClientStream]] = {}
+        self.is_open = False
+        """True once the server's SETTINGS have arrived."""
+        self.is_going = False
+        """True if the connection accepts no new requests."""
+        self.goodbye = ""
+        """The error text from the server's GOAWAY frame."""
+        self.fault: ConnectionFault | None = None
+        self._streams_max = _INITIAL_STREAMS_MAX
+        self._next_id = 1
+        self._partial = b""
+        self._out: list[bytes] = []
+        self._decoder = Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
+        self._blocks: dict[bytes, Fields] = {}
+        self._last_head = b""  # the most recent cached response headers
+        self._form: _Form | None = None
+        self._is_stateless = False
+        self._block: tuple[int, int, bytes] | None = None  # stream ID, flags and data of an incomplete block
+        self._uncredited = 0
+        self._window = f.WINDOW_DEFAULT
+        self._stream_window = f.WINDOW_DEFAULT
+        self._whole_size_max = f.FRAME_BYTES_MAX
+        """The largest payload that a new stream may send in one frame."""
+        announced = {
+            Setting.HEADER_TABLE_SIZE: 0,
+            Setting.ENABLE_PUSH: 0,
+            Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
+            Setting.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
+        }
+        self._out.append(f.PREFACE + f.settings(announced) + f.window_update(0, f.WINDOW_MAX - f.WINDOW_DEFAULT))
+
+    @property
+    def can_open(self) -> bool:
+        """True if another stream may be opened now."""
+        return not self.is_going and len(self.streams) < self._streams_max
+
+    @property
+    def room(self) -> int:
+        """The number of streams that may be opened now."""
+        return 0 if self.is_going else max(0, self._streams_max - len(self.streams))
+
+    @property
+    def has_output(self) -> bool:
+        return bool(self._out)
+
+    @property
+    def output_pieces(self) -> int:
+        """The number of queued frames or complete requests."""
+        return len(self._out)
+
+    def take_output(self) -> bytes:
+        """Remove and return the queued output."""
+        out = self._out
+        data = out[0] if len(out) == 1 else b"".join(out)
+        out.clear()
+        return data
+
+    # -- requests
+
+    def open(self, block: Block, data: bytes, *, ends: bool, is_read_whole: bool) -> ClientStream:
+        """Open a stream and send its headers and initial data. `ends` completes the request. Requires `can_open`."""
+        stream_id = self._next_id
+        self._next_id = stream_id + 2
+        if stream_id == _LAST_ID:
+            self.is_going = True
+        self.streams[stream_id] = stream = ClientStream(stream_id, is_read_whole)
+        size = len(data)
+        if size > self._whole_size_max or size > self._window or len(block.data) > f.FRAME_BYTES_MAX or stream_id == 1:
+            # The first block sets the table size to 0, which lets the server cache our header blocks.
+            self._send_block(stream_id, NO_TABLE + block.data if stream_id == 1 else block.data)
+            self.send(stream, data, ends=ends)
+            return stream
+        self._window -= size
+        name = stream_id.to_bytes(4)
+        flags = b"\0\1" if ends else b"\0\0"
+        self._out.append(b"".join((block.start, name, block.data, size.to_bytes(3), flags, name, data)))
+        if not ends:
+            stream.credit = -size
+        return stream
+
+    def send(self, stream: ClientStream, data: bytes, *, ends: bool = False) -> None:
+        """Send request data, buffering any that exceeds the flow-control windows."""
+        if stream.is_closed:
+            return
+        if stream.unsent is None:
+            stream.unsent = deque()
+        stream.unsent.append(memoryview(data))
+        stream.ends_request = ends
+        self._flush(stream)
+
+    def cancel(self, stream: ClientStream) -> None:
+        """Reset the stream, unless it is already closed."""
+        if not stream.is_closed:
+            self._out.append(f.rst_stream(stream.id, ErrorCode.CANCEL))
+            self._close(stream)
+
+    def take(self, stream: ClientStream) -> list[bytes]:
+        """Remove and return the stream's received data, and replenish its window."""
+        parts, stream.parts = stream.parts, []
+        if stream.uncredited >= _STREAM_CREDIT_BYTES and not stream.is_closed:
+            self._credit_stream(stream)
+        return parts
+
+    def ping(self, payload: bytes) -> None:
+        self._out.append(f.ping(payload))
+
+    def drop(self) -> list[ClientStream]:
+        """Abort and return all open streams after the connection is lost."""
+        cut = list(self.streams.values())
+        for stream in cut:
+            stream.reset_code = ErrorCode.CONNECT_ERROR
+            self._close(stream)
+        self.is_going = True
+        return cut
+
+    # -- responses
+
+    def receive(self, data: bytes) -> list[ClientStream]:
+        """Parse `data` and return the updated streams. If `fault` is set afterward, close the connection."""
+        news: list[ClientStream] = []
+        if self._partial:
+            data = self._partial + data
+        try:
+            position = self._read_frames(data, news)
+        except ConnectionFault as fault:
+            self.fault = fault
+            self._out.append(f.goaway(0, fault.code, fault.reason))
+            return news
+        self._partial = data[position:]
+        return news
+
+    def _read_frames(self, data: bytes, news: list[ClientStream]) -> int:
+        """Parse all complete frames and return the offset after the last one."""
+        streams, blocks, read_head, end, position = self.streams, self._blocks, f.read_head, len(data), 0
+        while (start := position + 9) <= end:
+            size_and_kind, flags, stream_id = read_head(data, position)
+            size, kind = size_and_kind >> 8, size_and_kind & 0xFF
+            if not self.is_open and (kind != f.SETTINGS or flags & f.ACK):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not HTTP/2: the first frame is not SETTINGS")
+            if size > f.FRAME_BYTES_MAX:
+                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {size} bytes exceeds the size limit")
+            stop = start + size
+            if stop > end:
+                break
+            if kind == f.HEADERS and self._block is None and (after := self._read_matching(data, position, news)):
+                position = after
+                continue
+            position = stop
+            if self._block is not None:
+                self._continue_block(kind, flags, stream_id, data[start:stop], news)
+            elif kind == f.DATA:
+                self._uncredited += size
+                if self._uncredited >= _CREDIT_BYTES:
+                    self._credit()
+                stream = streams.get(stream_id)
+                if stream is None:
+                    continue  # we canceled the stream
+                stream.parts.append(
+                    f.without_padding(flags & f.PADDED, data[start:stop]) if flags & f.PADDED else data[start:stop]
+                )
+                stream.uncredited += size  # including padding
+                if flags & f.END_STREAM:
+                    self._close(stream)
+                    news.append(stream)
+                elif not stream.is_read_whole:
+                    if stream.uncredited > STREAM_WINDOW:
+                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "stream flow-control window exceeded")
+                    news.append(stream)
+                elif stream.uncredited >= _STREAM_CREDIT_BYTES:
+                    self._credit_stream(stream)
+            elif kind == f.HEADERS:
+                block = data[start:stop]
+                fields = blocks.get(block) if flags & _FORM == f.END_HEADERS else None
+                stream = streams.get(stream_id)
+                if fields is not None and stream is not None:  # the common case
+                    if flags & f.END_STREAM:
+                        stream.trailers = fields
+                        self._close(stream)
+                        news.append(stream)
+                        self._learn_form(stream.head, block, fields)
+                    else:
+                        stream.head = fields
+                        self._last_head = block
+                    continue
+                if flags & (f.PADDED | f.PRIORITY_FLAG):
+                    block = f.without_padding(flags, block)
+                if flags & f.END_HEADERS:
+                    self._read_block(stream_id, flags, block, news)
+                else:
+                    self._block = (stream_id, flags, block)
+            else:
+                self._read_other(kind, flags, stream_id, data[start:stop], news)
+        return position
+
+    def _read_matching(self, data: bytes, position: int, news: list[ClientStream]) -> int:
+        """Parse complete responses that match the cached layout. Return the offset after them, or 0 if none match."""
+        form = self._form
+        if form is None:
+            return 0
+        streams, end, after = self.streams, len(data), 0
+        head, trailers = form.head, form.trailers
+        while (data_at := position + form.front_bytes) <= end:
+            start, stream_id, block, size_and_kind, flags, data_id = form.front(data, position)
+            size = size_and_kind >> 8
+            rear_at = data_at + size
+            if (
+                start != head.start
+                or block != head.data
+                or data_id != stream_id
+                or flags
+                or size_and_kind & 0xFF  # not a DATA frame
+                or size > f.FRAME_BYTES_MAX
+                or rear_at + form.rear_bytes > end
+                or form.rear(data, rear_at) != (trailers.last_start, stream_id, trailers.data)
+            ):
+                break
+            position = after = rear_at + form.rear_bytes
+            self._uncredited += size
+            if self._uncredited >= _CREDIT_BYTES:
+                self._credit()
+            stream = streams.pop(stream_id, None)
+            if stream is not None:  # None if we canceled the stream
+                stream.head, stream.trailers = form.head_fields, form.trailers_fields
+                stream.parts.append(data[data_at:rear_at])
+                stream.is_closed, stream.unsent = True, None
+                news.append(stream)
+        return after
+
+    def _learn_form(self, head_fields: Fields | None, trailers: bytes, trailers_fields: Fields) -> None:
+        """Cache the layout of a response, unless it is already cached."""
+        form, head = self._form, self._last_head
+        if form is not None and form.head_fields is head_fields and form.trailers_fields is trailers_fields:
+            return
+        if head_fields is not None and head_fields is self._blocks.get(head):  # false if responses were interleaved
+            self._form = _Form(head, head_fields, trailers, trailers_fields)
+
+    def _continue_block(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
+        assert self._block is not None
+        begun_id, begun_flags, data = self._block
+        data += payload
+        if kind != f.CONTINUATION or stream_id != begun_id or len(data) > HEADER_LIST_BYTES_MAX:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "header block is interrupted or too large")
+        self._block = (begun_id, begun_flags, data)
+        if flags & f.END_HEADERS:
+            self._block = None
+            self._read_block(stream_id, begun_flags, data, news)
+
+    def _read_block(self, stream_id: int, flags: int, block: bytes, news: list[ClientStream]) -> None:
+        fields = self._blocks.get(block) if self._is_stateless else None
+        if fields is None:
+            fields = self._decode(block)
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            return
+        if flags & f.END_STREAM:
+            stream.trailers = fields
+            self._close(stream)
+            news.append(stream)
+        elif not fields.get(b":status", b"").startswith(b"1"):
+            stream.head = fields
+
+    def _decode(self, block: bytes) -> Fields:
+        try:
+            fields = {bytes(name): bytes(value) for name, value in self._decoder.decode(block, raw=True)}
+        except (HPACKError, IndexError) as error:
+            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
+        is_final = not fields.get(b":status", b"").startswith(b"1")
+        if self._is_stateless and is_final and len(block) <= _CACHED_BLOCK_BYTES_MAX:
+            if len(self._blocks) >= _CACHED_BLOCKS_MAX:
+                self._blocks.clear()
+            self._blocks[block] = fields
+        if not self._decoder.header_table_size:
+            self._is_stateless = True
+            self._decoder.max_allowed_table_size = 0  # reject later increases
+        return fields
+
+    def _read_other(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
+        size = len(payload)
+        if kind == f.PING and size == 8:
+            if not flags & f.ACK:
+                self._out.append(f.PING_ACK_HEAD + payload)
+        elif kind == f.WINDOW_UPDATE and size == 4:
+            self._open_window(stream_id, int.from_bytes(payload) & f.WINDOW_MAX)
+        elif kind == f.SETTINGS and not size % 6:
+            if not flags & f.ACK:
+                self._read_settings(payload)
+        elif kind == f.RST_STREAM and size == 4:
+            stream = self.streams.get(stream_id)
+            if stream is not None:
+                self._cut(stream, int.from_bytes(payload), news)
+        elif kind == f.GOAWAY and size >= 8:
+            self.is_going = True
+            if int.from_bytes(payload[4:8]) != ErrorCode.NO_ERROR:
+                self.goodbye = payload[8:200].decode("utf-8", "replace") or f"code {int.from_bytes(payload[4:8])}"
+            last_id = int.from_bytes(payload[:4]) & f.STREAM_MAX
+            for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
+                self._cut(stream, ErrorCode.REFUSED_STREAM, news)
+        elif kind <= f.CONTINUATION and kind != f.PRIORITY:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind} and length {size}")
+
+    def _read_settings(self, payload: bytes) -> None:
+        if not self.is_open:
+            self.is_open = True
+            self._streams_max = f.STREAM_MAX
+        self._out.append(f.SETTINGS_ACK)
+        for at in range(0, len(payload), 6):
+            key, value = int.from_bytes(payload[at : at + 2]), int.from_bytes(payload[at + 2 : at + 6])
+            if key == Setting.INITIAL_WINDOW_SIZE:
+                self._stream_window = value
+                self._whole_size_max = min(value, f.FRAME_BYTES_MAX)
+                self._flush_all()
+            elif key == Setting.MAX_CONCURRENT_STREAMS:
+                self._streams_max = value
+
+    # -- flow control
+
+    def _open_window(self, stream_id: int, increment: int) -> None:
+        if not stream_id:
+            self._window += increment
+            self._flush_all()
+        elif (stream := self.streams.get(stream_id)) is not None:
+            stream.credit += increment
+            if stream.unsent:
+                self._flush(stream)
+
+    def _flush_all(self) -> None:
+        for stream in [stream for stream in self.streams.values() if stream.unsent]:
+            self._flush(stream)
+
+    def _flush(self, stream: ClientStream) -> None:
+        """Send as much buffered data as the flow-control windows allow."""
+        unsent = stream.unsent
+        while unsent:
+            piece = unsent[0]
+            room = max(0, min(f.FRAME_BYTES_MAX, self._window, self._stream_window + stream.credit))
+            size = min(len(piece), room)
+            if not size and piece:
+                return
+            is_last = size == len(piece) and len(unsent) == 1 and stream.ends_request
+            self._out.append(f.frame(f.DATA, f.END_STREAM if is_last else 0, stream.id, bytes(piece[:size])))
+            self._window -= size
+            stream.credit -= size
+            if size == len(piece):
+                unsent.popleft()
+            else:
+                unsent[0] = piece[size:]
+
+    def _credit(self) -> None:
+        """Replenish the connection's receive window."""
+        self._out.append(f.window_update(0, self._uncredited))
+        self._uncredited = 0
+
+    def _credit_stream(self, stream: ClientStream) -> None:
+        self._out.append(f.window_update(stream.id, stream.uncredited))
+        stream.uncredited = 0
+
+    # -- closing streams
+
+    def _cut(self, stream: ClientStream, code: int, news: list[ClientStream]) -> None:
+        stream.reset_code = code
+        stream.is_untouched = code == ErrorCode.REFUSED_STREAM
+        self._close(stream)
+        news.append(stream)
+
+    def _close(self, stream: ClientStream) -> None:
+        stream.is_closed = True
+        stream.unsent = None
+        del self.streams[stream.id]
+
+    def _send_block(self, stream_id: int, block: bytes) -> None:
+        kind = f.HEADERS
+        while len(block) > f.FRAME_BYTES_MAX:
+            self._out.append(f.frame(kind, 0, stream_id, block[: f.FRAME_BYTES_MAX]))
+            block, kind = block[f.FRAME_BYTES_MAX :], f.CONTINUATION
+        self._out.append(f.frame(kind, f.END_HEADERS, stream_id, block))

@@ -1,0 +1,102 @@
+"""Assembles and decodes the request header blocks of one connection."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from hpack import Decoder, HPACKError
+
+from trioetcd.net.http2 import frames as f
+from trioetcd.net.http2.blocks import TABLE_SIZE_0
+from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from trioetcd.net.http2.headers import DECODED_BYTES_MAX, HeadCache, RequestHead, decode_head
+
+_CONTINUATIONS_MAX: Final = 16
+
+
+class WholeBlock(NamedTuple):
+    """A complete header block, with the flags of its HEADERS frame."""
+
+    data: bytes
+    flags: int
+
+
+class HeadReader:
+    """Joins CONTINUATION frames and decodes header blocks, using the client's HPACK table if it has one."""
+
+    def __init__(self, heads: HeadCache) -> None:
+        """`heads` is shared by all connections."""
+        self._heads = heads
+        self._decoder: Decoder | None = None  # used until the client sets its table size to 0
+        self._is_stateless = False
+        self.known: Mapping[bytes, RequestHead] = {}
+        """Cached headers by encoded block. Empty while decoding depends on connection state."""
+        self.is_gathering = False
+        """True while a CONTINUATION frame is expected."""
+        self._stream_id = 0
+        self._flags = 0
+        self._data = b""
+        self._frames = 0
+
+    def gather(self, stream_id: int, flags: int, data: bytes) -> None:
+        """Start a header block that spans several frames."""
+        self.is_gathering, self.known = True, {}
+        self._stream_id, self._flags, self._data, self._frames = stream_id, flags, data, 0
+
+    def go_on(self, kind: int, flags: int, stream_id: int, payload: bytes) -> WholeBlock | None:
+        """Add a CONTINUATION frame, and return the block if it is complete."""
+        if kind != f.CONTINUATION or stream_id != self._stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block is interrupted by another frame")
+        self._data += payload
+        self._frames += 1
+        if len(self._data) > DECODED_BYTES_MAX or self._frames > _CONTINUATIONS_MAX:
+            raise ConnectionFault(
+                ErrorCode.ENHANCE_YOUR_CALM,
+                f"header block exceeds {DECODED_BYTES_MAX} bytes or {_CONTINUATIONS_MAX} CONTINUATION frames",
+            )
+        if not flags & f.END_HEADERS:
+            return None
+        self.is_gathering = False
+        if self._is_stateless:
+            self.known = self._heads.known
+        data, self._data = self._data, b""
+        return WholeBlock(data, self._flags)
+
+    def read(self, block: bytes) -> tuple[RequestHead, bytes | None]:
+        """Decode a block, with the same result and exceptions as `HeadCache.find`."""
+        return self._heads.find(block) if self._is_stateless else self._decode(block)
+
+    def find(self, block: bytes) -> tuple[RequestHead, bytes | None] | None:
+        """Decode a valid, stateless block. Return None if the caller must use `read` instead."""
+        if not self._is_stateless or self.is_gathering:
+            return None
+        try:
+            return self._heads.find(block)
+        except StreamFault:  # `read` raises it again
+            return None
+
+    def skip(self, block: bytes) -> None:
+        """Discard a block while keeping the HPACK table in sync."""
+        if not self._is_stateless:
+            try:
+                self._own_decoder().decode(block, raw=True)
+            except (HPACKError, IndexError) as error:
+                raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
+
+    def _decode(self, block: bytes) -> tuple[RequestHead, bytes | None]:
+        """Decode a block that may refer to the dynamic table.
+
+        Clients that ignore our setting and keep the default 4096-byte table are also supported.
+        """
+        if block[:1] == b"\x20" and block[1:2] and block[1] & 0xE0 != TABLE_SIZE_0:
+            self._is_stateless = True
+            self._decoder = None
+            self.known = self._heads.known
+            return self._heads.find(block[1:])
+        return decode_head(self._own_decoder(), block), None
+
+    def _own_decoder(self) -> Decoder:
+        if self._decoder is None:
+            self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
+        return self._decoder

@@ -1,0 +1,75 @@
+"""Server-side stream state and events."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, NamedTuple
+
+from trioetcd.net.http2.blocks import Block
+from trioetcd.net.http2.headers import RequestHead
+
+
+class Stream:
+    """The state of a stream. It also serves as the event for a new request.
+
+    `body` holds the data that arrived with the headers. `owner` is reserved for the application.
+    """
+
+    # Class-level defaults keep construction cheap, since most requests never change them.
+    ended: bool = False  # the request is complete
+    body: bytes = b""
+    owner: Any = None
+    is_closed: bool = False  # nothing more can be sent
+
+    # Receiving: `held` bytes are not yet consumed. `uncredited` bytes are consumed but await a WINDOW_UPDATE.
+    held: int = 0
+    uncredited: int = 0
+    received: int = 0  # checked against content-length
+
+    # Sending: the stream's window is the initial window plus `credit`, which may be negative.
+    credit: int = 0
+    unsent: deque[memoryview] | None = None
+    unsent_bytes: int = 0
+    trailers: Block | None = None
+
+    def __init__(self, stream_id: int, head: RequestHead, varying: bytes | None, batch: int) -> None:
+        self.id = stream_id
+        self.head = head
+        self.encoded_varying = varying  # stateless, so it can be used as a cache key
+        self.batch = batch  # identifies the `receive` call; data from the same call is appended to `body`
+
+
+class DataReceived(NamedTuple):
+    """More request data arrived. `ended` is true if the request is now complete."""
+
+    stream: Stream
+    data: bytes
+    ended: bool
+
+
+class StreamReset(NamedTuple):
+    """The client canceled the stream or violated the protocol. No response can be sent."""
+
+    stream: Stream
+    code: int
+
+
+class Drained(NamedTuple):
+    """A stream that was blocked by flow control has sent all of its buffered data."""
+
+    stream: Stream
+
+
+class Pinged(NamedTuple):
+    """The client sent more PINGs than it received HEADERS and DATA frames. `number` counts consecutive extra PINGs."""
+
+    number: int
+
+
+class PingAnswered(NamedTuple):
+    """The client acknowledged a PING."""
+
+    payload: bytes
+
+
+Event = Stream | DataReceived | StreamReset | Drained | Pinged | PingAnswered

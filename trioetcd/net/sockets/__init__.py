@@ -1,0 +1,43 @@
+"""Protocol-independent I/O for many sockets.
+
+    accept, BurstListener   accept connections
+    LeanSocketStream        a Trio stream with less overhead than `trio.SocketStream`
+    EpollReader             waits on all sockets and dispatches data as soon as it arrives
+    pace                    spreads mass disconnects over several event loop iterations
+
+Each connection has one task, which is usually asleep. The reader serves most requests *inline*, by a callback:
+
+    async def run(self) -> None:
+        while not self.is_over:
+            await self._stream.receive_inline(self)   # returns when this task is needed
+            ...                                       # work that may block: large bodies, streams
+
+    def data_received(self, data: bytes) -> bool:     # synchronous; called by the reader
+        ...                                           # parse, then respond with `self._stream.send_whole(...)`
+        return False                                  # True wakes the task
+
+`InlineStream` defines the stream interface. The TLS layer also implements it, by wrapping another `InlineStream`.
+"""
+
+from __future__ import annotations
+
+from trioetcd.net.sockets.accepting import BurstListener, accept
+from trioetcd.net.sockets.busy_poll import BusyPoll
+from trioetcd.net.sockets.epoll_reader import EpollReader
+from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
+from trioetcd.net.sockets.pacing import pace, wait_paced
+from trioetcd.net.sockets.stream import LeanSocketStream, take_socket
+
+__all__ = [
+    "BurstListener",
+    "BusyPoll",
+    "EpollReader",
+    "InlineCalls",
+    "InlineReceiver",
+    "InlineStream",
+    "LeanSocketStream",
+    "accept",
+    "pace",
+    "take_socket",
+    "wait_paced",
+]

@@ -1,0 +1,116 @@
+"""The fields of an X.509 certificate that identify its owner and its purpose (RFC 5280, section 4.1).
+
+pyOpenSSL does not expose these fields, and `cryptography` refuses whole certificates for harmless encoding flaws that
+Go and OpenSSL accept, such as an explicit `CA:FALSE`. This module only locates fields in a certificate that OpenSSL has
+already parsed. It makes no trust decision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv6Address
+from typing import Final, NamedTuple
+
+from trioetcd.net.tls.reasons import TlsFailure
+
+IpAddress = IPv4Address | IPv6Address
+
+# Object identifiers, DER-encoded.
+_COMMON_NAME: Final = bytes.fromhex("550403")
+_SUBJECT_ALT_NAME: Final = bytes.fromhex("551d11")
+_EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
+_USAGES: Final = {
+    bytes.fromhex("551d2500"): "any",
+    bytes.fromhex("2b06010505070301"): "serverAuth",
+    bytes.fromhex("2b06010505070302"): "clientAuth",
+}
+
+# ASN.1 tags.
+_VERSION: Final = 0xA0
+_EXTENSIONS: Final = 0xA3
+_DNS_NAME: Final = 0x82
+_IP_ADDRESS: Final = 0x87
+_ENCODINGS: Final = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}  # other string types are subsets of UTF-8
+
+
+class Certificate(NamedTuple):
+    """`subject` and `issuer` are DER-encoded. `usages` is empty if there is no extended key usage extension."""
+
+    subject: bytes
+    issuer: bytes
+    common_name: str
+    hosts: tuple[str, ...]
+    addresses: tuple[IpAddress, ...]
+    usages: frozenset[str]
+
+    def __str__(self) -> str:
+        names = [host.encode("unicode_escape").decode() for host in self.hosts] + [*map(str, self.addresses)]
+        return f"common name {self.common_name!r}, valid for {', '.join(names) or 'no host'}"
+
+
+def parse_certificate(der: bytes) -> Certificate:
+    """Raises `TlsFailure` if a field is malformed."""
+    try:
+        fields = [field for field in _elements(_first(_first(der))) if field[0] != _VERSION]
+        _serial, _algorithm, (_, issuer), _validity, (_, subject), _key, *optional = fields
+        extensions = _extensions(dict(optional).get(_EXTENSIONS))
+        names = list(_elements(extensions.get(_SUBJECT_ALT_NAME, b"")))
+        usages = _elements(extensions.get(_EXTENDED_KEY_USAGE, b""))
+        return Certificate(
+            subject=subject,
+            issuer=issuer,
+            common_name=_common_name(subject),
+            hosts=tuple(value.decode("ascii") for tag, value in names if tag == _DNS_NAME),
+            addresses=tuple(_address(value) for tag, value in names if tag == _IP_ADDRESS),
+            usages=frozenset(_USAGES.get(oid, "other") for _, oid in usages),
+        )
+    except ValueError as error:
+        raise TlsFailure(f"the certificate cannot be read: {error}") from error
+
+
+def _extensions(field: bytes | None) -> dict[bytes, bytes]:
+    found = {}
+    for _, extension in _elements(_first(field) if field else b""):
+        (_, oid), *_critical, (_, value) = _elements(extension)
+        if oid in found:
+            raise ValueError("it contains a duplicate extension")
+        if oid in (_SUBJECT_ALT_NAME, _EXTENDED_KEY_USAGE):
+            found[oid] = _first(value)
+    return found
+
+
+def _common_name(subject: bytes) -> str:
+    """Return the last common name, as Go does."""
+    name = ""
+    for _, attributes in _elements(subject):
+        for _, attribute in _elements(attributes):
+            (_, oid), (tag, value) = _elements(attribute)
+            if oid == _COMMON_NAME:
+                name = value.decode(_ENCODINGS.get(tag, "utf-8"))
+    return name
+
+
+def _address(packed: bytes) -> IpAddress:
+    if len(packed) == 4:
+        return IPv4Address(packed)
+    if len(packed) != 16:
+        raise ValueError("it contains an invalid IP address")
+    address = IPv6Address(packed)
+    return address.ipv4_mapped or address
+
+
+def _first(der: bytes) -> bytes:
+    (_, content), *_ = _elements(der)
+    return content
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and content of each consecutive DER element."""
+    offset = 0
+    while offset < len(der):
+        tag, first = der[offset : offset + 2]
+        start = offset + 2 + max(first - 0x80, 0)  # above 0x80, the first length byte counts those that follow
+        offset = start + (first if first < 0x80 else int.from_bytes(der[offset + 2 : start]))
+        if first == 0x80 or tag & 0x1F == 0x1F or offset > len(der):  # indefinite length, multi-byte tag, truncation
+            raise ValueError("invalid DER encoding")
+        yield tag, der[start:offset]

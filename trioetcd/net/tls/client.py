@@ -1,0 +1,53 @@
+"""The client side of TLS, for peer connections and the client library."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+
+from trioetcd.config.tls import TlsConfig
+from trioetcd.log import Logger
+from trioetcd.net.sockets import take_socket
+from trioetcd.net.tls.files import BadFile, ReadFile
+from trioetcd.net.tls.handshake import Handshake, SecureStream
+from trioetcd.net.tls.names import allowlist_violation
+from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.net.tls.reloading import Reloaded
+from trioetcd.net.tls.session import Session
+
+
+class TlsClient:
+    """Secures outgoing connections to members."""
+
+    def __init__(self, config: TlsConfig, *, log: Logger, read: ReadFile = Path.read_bytes) -> None:
+        """Raises `BadFile`."""
+        from trioetcd.net.tls.contexts import client_context  # noqa: PLC0415 # pyOpenSSL is slow to import
+
+        self._config = config
+        self._log = log
+        pair = config.dialling or config.own or ()
+        files = [*pair, *filter(None, (config.trusted_ca,))]
+        self._context = Reloaded(files, lambda: client_context(config, read=read), note_failure=self._note_bad_file)
+
+    async def secure(self, stream: trio.SocketStream, *, host: str) -> SecureStream:
+        """Run the handshake with the member `host`. On failure, closes the connection and raises `OSError`."""
+        secure = await secure_as_client(take_socket(stream), self._context.current().connect, host=host)
+        if violation := allowlist_violation(secure.certificate, self._config):
+            await trio.aclose_forcefully(secure)
+            raise TlsFailure(f"the certificate of {host} is not allowed for a member: {violation}")
+        return secure
+
+    def _note_bad_file(self, error: BadFile) -> None:
+        self._log.warning("failed to reload peer TLS files; keeping the previous ones", error=str(error))
+
+
+async def secure_as_client(sock: socket.socket, new_session: Callable[[str], Session], *, host: str) -> SecureStream:
+    """Run the handshake on a non-blocking socket that is connected to `host`. The caller sets the deadline.
+
+    On failure, closes the socket and raises `OSError`.
+    """
+    with sock:  # closing has no effect once `SecureSocket` owns the descriptor
+        return SecureStream(await Handshake(sock, new_session(host)).run(is_server=False))

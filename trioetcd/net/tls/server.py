@@ -1,0 +1,143 @@
+"""The server side of TLS: handshake limits, and etcd's checks of client certificates."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import Final, Literal
+
+import trio
+
+from trioetcd.config.tls import TlsConfig
+from trioetcd.log import Logger, Throttle
+from trioetcd.net.sockets import EpollReader, take_socket
+from trioetcd.net.tls.files import BadFile, ReadFile, read_revoked
+from trioetcd.net.tls.handshake import Handshake, SecureStream
+from trioetcd.net.tls.names import allowlist_violation, may_connect_from
+from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.net.tls.reloading import Reloaded
+from trioetcd.net.tls.session import Session
+
+HANDSHAKE_SECONDS: Final = 10.0
+"""The handshake deadline, measured from when the connection is accepted."""
+
+HANDSHAKES_MAX: Final = 512
+"""The limit on concurrent handshakes, each of which uses about 50 kB. Further connections wait."""
+
+HTTP1: Final[tuple[str, ...]] = ("http/1.1",)
+HTTP1_OR_2: Final[tuple[str, ...]] = ("h2", "http/1.1")
+"""ALPN protocols in order of preference. Reverse proxies offer both and need h2 to forward gRPC."""
+
+_LOG_SECONDS: Final = 10.0
+
+
+class TlsServer:
+    """Secures accepted connections. `endpoint` names the kind of listener in log messages."""
+
+    def __init__(
+        self,
+        config: TlsConfig,
+        *,
+        endpoint: Literal["client", "peer"],
+        log: Logger,
+        read: ReadFile = Path.read_bytes,
+        handshake_seconds: float = HANDSHAKE_SECONDS,
+    ) -> None:
+        """Raises `BadFile`."""
+        from trioetcd.net.tls.contexts import server_context  # noqa: PLC0415 # pyOpenSSL is slow to import
+
+        assert config.own is not None, "a listener needs a certificate"
+        self._config = config
+        self._endpoint = endpoint
+        self._log = log
+        self._throttle = Throttle(interval_seconds=_LOG_SECONDS, clock=trio.current_time)
+        self.handshake_seconds = handshake_seconds
+        self._limiter = trio.CapacityLimiter(HANDSHAKES_MAX)
+        self._cpu_lock = trio.Lock()  # one handshake step per scheduler iteration, so requests run in between
+        # Both contexts are built up front, so that both remain available if a file is corrupted later.
+        self._contexts = Reloaded(
+            [*config.own, *filter(None, [config.trusted_ca])],
+            lambda: {alpn: server_context(config, protocols=alpn, read=read) for alpn in (HTTP1, HTTP1_OR_2)},
+            note_failure=self._note_bad_file,
+        )
+        # Reloaded separately, so that a bad certificate file cannot delay a revocation.
+        self._revoked = Reloaded(
+            [*filter(None, [config.revoked])],
+            lambda: frozenset() if config.revoked is None else read_revoked(config.revoked, read),
+            note_failure=self._note_bad_file,
+        )
+
+    async def secure(
+        self, stream: trio.SocketStream, *, protocols: tuple[str, ...] = HTTP1, reader: EpollReader | None = None
+    ) -> SecureStream:
+        """Run the handshake on an accepted connection and authenticate the client.
+
+        `protocols` is `HTTP1` or `HTTP1_OR_2`. On failure, logs the reason, closes the connection and raises `OSError`.
+        """
+        sock = take_socket(stream)
+        remote = ""
+        try:
+            remote = _host_of(sock)
+            with trio.fail_after(self.handshake_seconds):
+                return await self._secure(sock, remote, protocols, reader)
+        except trio.TooSlowError as error:
+            failure = TlsFailure(f"the handshake did not finish within {self.handshake_seconds:g} s")
+            self._note_refused(remote, failure)
+            raise failure from error
+        except ConnectionAbortedError:
+            raise  # a TCP health check connects and closes, which is not worth logging
+        except OSError as error:
+            self._note_refused(remote, error)
+            raise
+        finally:
+            sock.close()  # no effect once `SecureSocket` owns the descriptor
+
+    async def _secure(
+        self, sock: socket.socket, remote: str, protocols: tuple[str, ...], reader: EpollReader | None
+    ) -> SecureStream:
+        await trio.lowlevel.wait_readable(sock)  # outside the limiter, so that idle connections cannot exhaust it
+        async with self._limiter:
+            handshake = Handshake(sock, self._contexts.current()[protocols].accept(), cpu_lock=self._cpu_lock)
+            try:
+                secure = await handshake.run(is_server=True)
+            except TlsFailure:
+                await handshake.refuse()
+                raise
+        try:
+            user = await self._admit(secure.session, remote)
+            return SecureStream(secure, user=user, reader=reader)
+        except BaseException:
+            secure.close()
+            raise
+
+    async def _admit(self, session: Session, remote: str) -> str | None:
+        """Apply the allowlist, the peer address check and the CRL. Return the user, if any. Raises `TlsFailure`."""
+        config, certificate = self._config, session.certificate
+        if certificate is None:  # this listener does not request client certificates
+            return None
+        if violation := allowlist_violation(certificate, config):
+            raise TlsFailure(f"client certificate authentication failed: {violation}")
+        if config.checks_address and not await may_connect_from(certificate, remote):
+            raise TlsFailure(f"the certificate does not match the peer's address {remote}: {certificate}")
+        if revoked := self._revoked.current().intersection(session.serial_numbers):
+            raise TlsFailure(f"certificate serial {min(revoked):x} revoked: {certificate}")
+        return (certificate.common_name or None) if config.client_cert_auth else None
+
+    def _note_refused(self, remote: str, error: OSError) -> None:
+        kind = str(error).partition(":")[0]  # the details quote the certificate, which a client can vary at will
+        if (held_back := self._throttle.admit((remote, kind))) is not None:
+            self._log.warning(
+                f"rejected connection on {self._endpoint} endpoint",
+                remote_addr=remote,
+                error=str(error),
+                held_back=held_back,
+            )
+
+    def _note_bad_file(self, error: BadFile) -> None:
+        self._log.warning("failed to reload TLS files; keeping the previous ones", error=str(error))
+
+
+def _host_of(sock: socket.socket) -> str:
+    """Return the remote IP address, or an empty string for a Unix socket."""
+    name = sock.getpeername()
+    return str(name[0]) if isinstance(name, tuple) else ""

@@ -1,0 +1,122 @@
+"""Renders the live Trio task tree, showing where each task is blocked and for how long.
+
+Trio does not record when a task blocks, and instrumenting every step would slow down requests. `TaskTimes` instead
+scans all tasks periodically and records which have not run since the previous scan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import orjson
+import trio
+
+LOOK_SECONDS: Final = 5.0
+LOOK_TASKS: Final = 500
+"""Number of tasks to scan or release per event loop iteration."""
+_TASKS_PER_SECOND: Final = 1000
+"""Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
+
+
+_BASIC: Final = ("trioetcd.node.parking", "trioetcd.net.sockets.")
+"""Low-level wait modules. Their callers are shown instead, which is more informative."""
+
+
+class TaskLine(NamedTuple):
+    """One task in the tree. `waits_seconds` is a lower bound."""
+
+    depth: int
+    name: str
+    waits_at: str
+    waits_for: str
+    waits_seconds: float
+
+
+class TaskTimes:
+    """Estimates how long each task has been blocked, to within one scan interval."""
+
+    def __init__(self) -> None:
+        self._seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Scan all tasks periodically until cancelled."""
+        task_status.started()
+        while True:
+            seen: dict[trio.lowlevel.Task, tuple[int, float]] = {}
+            unseen, now = [_root()], trio.current_time()
+            while unseen:
+                task = unseen.pop()
+                for nursery in task.child_nurseries:
+                    unseen.extend(nursery.child_tasks)
+                steps, known = _steps(task), self._seen.get(task)
+                seen[task] = known if known is not None and known[0] == steps else (steps, now)
+                if len(seen) % LOOK_TASKS == 0:
+                    await trio.lowlevel.checkpoint()
+                    now = trio.current_time()
+            before, self._seen = self._seen, seen
+            while before:  # release finished tasks gradually, because freeing thousands blocks the event loop
+                before.popitem()
+                if len(before) % LOOK_TASKS == 0:
+                    await trio.lowlevel.checkpoint()
+            await trio.sleep(max(LOOK_SECONDS, len(seen) / _TASKS_PER_SECOND))
+
+    def waits_seconds(self, task: trio.lowlevel.Task) -> float:
+        """Return a lower bound on how long `task` has been blocked."""
+        steps, since = self._seen.get(task, (-1, 0.0))
+        return trio.current_time() - since if steps == _steps(task) else 0.0
+
+
+NO_TIMES: Final = TaskTimes()
+
+
+def task_lines(times: TaskTimes = NO_TIMES) -> Iterator[TaskLine]:
+    """Yield all tasks in depth-first order. Must be called from the Trio thread."""
+    for depth, task in _tasks():
+        yield TaskLine(depth, task.name, *_wait_location(task), round(times.waits_seconds(task), 1))
+
+
+def render(*, as_json: bool, times: TaskTimes = NO_TIMES) -> bytes:
+    """Render the task tree as JSON or indented text."""
+    if as_json:
+        return orjson.dumps([line._asdict() for line in task_lines(times)])
+    return "".join(f"{_text(line)}\n" for line in task_lines(times)).encode()
+
+
+def _text(line: TaskLine) -> str:
+    waits_for = f", {line.waits_for}" if line.waits_for else ""
+    since = f", {line.waits_seconds:.0f} s" if line.waits_seconds >= 1 else ""
+    return f"{'  ' * line.depth}{line.name}  ({line.waits_at}{waits_for}{since})"
+
+
+def _tasks() -> Iterator[tuple[int, trio.lowlevel.Task]]:
+    """Yield (depth, task) pairs in depth-first order."""
+    found = [(0, _root())]
+    while found:
+        depth, task = found.pop()
+        yield depth, task
+        for nursery in reversed(task.child_nurseries):
+            children = sorted(nursery.child_tasks, key=lambda one: one.name, reverse=True)
+            found.extend((depth + 1, child) for child in children)
+
+
+def _root() -> trio.lowlevel.Task:
+    root = trio.lowlevel.current_root_task()
+    assert root is not None, "there is a root task wherever a task runs"
+    return root
+
+
+def _steps(task: trio.lowlevel.Task) -> int:
+    """Return how often a task has been scheduled, using the private counter behind Trio's `assert_checkpoints`."""
+    return task._schedule_points  # noqa: SLF001 # see above
+
+
+def _wait_location(task: trio.lowlevel.Task) -> tuple[str, str]:
+    """Return the source location where the task is blocked and the function that it is awaiting."""
+    place = ""
+    for frame, line in task.iter_await_frames():
+        module = frame.f_globals.get("__name__", "?")
+        if module.startswith("trio.") or (place and module.startswith(_BASIC)):
+            return place or "running", frame.f_code.co_qualname
+        place = f"{module}:{line}"
+    return place or "running", ""

@@ -1,0 +1,92 @@
+"""Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
+
+An alarm that an operator raised to stop writes is left alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError
+from trioetcd.log import Logger
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.slicing import run_slices
+from trioetcd.storage.internal_ops import AlarmEnded
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.usage import estimate_usage
+from trioetcd.storage.requests import RaftRequest
+
+INTERVAL_SECONDS: Final = 5.0
+WARNING_PERCENTS: Final = (70, 85, 95)
+ROOM_PERCENT: Final = 90
+"""The alarm is disarmed below this percentage of the quota. The margin prevents flapping."""
+_LARGEST: Final = 3
+
+
+class RoomWatch:
+    """Checks this member's quota usage every few seconds."""
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        member_id: int,
+        proposals: Proposals,
+        quota: Quota,
+        ends_alarm: bool,
+        check_known: Callable[[type], Awaitable[None]],
+        log: Logger,
+    ) -> None:
+        self._machine = machine
+        self._member_id = member_id
+        self._proposals = proposals
+        self._quota = quota
+        self._ends_alarm = ends_alarm
+        self._check_known = check_known
+        self._log = log
+        self._warned_percent = 0
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Check usage periodically until cancelled."""
+        task_status.started()
+        while True:
+            await trio.sleep(INTERVAL_SECONDS)
+            if self._quota.limit_bytes is None or self._machine.store.compaction.is_recovering:
+                continue
+            percent = 100 * self._machine.used_bytes // self._quota.limit_bytes
+            await self._warn(percent)
+            if not self._is_raised:
+                self._quota.has_raised = False
+            elif percent < ROOM_PERCENT and self._ends_alarm and self._quota.has_raised:
+                await self._disarm(percent)
+
+    @property
+    def _is_raised(self) -> bool:
+        return self._machine.alarms.is_raised(self._member_id, m.AlarmType.NOSPACE)
+
+    async def _warn(self, percent: int) -> None:
+        reached = max((one for one in WARNING_PERCENTS if one <= percent), default=0)
+        if reached > self._warned_percent:
+            largest = await run_slices(estimate_usage(self._machine.store, _LARGEST))
+            self._log.warning(
+                f"the database has reached {reached}% of its quota",
+                size_bytes=self._machine.used_bytes,
+                quota_size_bytes=self._quota.limit_bytes,
+                largest=[f"{one.prefix.decode(errors='backslashreplace')}* {one.size_bytes}" for one in largest],
+            )
+        self._warned_percent = reached
+
+    async def _disarm(self, percent: int) -> None:
+        request = AlarmEnded(member_id=self._member_id, alarm=int(m.AlarmType.NOSPACE))
+        try:
+            await self._check_known(AlarmEnded)
+            await self._proposals.submit(RaftRequest(request), bounded=False)
+        except ApiError as error:
+            self._log.warning("failed to disarm the NOSPACE alarm", error=error.message)
+            return
+        self._log.warning("usage is below the quota again: disarmed the NOSPACE alarm", percent_of_quota=percent)

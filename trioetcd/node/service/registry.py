@@ -1,0 +1,275 @@
+"""Constructs the v3 API services and maps each RPC to its method."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import Final, NamedTuple
+
+from trioetcd.api.services import Rpc
+from trioetcd.config import MemberConfig
+from trioetcd.log import Logger
+from trioetcd.node.admission import Admission, Method
+from trioetcd.node.calls import TwoSteps
+from trioetcd.node.components import Parts
+from trioetcd.node.leader_calls import LeaderCalls
+from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
+from trioetcd.node.protocols import LeaseForwarder, PromotionForwarder
+from trioetcd.node.service.auth import AuthService
+from trioetcd.node.service.cluster import ClusterService
+from trioetcd.node.service.concurrency import KeyQueues
+from trioetcd.node.service.election import ElectionService
+from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.kv import KvService
+from trioetcd.node.service.lease import LeaseService
+from trioetcd.node.service.lock import LockService
+from trioetcd.node.service.maintenance import MaintenanceService
+from trioetcd.node.service.standby import StandbyService
+from trioetcd.node.service.watch import WatchService
+from trioetcd.node.startup.bootstrap import Recovered
+
+_FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at the size of its largest gRPC message
+
+
+@dataclass(frozen=True, kw_only=True)
+class Services:
+    """The member's v3 API services."""
+
+    kv: KvService
+    watch: WatchService
+    lease: LeaseService
+    cluster: ClusterService
+    maintenance: MaintenanceService
+    lock: LockService
+    election: ElectionService
+    auth: AuthService
+    standby: StandbyService
+    admission: Admission
+
+    def method(self, rpc: Rpc) -> Method | None:
+        """Return an RPC's method wrapped in admission checks, or None if the RPC is not implemented."""
+        served = SERVED.get(rpc.grpc_path)
+        return None if served is None else self.admission.protect(rpc, served.method(self))
+
+    def two_steps(self, rpc: Rpc) -> TwoSteps | None:
+        """Return an RPC's inline steps wrapped in admission checks, or None if it cannot run inline."""
+        served = SERVED.get(rpc.grpc_path)
+        if served is None or served.two_steps is None:
+            return None
+        return self.admission.protect_steps(rpc, served.two_steps(self))
+
+
+class Served(NamedTuple):
+    """Looks up an RPC's method and, if it can run inline, its two steps."""
+
+    method: Callable[[Services], Method]
+    two_steps: Callable[[Services], TwoSteps] | None = None
+
+
+SERVED: Final[dict[str, Served]] = {
+    "/etcdserverpb.KV/Range": Served(
+        lambda of: of.kv.range,
+        lambda of: TwoSteps(of.kv.begin_range, of.kv.finish_range),
+    ),
+    "/etcdserverpb.KV/RangeStream": Served(lambda of: of.kv.range_stream),
+    "/etcdserverpb.KV/Put": Served(
+        lambda of: of.kv.put,
+        lambda of: TwoSteps(of.kv.begin_put, of.kv.finish_put),
+    ),
+    "/etcdserverpb.KV/DeleteRange": Served(
+        lambda of: of.kv.delete_range,
+        lambda of: TwoSteps(of.kv.begin_delete_range, of.kv.finish_delete_range),
+    ),
+    "/etcdserverpb.KV/Txn": Served(
+        lambda of: of.kv.txn,
+        lambda of: TwoSteps(of.kv.begin_txn, of.kv.finish_txn),
+    ),
+    "/etcdserverpb.KV/Compact": Served(lambda of: of.kv.compact),
+    "/etcdserverpb.Watch/Watch": Served(lambda of: of.watch.open),
+    "/etcdserverpb.Lease/LeaseGrant": Served(
+        lambda of: of.lease.lease_grant,
+        lambda of: TwoSteps(of.lease.begin_grant, of.lease.finish_grant),
+    ),
+    "/etcdserverpb.Lease/LeaseRevoke": Served(lambda of: of.lease.lease_revoke),
+    "/etcdserverpb.Lease/LeaseKeepAlive": Served(
+        lambda of: of.lease.lease_keep_alive,
+        lambda of: TwoSteps(of.lease.begin_keep_alive, of.lease.finish_keep_alive),
+    ),
+    "/etcdserverpb.Lease/LeaseTimeToLive": Served(lambda of: of.lease.lease_time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases": Served(lambda of: of.lease.lease_leases),
+    "/etcdserverpb.Cluster/MemberAdd": Served(lambda of: of.cluster.member_add),
+    "/etcdserverpb.Cluster/MemberRemove": Served(lambda of: of.cluster.member_remove),
+    "/etcdserverpb.Cluster/MemberUpdate": Served(lambda of: of.cluster.member_update),
+    "/etcdserverpb.Cluster/MemberList": Served(lambda of: of.cluster.member_list),
+    "/etcdserverpb.Cluster/MemberPromote": Served(lambda of: of.cluster.member_promote),
+    "/etcdserverpb.Maintenance/Alarm": Served(lambda of: of.maintenance.alarm),
+    "/etcdserverpb.Maintenance/Status": Served(lambda of: of.maintenance.status),
+    "/etcdserverpb.Maintenance/Defragment": Served(lambda of: of.maintenance.defragment),
+    "/etcdserverpb.Maintenance/Hash": Served(lambda of: of.maintenance.hash),
+    "/etcdserverpb.Maintenance/HashKV": Served(lambda of: of.maintenance.hash_kv),
+    "/etcdserverpb.Maintenance/Snapshot": Served(lambda of: of.maintenance.snapshot),
+    "/etcdserverpb.Maintenance/MoveLeader": Served(lambda of: of.maintenance.move_leader),
+    "/etcdserverpb.Maintenance/Downgrade": Served(lambda of: of.maintenance.downgrade),
+    "/etcdserverpb.Auth/AuthEnable": Served(lambda of: of.auth.auth_enable),
+    "/etcdserverpb.Auth/AuthDisable": Served(lambda of: of.auth.auth_disable),
+    "/etcdserverpb.Auth/AuthStatus": Served(lambda of: of.auth.auth_status),
+    "/etcdserverpb.Auth/Authenticate": Served(lambda of: of.auth.authenticate),
+    "/etcdserverpb.Auth/UserAdd": Served(lambda of: of.auth.user_add),
+    "/etcdserverpb.Auth/UserGet": Served(lambda of: of.auth.user_get),
+    "/etcdserverpb.Auth/UserList": Served(lambda of: of.auth.user_list),
+    "/etcdserverpb.Auth/UserDelete": Served(lambda of: of.auth.user_delete),
+    "/etcdserverpb.Auth/UserChangePassword": Served(lambda of: of.auth.user_change_password),
+    "/etcdserverpb.Auth/UserGrantRole": Served(lambda of: of.auth.user_grant_role),
+    "/etcdserverpb.Auth/UserRevokeRole": Served(lambda of: of.auth.user_revoke_role),
+    "/etcdserverpb.Auth/RoleAdd": Served(lambda of: of.auth.role_add),
+    "/etcdserverpb.Auth/RoleGet": Served(lambda of: of.auth.role_get),
+    "/etcdserverpb.Auth/RoleList": Served(lambda of: of.auth.role_list),
+    "/etcdserverpb.Auth/RoleDelete": Served(lambda of: of.auth.role_delete),
+    "/etcdserverpb.Auth/RoleGrantPermission": Served(lambda of: of.auth.role_grant_permission),
+    "/etcdserverpb.Auth/RoleRevokePermission": Served(lambda of: of.auth.role_revoke_permission),
+    "/v3lockpb.Lock/Lock": Served(lambda of: of.lock.lock),
+    "/v3lockpb.Lock/Unlock": Served(lambda of: of.lock.unlock),
+    "/v3electionpb.Election/Campaign": Served(lambda of: of.election.campaign),
+    "/v3electionpb.Election/Proclaim": Served(lambda of: of.election.proclaim),
+    "/v3electionpb.Election/Leader": Served(lambda of: of.election.leader),
+    "/v3electionpb.Election/Observe": Served(lambda of: of.election.observe),
+    "/v3electionpb.Election/Resign": Served(lambda of: of.election.resign),
+    "/trioetcdpb.Standby/Standby": Served(lambda of: of.standby.control),
+}
+"""The service method for each RPC. RPCs without a row are refused as unimplemented."""
+
+
+def make_services(
+    *,
+    config: MemberConfig,
+    recovered: Recovered,
+    parts: Parts,
+    random: Random,
+    wall_clock: Callable[[], float],
+    lease_forwarder: LeaseForwarder,
+    promotion_forwarder: PromotionForwarder,
+    log: Logger,
+) -> Services:
+    headers = Headers(
+        cluster_id=recovered.cluster_id,
+        member_id=recovered.member_id,
+        machine=parts.machine,
+        leadership=parts.leadership,
+    )
+    leader_calls = LeaderCalls(leadership=parts.leadership, timeout_seconds=config.request_timeout_seconds)
+    kv = KvService(
+        machine=parts.machine,
+        durations=parts.durations,
+        proposals=parts.proposals,
+        reads=parts.reads,
+        headers=headers,
+        authenticator=parts.authenticator,
+        compactor=parts.compactor,
+        quota=parts.quota,
+        max_txn_ops=config.max_txn_ops,
+    )
+    watch = WatchService(
+        machine=parts.machine,
+        durations=parts.durations,
+        headers=headers,
+        authenticator=parts.authenticator,
+        leaderless=parts.leaderless,
+        fragment_bytes_max=config.max_request_bytes + _FRAGMENT_OVERHEAD_BYTES,
+    )
+    lease = LeaseService(
+        proposals=parts.proposals,
+        headers=headers,
+        authenticator=parts.authenticator,
+        random=random,
+        ttl_seconds_min=_lease_ttl_seconds_min(config),
+        quota=parts.quota,
+        leader_calls=leader_calls,
+        lessor=parts.lessor,
+        primary=parts.lease_primary,
+        forwarder=lease_forwarder,
+        leaderless=parts.leaderless,
+    )
+    queues = KeyQueues(kv=kv, watch=watch, lease=lease, authenticator=parts.authenticator)
+    return Services(
+        kv=kv,
+        watch=watch,
+        lease=lease,
+        lock=LockService(queues=queues, kv=kv),
+        election=ElectionService(queues=queues, kv=kv, headers=headers),
+        cluster=_make_cluster(config, parts, headers, leader_calls, promotion_forwarder, wall_clock),
+        maintenance=_make_maintenance(config, parts, headers),
+        auth=_make_auth(parts, headers, log),
+        standby=StandbyService(parts=parts, headers=headers),
+        admission=Admission(
+            authenticator=parts.authenticator,
+            leadership=parts.leadership,
+            membership=parts.membership,
+            election_timeout_seconds=config.election_timeout_ms / 1000,
+        ),
+    )
+
+
+def _make_cluster(
+    config: MemberConfig,
+    parts: Parts,
+    headers: Headers,
+    leader_calls: LeaderCalls,
+    forwarder: PromotionForwarder,
+    wall_clock: Callable[[], float],
+) -> ClusterService:
+    return ClusterService(
+        machine=parts.machine,
+        reads=parts.reads,
+        headers=headers,
+        reconfiguration=parts.reconfiguration,
+        check=parts.reconfig_check,
+        promotion=parts.promotion,
+        proposals=parts.proposals,
+        known_requests=parts.known_requests,
+        max_learners=config.max_learners,
+        leader_calls=leader_calls,
+        forwarder=forwarder,
+        wall_clock=wall_clock,
+    )
+
+
+def _make_auth(parts: Parts, headers: Headers, log: Logger) -> AuthService:
+    return AuthService(
+        machine=parts.machine,
+        proposals=parts.proposals,
+        reads=parts.reads,
+        headers=headers,
+        authenticator=parts.authenticator,
+        tokens=parts.tokens,
+        passwords=parts.passwords,
+        log=log,
+    )
+
+
+def _make_maintenance(config: MemberConfig, parts: Parts, headers: Headers) -> MaintenanceService:
+    return MaintenanceService(
+        machine=parts.machine,
+        durations=parts.durations,
+        driver=parts.driver,
+        leadership=parts.leadership,
+        membership=parts.membership,
+        proposals=parts.proposals,
+        headers=headers,
+        authenticator=parts.authenticator,
+        defragmenter=parts.defragmenter,
+        leader_transfer=LeaderTransfer(
+            machine=parts.machine,
+            driver=parts.driver,
+            leadership=parts.leadership,
+            timeout_seconds=config.request_timeout_seconds,
+        ),
+        downgrades=parts.downgrades,
+        quota=parts.quota,
+    )
+
+
+def _lease_ttl_seconds_min(config: MemberConfig) -> int:
+    """Return 1.5 election timeouts, rounded up to seconds, so that a lease survives a leader change."""
+    milliseconds = 3 * config.election_ticks * config.heartbeat_interval_ms // 2
+    return -(-milliseconds // 1000)

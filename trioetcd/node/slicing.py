@@ -1,0 +1,49 @@
+"""Runs large requests in slices so that they do not block the event loop.
+
+A large request is a generator that processes one slice per step (`storage/slices.py`). A fair lock allows only one
+step per event loop iteration across all such requests, so other clients wait for at most one slice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
+from typing import Any, Final, TypeVar
+
+import trio
+
+T = TypeVar("T")
+
+_lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
+
+
+def _turn() -> trio.Lock:
+    try:
+        return _lock.get()
+    except LookupError:
+        _lock.set(trio.Lock())
+        return _lock.get()
+
+
+async def next_slice(pieces: Iterator[T]) -> T | None:
+    """Return the next item, computed in its own event loop iteration, or None when exhausted."""
+    async with _turn():
+        return next(pieces, None)
+
+
+async def run_in_turn(step: Callable[[], None]) -> None:
+    """Run one slice-sized function in its own event loop iteration."""
+    async with _turn():
+        step()
+
+
+async def run_slices(steps: Generator[Any, None, T]) -> T:
+    """Run a generator one step per event loop iteration and return its result. Always closes the generator."""
+    with closing(steps):
+        while True:
+            async with _turn():
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
