@@ -23,7 +23,7 @@ from trioetcd.testing.member import MemoryMember
 
 LEVELS = (
     ("clients", ("ClientListener.run",)),
-    ("upkeep", ("WatchResync.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
+    ("background", ("WatchResync.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
     ("peers", ("PeerListener.run", "Transport.run")),
     ("core", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
 )

@@ -4,7 +4,7 @@
     └─ with recover(...): data directory locked, WAL and engine open            (closed last, on every exit)
        └─ core nursery:        socket reader, driver, reads, commit notices, applier, write-behind, snapshotter, ticks
           └─ peers nursery:       peer listener, transport
-             └─ upkeep nursery:      watches, compaction, versions, leases, publish, purge, ...
+             └─ background nursery:   watches, compaction, versions, leases, publish, purge, ...
                 └─ clients nursery:     client listeners
 
 Each level outlives the levels inside it. A graceful shutdown transfers leadership, drains the clients, and then cancels
@@ -28,21 +28,21 @@ from trioetcd.net.sockets import BusyPoll, EpollReader
 from trioetcd.node.auth.tokens import make_tokens
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.publish import Publisher
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, Network, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
-from trioetcd.node.monitoring.metrics import MemberMeasures
+from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.parking import cancel_at
 from trioetcd.node.peer_handler import PeerHandler
 from trioetcd.node.service.registry import make_services
 from trioetcd.node.startup.bootstrap import Recovered, recover
-from trioetcd.node.tasks import upkeep_tasks
+from trioetcd.node.tasks import background_tasks
 from trioetcd.node.v2.services import V2Services
-from trioetcd.peer.bootstrapping import ask_for_members, look_at_cluster
+from trioetcd.peer.bootstrapping import fetch_peer_members, probe_cluster
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.leases import LeaseForwarder
@@ -78,10 +78,10 @@ async def run_member(
     closes its files.
     """
     await _check_environment(config, environment)
-    joining = await look_at_cluster(config, environment)
+    joining = await probe_cluster(config, environment)
     with recover(config, environment, joining) as recovered:
         if recovered.knows_nobody:
-            recovered = await ask_for_members(config, environment, recovered)
+            recovered = await fetch_peer_members(config, environment, recovered)
         if config.initial_corrupt_check:
             await refuse_corrupt_start(
                 machine=recovered.machine,
@@ -148,7 +148,7 @@ class _Tree:
         self._transport = self._make_transport()
         self._lease_forwarder = LeaseForwarder(transport=self._transport)
         durations = Durations(environment.stopwatch)
-        self._parts = Parts(
+        self._components = Components(
             config=config,
             environment=environment,
             recovered=recovered,
@@ -158,7 +158,7 @@ class _Tree:
         self._services = make_services(
             config=config,
             recovered=recovered,
-            parts=self._parts,
+            components=self._components,
             random=environment.random,
             wall_clock=environment.wall_seconds,
             lease_forwarder=self._lease_forwarder,
@@ -167,7 +167,7 @@ class _Tree:
         )
         self._v2 = V2Services(
             config=config,
-            parts=self._parts,
+            components=self._components,
             services=self._services,
             followers=partial(follower_stats, self._transport),
             cluster_id=recovered.cluster_id,
@@ -175,18 +175,18 @@ class _Tree:
             log=environment.log,
         )
         self._peer_handler.attach(
-            driver=self._parts.driver,
-            gone_leader=self._parts.gone_leader,
-            snapshotter=self._parts.snapshotter,
-            membership=self._parts.membership,
-            downgrades=self._parts.downgrades,
-            lease_primary=self._parts.lease_primary,
-            promotion=self._parts.promotion,
+            driver=self._components.driver,
+            gone_leader=self._components.gone_leader,
+            snapshotter=self._components.snapshotter,
+            membership=self._components.membership,
+            downgrades=self._components.downgrades,
+            lease_primary=self._components.lease_primary,
+            promotion=self._components.promotion,
         )
         self._publisher = Publisher(
-            proposals=self._parts.proposals,
+            proposals=self._components.proposals,
             machine=recovered.machine,
-            wait_applied=self._parts.applier.wait_applied,
+            wait_applied=self._components.applier.wait_applied,
             member_id=recovered.member_id,
             name=config.name,
             client_urls=[str(url) for url in config.advertise_client_urls],
@@ -194,18 +194,24 @@ class _Tree:
             log=environment.log,
         )
         self._descriptors = DescriptorMonitor(log=environment.log)
-        self._measures = self._make_measures()
-        metrics = Metrics(source=self._measures, durations=durations)
-        self._observers = Observers(config=config, environment=environment, parts=self._parts, metrics=metrics)
-        self._overview = MemberOverview(parts=self._parts, measures=self._measures, metrics=metrics)
-        self._view = MemberView(parts=self._parts, services=self._services, metrics=metrics, measures=self._measures)
+        self._metrics_source = self._make_metrics_source()
+        metrics = Metrics(source=self._metrics_source, durations=durations)
+        self._observers = Observers(
+            config=config, environment=environment, components=self._components, metrics=metrics
+        )
+        self._overview = MemberOverview(
+            components=self._components, metrics_source=self._metrics_source, metrics=metrics
+        )
+        self._view = MemberView(
+            components=self._components, services=self._services, metrics=metrics, metrics_source=self._metrics_source
+        )
         self._front_end = ClientFrontEnd(
             config=config,
             environment=environment,
             member=self._view,
             v2=self._v2,
             cluster=ClusterOverview(
-                parts=self._parts,
+                components=self._components,
                 own=self._overview.get,
                 source=OverviewFetcher(dialer=environment.dialer),
                 cluster_id=recovered.cluster_id,
@@ -234,11 +240,11 @@ class _Tree:
         own = self._recovered.machine.members.get(self._recovered.member_id)
         return tuple(map(str, self._config.initial_advertise_peer_urls)) if own is None else own.peer_urls
 
-    def _make_measures(self) -> MemberMeasures:
-        return MemberMeasures(
+    def _make_metrics_source(self) -> MemberMetricsSource:
+        return MemberMetricsSource(
             config=self._config,
             recovered=self._recovered,
-            parts=self._parts,
+            components=self._components,
             peers=partial(peer_metrics, self._transport),
             wall_seconds=self._environment.wall_seconds,
             descriptors=self._descriptors,
@@ -257,7 +263,7 @@ class _Tree:
         self, run_in_wal_thread: RunBlocking, stop: trio.Event, task_status: trio.TaskStatus[MemberView]
     ) -> None:
         """Start the nurseries from the outside in, and stop them in reverse order."""
-        parts = self._parts
+        components = self._components
         async with (
             _listening(_peer_network(self._environment), self._config.listen_peer_urls) as peer_listeners,
             _listening(self._environment.network, self._config.listen_client_urls) as client_listeners,
@@ -266,45 +272,45 @@ class _Tree:
         ):
             if self._reader is not None:
                 await core.start(self._reader.run)
-            await core.start(parts.driver.run, run_in_wal_thread)
-            core.start_soon(parts.reads.run, parts.driver.flush)
-            core.start_soon(parts.commit_notices.run, parts.driver.flush)
-            await core.start(parts.write_behind.run)
-            await core.start(parts.applier.run)
-            await core.start(parts.snapshotter.run)
+            await core.start(components.driver.run, run_in_wal_thread)
+            core.start_soon(components.reads.run, components.driver.flush)
+            core.start_soon(components.commit_notices.run, components.driver.flush)
+            await core.start(components.write_behind.run)
+            await core.start(components.applier.run)
+            await core.start(components.snapshotter.run)
             await core.start(self._tick)
             async with trio.open_nursery() as peers:
                 await self._start_peers(peers, peer_listeners)
                 peers.start_soon(self._advance_first_election)
-                async with trio.open_nursery() as upkeep:
-                    await self._start_upkeep(upkeep)
+                async with trio.open_nursery() as background:
+                    await self._start_background_tasks(background)
                     if self._config.listen_metrics_urls:
-                        await self._serve_metrics(upkeep)
+                        await self._serve_metrics(background)
                     await self._serve_clients(client_listeners, http_listeners, stop, task_status)
-                    upkeep.cancel_scope.cancel()
+                    background.cancel_scope.cancel()
                 await self._hand_over()  # in case leadership returned while the clients drained
                 peers.cancel_scope.cancel()
-            await parts.write_behind.flush()
+            await components.write_behind.flush()
             core.cancel_scope.cancel()
 
     async def _tick(self, *, task_status: trio.TaskStatus[None]) -> None:
         def tick() -> None:
-            self._parts.handover.tick()
-            self._parts.driver.tick()
+            self._components.handover.tick()
+            self._components.driver.tick()
 
         await tick_loop(
             tick=tick,
             tick_seconds=self._config.tick_seconds,
-            note_late=self._measures.count_late_tick,
+            note_late=self._metrics_source.count_late_tick,
             log=self._log,
             task_status=task_status,
         )
 
     async def _advance_first_election(self) -> None:
-        await self._parts.applier.wait_applied(self._recovered.hard_state.commit)
+        await self._components.applier.wait_applied(self._recovered.hard_state.commit)
         await advance_first_election(
-            tick=self._parts.driver.tick,
-            campaign=self._parts.driver.campaign,
+            tick=self._components.driver.tick,
+            campaign=self._components.driver.campaign,
             election_ticks=self._config.election_ticks,
             is_only_member=lambda: not self._transport.status().peers,
             active_peers=lambda: sum(peer.active for peer in self._transport.status().peers),
@@ -323,16 +329,16 @@ class _Tree:
             contains_defects=self._environment.contains_defects,
         )
         await nursery.start(listener.run)
-        self._parts.membership.changed()
+        self._components.membership.changed()
         await nursery.start(self._transport.run)
         self._log.info("serving peers", urls=join_urls(self._config.listen_peer_urls))
 
-    async def _start_upkeep(self, nursery: trio.Nursery) -> None:
-        runs = upkeep_tasks(
+    async def _start_background_tasks(self, nursery: trio.Nursery) -> None:
+        runs = background_tasks(
             config=self._config,
             environment=self._environment,
             recovered=self._recovered,
-            parts=self._parts,
+            components=self._components,
             transport=self._transport,
             hashes=HashFetcher(dialer=self._environment.dialer, cluster_id=self._recovered.cluster_id),
             log=self._log,
@@ -378,7 +384,7 @@ class _Tree:
         """Wait until clients can be served. Return False if the member is stopped or removed first."""
         is_servable = False
         async with trio.open_nursery() as first:
-            for event in (stop, self._parts.membership.removed):
+            for event in (stop, self._components.membership.removed):
                 first.start_soon(cancel_at, event, first.cancel_scope)
             await self._publisher.wait_servable()
             is_servable = True
@@ -386,7 +392,7 @@ class _Tree:
         return is_servable
 
     async def _serve_metrics(self, nursery: trio.Nursery) -> None:
-        """Start the metrics and health listener. It runs in the upkeep nursery so that probes work while draining."""
+        """Start the metrics and health listener. It runs in the background nursery so probes work while draining."""
         urls = self._config.listen_metrics_urls
         listener = self._front_end.make_metrics_listener(await self._environment.network.listen(urls))
         await nursery.start(listener.run)
@@ -394,14 +400,14 @@ class _Tree:
 
     async def _wait_for_end(self, stop: trio.Event) -> None:
         async with trio.open_nursery() as either:
-            for event in (stop, self._parts.membership.removed):
+            for event in (stop, self._components.membership.removed):
                 either.start_soon(cancel_at, event, either.cancel_scope)
-        if self._parts.membership.removed.is_set():
+        if self._components.membership.removed.is_set():
             self._log.warning("the member has been permanently removed from the cluster; stopping")
             self._log.warning("this data directory cannot be reused: to rejoin, move it aside and run trioetcd join")
-            if self._parts.leadership.is_leader:
+            if self._components.leadership.is_leader:
                 with trio.move_on_after(REMOVED_SECONDS):
                     await stop.wait()
 
     async def _hand_over(self) -> None:
-        await self._parts.handover.before_stop(self._config.election_timeout_ms / 1000)
+        await self._components.handover.before_stop(self._config.election_timeout_ms / 1000)

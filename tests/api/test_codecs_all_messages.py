@@ -25,7 +25,7 @@ from trioetcd.api.json_codec import exact as json_exact
 from trioetcd.api.json_codec import large as json_large
 from trioetcd.api.proto_codec import large as proto_large
 from trioetcd.api.schema import FieldSpec, WireType, enum_name, fields_of, proto_name
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 MESSAGES = [cls for cls in vars(m).values() if is_dataclass(cls)]
 FAST = settings(derandomize=True, deadline=None, max_examples=12, suppress_health_check=list(HealthCheck))
@@ -130,7 +130,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
         patch.object(go_scanner, "LONG_BYTES", 4),
         patch.object(json_large, "_PIECE_BYTES", 8),
     ):
-        message, size = run_whole(json_codec.decode_in_steps(cls, text, size_max=1 << 30))
+        message, size = run_to_completion(json_codec.decode_in_steps(cls, text, size_max=1 << 30))
     assert size == proto_codec.encoded_size(message)
     return message
 
@@ -138,7 +138,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
 def _from_protobuf_in_steps(cls: type, data: bytes) -> object:
     """Likewise."""
     with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_STEP", 16):
-        return run_whole(proto_codec.decode_in_steps(cls, data))
+        return run_to_completion(proto_codec.decode_in_steps(cls, data))
 
 
 def _google_json(message: Any) -> str:

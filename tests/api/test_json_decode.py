@@ -7,7 +7,7 @@ import pytest
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.json_codec import exact as json_exact
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_of_a_message_that_is_too_large_only_the_size_is_found() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
-        message, found = run_whole(json_codec.decode_in_steps(m.TxnRequest, body, size_max=size_max))
+        message, found = run_to_completion(json_codec.decode_in_steps(m.TxnRequest, body, size_max=size_max))
         assert (len(message.success), found) == (count, size)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 CREATE = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"foo"))
 CANCEL = m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1))
@@ -72,4 +72,4 @@ def test_much_is_decoded_in_steps(data: bytes, count: int) -> None:
     steps = json_codec.StreamDecoder(m.WatchRequest).feed_in_steps(data)
     for _ in range(9):
         next(steps)
-    assert run_whole(steps) == [m.WatchRequest()] * count
+    assert run_to_completion(steps) == [m.WatchRequest()] * count

@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.api.schema import Encoding
 from trioetcd.api.sliced import is_sliced, json_slices, proto_slices
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 
 class Stored:
@@ -67,8 +67,8 @@ def test_pieces_are_the_whole(seed: int, monkeypatch: pytest.MonkeyPatch) -> Non
     assert not is_sliced(whole)
     assert b"".join(json_slices(sliced)) == json_codec.encode(whole)
     expected = proto_codec.encode(whole)
-    size, pieces = run_whole(proto_slices(sliced, len(expected)))
+    size, pieces = run_to_completion(proto_slices(sliced, len(expected)))
     assert (size, b"".join(pieces)) == (len(expected), expected)
     with pytest.raises(ApiError, match="larger than max"):
-        run_whole(proto_slices(sliced, size - 1))
+        run_to_completion(proto_slices(sliced, size - 1))
     assert b"".join(json_slices(whole)) == json_codec.encode(whole)

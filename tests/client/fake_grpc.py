@@ -11,7 +11,15 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError
 from trioetcd.api.services import RPCS
 from trioetcd.frontend.grpc.status import HEAD, OK, trailers
-from trioetcd.net.http2 import DataReceived, ErrorCode, HeadCache, ServerConnection, Stream, StreamReset, encode_block
+from trioetcd.net.http2 import (
+    DataReceived,
+    ErrorCode,
+    HeaderBlockCache,
+    ServerConnection,
+    Stream,
+    StreamReset,
+    encode_block,
+)
 
 T = TypeVar("T")
 PATHS = {rpc.grpc_path.encode(): rpc.http_paths[0] for rpc in RPCS if rpc.http_paths}
@@ -93,7 +101,7 @@ class GrpcServer:
     """Serves one connection: a task for each call."""
 
     def __init__(self, member: str, stream: trio.abc.Stream, handler: Callable[[GrpcCall], Awaitable[None]]) -> None:
-        self.http = ServerConnection(heads=HeadCache(), clock=trio.current_time)
+        self.http = ServerConnection(heads=HeaderBlockCache(), clock=trio.current_time)
         self.stream = stream
         self._member = member
         self._handler = handler
@@ -126,7 +134,7 @@ class GrpcServer:
                         event.stream.body += event.data
                         if event.ended:
                             nursery.start_soon(self._handler, event.stream.owner)
-                self.http.answer_pings()
+                self.http.ack_pings()
                 await self.flush()
             nursery.cancel_scope.cancel()
 

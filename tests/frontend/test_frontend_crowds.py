@@ -16,10 +16,10 @@ from trioetcd.api import proto_codec
 from trioetcd.frontend import ClientListener, build_routes
 from trioetcd.frontend.grpc import GrpcServer, build_methods
 from trioetcd.log import null_logger
-from trioetcd.net.sockets.pacing import CALLS_A_TURN
+from trioetcd.net.sockets.pacing import CALLS_PER_ITERATION
 
-CONNECTIONS = 20 * CALLS_A_TURN
-STEPS_A_TURN_MAX = 12 * CALLS_A_TURN
+CONNECTIONS = 20 * CALLS_PER_ITERATION
+STEPS_A_TURN_MAX = 12 * CALLS_PER_ITERATION
 """The end of a connection takes some steps in as many turns, and so several are under way together."""
 
 

@@ -6,7 +6,7 @@ from collections.abc import Generator
 
 import trio
 
-from trioetcd.frontend.large_requests import AT_ONCE_MAX, decode_large
+from trioetcd.frontend.large_requests import CONCURRENCY_MAX, decode_large
 
 
 async def test_a_few_are_decoded_at_a_time() -> None:
@@ -20,7 +20,7 @@ async def test_a_few_are_decoded_at_a_time() -> None:
         running.remove(number)
 
     async with trio.open_nursery() as nursery:
-        for number in range(3 * AT_ONCE_MAX):
+        for number in range(3 * CONCURRENCY_MAX):
             nursery.start_soon(decode_large, steps(number))
-    assert len(seen) == 15 * AT_ONCE_MAX
-    assert max(seen) == AT_ONCE_MAX
+    assert len(seen) == 15 * CONCURRENCY_MAX
+    assert max(seen) == CONCURRENCY_MAX

@@ -20,7 +20,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.frontend.grpc.framing import MessageReader, frame_message
 from trioetcd.net.http2 import frames
 from trioetcd.net.http2.client import ClientConnection
-from trioetcd.net.http11 import HttpError, KnownHeads
+from trioetcd.net.http11 import HeaderCache, HttpError
 from trioetcd.net.http11.engines import head_parser
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
@@ -34,7 +34,7 @@ from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.requests import MalformedProposal, Proposal, RaftRequest, decode_proposal, encode_proposal
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
 from trioetcd.storage.wal.reading import read_log
@@ -90,14 +90,14 @@ def _codec(encode: Callable, decode: Callable, decode_in_steps: Callable, error:
 
 def protobuf(_: Path) -> Target:
     def in_steps(kind: type, data: bytes) -> object:
-        return run_whole(proto_codec.decode_in_steps(kind, data))
+        return run_to_completion(proto_codec.decode_in_steps(kind, data))
 
     return _codec(proto_codec.encode, proto_codec.decode, in_steps, proto_codec.ProtoError)
 
 
 def json(_: Path) -> Target:
     def in_steps(kind: type, data: bytes) -> object:
-        return run_whole(json_codec.decode_in_steps(kind, data, size_max=1 << 20))[0]
+        return run_to_completion(json_codec.decode_in_steps(kind, data, size_max=1 << 20))[0]
 
     return _codec(json_codec.encode, json_codec.decode, in_steps, json_codec.JsonError)
 
@@ -116,7 +116,7 @@ def json_stream(_: Path) -> Target:
 
 def _http1(engine: str, _: Path) -> Target:
     def parse(data: bytes) -> None:
-        reader = RequestReader(parse_head=head_parser(engine), known_heads=KnownHeads(), head_bytes_max=4096)
+        reader = RequestReader(parse_head=head_parser(engine), header_cache=HeaderCache(), head_bytes_max=4096)
         for piece in _pieces(data):
             reader.feed(piece)
             while reader.take() is not None:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from trioetcd.cli.process.log_control import answer_signals
+from trioetcd.cli.process.log_control import handle_log_signals
 from trioetcd.config import ConfigError, LogConfig
 from trioetcd.config.log_rotation import Rotation, parse_rotation
 from trioetcd.log import make_logger, open_sink
@@ -76,7 +76,7 @@ async def test_signals_open_files_anew_and_log_the_tasks(tmp_path: Path) -> None
     log = make_logger(LogConfig(format="auto"), sink=sink)
     async with trio.open_nursery() as nursery:
         tasks = partial(render, as_json=False)
-        await nursery.start(partial(answer_signals, log=log, files=sink.files, tasks=tasks))
+        await nursery.start(partial(handle_log_signals, log=log, files=sink.files, tasks=tasks))
         log.info("before")
         path.rename(tmp_path / "old")
         os.kill(os.getpid(), signal.SIGHUP)
@@ -86,7 +86,7 @@ async def test_signals_open_files_anew_and_log_the_tasks(tmp_path: Path) -> None
                 await trio.sleep(0.001)
         nursery.cancel_scope.cancel()
     assert b'"msg":"before"' in (tmp_path / "old").read_bytes()
-    assert b"answer_signals" in path.read_bytes()
+    assert b"handle_log_signals" in path.read_bytes()
 
 
 def test_lines_go_to_the_journal_with_their_priority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

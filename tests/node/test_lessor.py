@@ -42,7 +42,7 @@ class World:
         self.term += 1
         state = StateType.LEADER if member_id == SELF else StateType.FOLLOWER
         self.leadership.update(lead=member_id, state=state, term=self.term)
-        assert self.lessor.term == (self.term if member_id == SELF else None)  # noticed when it is asked, as by upkeep
+        assert self.lessor.term == (self.term if member_id == SELF else None)  # noticed when it is asked, as by expiry
 
     def do(self, *ops: object) -> Sequence[object]:
         return do(self.machine, *ops, term=self.term)

@@ -110,8 +110,8 @@ class Monitor:
                 stack.enter_context(_observed(*method, lambda *_, state=state, **__: self.note(state)))
             yield
 
-    def _on_put(self, *_: object, has_room: bool = False) -> None:
-        self.note("put served by a task" if has_room else "put served inline")
+    def _on_put(self, *_: object, has_capacity: bool = False) -> None:
+        self.note("put served by a task" if has_capacity else "put served inline")
 
     def _on_append(self, _: None, wal: WriteAheadLog, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         log = self._logs[_owner(wal)]

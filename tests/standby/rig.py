@@ -48,7 +48,7 @@ def machine_of(cluster: MemoryCluster) -> StateMachine:
 
 def replicated_state(machine: StateMachine) -> object:
     leases = {one.id: (one.ttl_seconds, list(machine.leases.keys_of(one))) for one in machine.leases.all.values()}
-    return machine.store.hash_kv(), leases, machine.auth.digest_parts()
+    return machine.store.hash_kv(), leases, machine.auth.digest_items()
 
 
 async def save_snapshot(client: Client, path: Path) -> Path:

@@ -25,7 +25,7 @@ from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.filesystem import DirectoryInUse
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 
 class Archive:
@@ -71,7 +71,7 @@ class Archive:
         engine = MemoryEngine()
         with open_source(self.output) as source:
             engine.write(list(engine_pairs(source.database)))
-        return run_whole(StateMachine.open(engine=engine).store.compaction_hashes.answer(0)).hash
+        return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.answer(0)).hash
 
 
 @pytest.fixture

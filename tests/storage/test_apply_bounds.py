@@ -17,7 +17,7 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks, watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.storage.slices import SliceSize, run_whole
+from trioetcd.storage.slices import SliceSize, run_to_completion
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%03d" % number for number in range(100)]
@@ -101,12 +101,12 @@ def test_a_large_response_is_never_in_memory_as_a_whole(machine: StateMachine, n
     results = []
     machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))
     with allocates_at_most(20 * VALUE_BYTES):
-        size, pieces = run_whole(sliced.proto_slices(run_whole(results[0].steps), 1 << 30))
+        size, pieces = run_to_completion(sliced.proto_slices(run_to_completion(results[0].steps), 1 << 30))
         assert sum(map(len, pieces)) == size > 100 * VALUE_BYTES
 
 
 def deliveries(machine: StateMachine, stream: WatchStream) -> list[Any]:
-    while run_whole(machine.watch_hub.catch_up_steps()):
+    while run_to_completion(machine.watch_hub.catch_up_steps()):
         continue
     return [one for one in iter(stream.take, None) if not one.created]
 

@@ -20,7 +20,7 @@ from trioetcd.storage.machine import Committed, StateMachine, Tell
 from trioetcd.storage.mvcc import watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.slices import SliceSize, Unfinished, first_step, run_whole
+from trioetcd.storage.slices import SliceSize, Unfinished, first_step, run_to_completion
 
 KEYS = [b"k%02d" % number for number in range(40)]
 SMALL = SliceSize(keys=3, records=4, deletions=2)
@@ -69,7 +69,7 @@ class Member:
 
     def hear(self) -> None:
         """Let the watchers catch up."""
-        while run_whole(self.machine.watch_hub.catch_up_steps()):
+        while run_to_completion(self.machine.watch_hub.catch_up_steps()):
             continue
         while (delivery := self.stream.take()) is not None:
             assert not delivery.canceled
@@ -245,10 +245,10 @@ def test_a_compaction_with_a_large_deletion_leaves_its_watchers_their_events() -
     assert (machine.store.revision, machine.store.compact_revision) == (43, 43)
     for _ in range(3):
         machine.store.compaction.step()
-        run_whole(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_steps())
         write_all(machine)
     while machine.store.compaction.step():
-        run_whole(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_steps())
     told = [one for one in iter(stream.take, None) if isinstance(one, WatchDelivery)]
     events = [event for one in told for event in one.response(m.ResponseHeader()).events]
     assert [event.kv.key for event in events] == [*KEYS, b"k"]
@@ -265,7 +265,7 @@ def test_watchers_that_are_too_many_to_be_told_at_once_outlive_a_compaction(monk
     requests = PUTS[0], PUTS[1], m.CompactionRequest(revision=43)
     machine.apply([Committed(2, 1, Proposal(2, tuple(map(RaftRequest, requests))))])
     while machine.store.compaction.step():
-        run_whole(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_steps())
     assert [keys_told(stream) for stream in streams] == [[KEYS[0]]] * 3
 
 
@@ -295,11 +295,11 @@ def test_a_watcher_that_joins_within_an_entry_hears_of_the_rest(is_behind: bool)
     next(steps)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"other", start_revision=machine.store.revision if is_behind else 0))
-    run_whole(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_steps())
     for _ in steps:
         continue
     write_all(machine)
-    run_whole(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_steps())
     assert keys_told(stream) == [b"other"]
 
 
@@ -308,10 +308,10 @@ def test_who_watches_the_past_is_served_while_a_large_deletion_is_written() -> N
     apply_whole(machine, Committed(2, 1, Proposal(2, (RaftRequest(DELETION),))))
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2))
-    assert not run_whole(machine.watch_hub.catch_up_steps()), "the rest is not written"
+    assert not run_to_completion(machine.watch_hub.catch_up_steps()), "the rest is not written"
     assert keys_told(stream) == KEYS
     write_all(machine)
-    run_whole(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_steps())
     assert keys_told(stream) == KEYS
 
 
@@ -325,9 +325,9 @@ def test_a_deletion_that_begins_while_watchers_catch_up_is_told(monkeypatch: pyt
     catching_up = machine.watch_hub.catch_up_steps()
     next(catching_up)  # the first is canceled
     apply_whole(machine, Committed(3, 1, Proposal(3, (RaftRequest(DELETION),))))
-    run_whole(catching_up)
+    run_to_completion(catching_up)
     write_all(machine)
-    while run_whole(machine.watch_hub.catch_up_steps()):
+    while run_to_completion(machine.watch_hub.catch_up_steps()):
         continue
     assert keys_told(streams[1]) == [*KEYS[-2:], *KEYS]
 
@@ -343,7 +343,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_refused() -> None:
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
     results = []
     refused = next_entry(machine, m.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True))
-    run_whole(machine.apply_in_slices(refused, tell=lambda _, found: results.extend(found)))
+    run_to_completion(machine.apply_in_slices(refused, tell=lambda _, found: results.extend(found)))
     assert results == [ApiError.of(ErrorKind.CORRUPT)]
 
 

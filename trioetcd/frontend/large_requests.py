@@ -11,7 +11,7 @@ from trioetcd.node.slicing import run_slices
 
 T = TypeVar("T")
 
-AT_ONCE_MAX: Final = 4
+CONCURRENCY_MAX: Final = 4
 _running: Final[trio.lowlevel.RunVar[trio.Semaphore]] = trio.lowlevel.RunVar("large requests that are decoded")
 
 
@@ -20,7 +20,7 @@ async def decode_large(steps: Generator[Any, None, T]) -> T:
     try:
         running = _running.get()
     except LookupError:
-        running = trio.Semaphore(AT_ONCE_MAX)
+        running = trio.Semaphore(CONCURRENCY_MAX)
         _running.set(running)
     async with running:
         return await run_slices(steps)

@@ -17,7 +17,7 @@ from trioetcd.log import Logger
 from trioetcd.net.http11 import (
     DateField,
     Engine,
-    KnownHeads,
+    HeaderCache,
     Limits,
     Reaper,
     ServerConnection,
@@ -72,7 +72,7 @@ class ClientListener:
         self._limits = limits or Limits()
         self._date = date or DateField()
         self._free = trio.Semaphore(connections_max)
-        self._known_heads = {table: KnownHeads() for table in (self._routes, self._secure_routes)}
+        self._header_cache = {table: HeaderCache() for table in (self._routes, self._secure_routes)}
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
         self._reader = self._own_reader or reader
@@ -194,7 +194,11 @@ class ClientListener:
 
         def http1(stream: trio.abc.Stream) -> Session:
             connection = ServerConnection(
-                stream, engine=self._engine, limits=self._limits, date=self._date, known_heads=self._known_heads[routes]
+                stream,
+                engine=self._engine,
+                limits=self._limits,
+                date=self._date,
+                header_cache=self._header_cache[routes],
             )
             anonymous = CallContext(remote=remote, encoding=Encoding.JSON, http_certificate_user=user)
             return Http1Session(connection=connection, routes=routes, anonymous=anonymous, reaper=self._reaper)

@@ -23,7 +23,7 @@ from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
-_REQUESTS_PER_TURN: Final = 16
+_REQUESTS_PER_ITERATION: Final = 16
 """Requests handled per stream and event loop iteration, so that a burst cannot block other tasks."""
 
 
@@ -175,7 +175,7 @@ class Pump:
                 self._count_started()
                 await self._call.handle(request)
                 requests += 1
-                if not requests % _REQUESTS_PER_TURN:
+                if not requests % _REQUESTS_PER_ITERATION:
                     await trio.lowlevel.checkpoint()
             self._call.finish_requests()
             await self._wire.wait_departure()
@@ -197,7 +197,7 @@ class Pump:
         try:
             await trio.lowlevel.checkpoint_if_cancelled()  # send nothing if the deadline has already passed
             self._call.allow_inline(self._send_nowait)
-            while (answer := await self._call.next_answer()) is not None:
+            while (answer := await self._call.next_response()) is not None:
                 self._responded = True
                 await self._wire.send(answer)
         except ApiError as error:

@@ -14,7 +14,7 @@ from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.pages import get_pages, metrics_page
 from trioetcd.frontend.paths import BadPathError, clean_path, decode_path, location, redirect_body
 from trioetcd.frontend.response_headers import TEXT, Cors, Head
-from trioetcd.frontend.v3_http import ErrorHeads, UnaryHandler
+from trioetcd.frontend.v3_http import ErrorHeaders, UnaryHandler
 from trioetcd.frontend.v3_stream import StreamHandler
 from trioetcd.frontend.websocket import WebSocketHandler, serve_not_found, serve_unary
 from trioetcd.net.http11 import BadRequest, HeaderList, Request, ServerConnection
@@ -149,7 +149,7 @@ def build_routes(
     rows = {path: Route(page, _GET, b"GET") for path, page in get_pages(member, cors).items()}
     rows["/metrics"] = Route(metrics_page(member, cors), _ANY)
     rows.update(more or {})
-    errors = ErrorHeads(cors)
+    errors = ErrorHeaders(cors)
     running = None if concurrent_streams is None else trio.Semaphore(concurrent_streams)
     for rpc in RPCS if has_gateway else ():
         row = _rpc_route(rpc, member, cors, errors, max_request_bytes)
@@ -171,7 +171,7 @@ def build_metrics_routes(*, member: FrontendMember) -> Routes:
     return Routes({**rows, "/metrics": Route(metrics_page(member, cors), _ANY)}, cors=cors, has_gateway=False)
 
 
-def _rpc_route(rpc: Rpc, member: FrontendMember, cors: Cors, errors: ErrorHeads, max_request_bytes: int) -> Route:
+def _rpc_route(rpc: Rpc, member: FrontendMember, cors: Cors, errors: ErrorHeaders, max_request_bytes: int) -> Route:
     services, calls = member.services, member.rpc_calls(rpc)
     bytes_max = 2 * message_bytes_max(max_request_bytes)
     if rpc.client_streaming or rpc.server_streaming:

@@ -29,9 +29,9 @@ class StreamingCall(Protocol):
     """The service side of an open stream."""
 
     def allow_inline(self, send_nowait: Callable[[Any], bool]) -> None:
-        """Allow the call to send responses directly instead of waking the task blocked in `next_answer`.
+        """Allow the call to send responses directly instead of waking the task blocked in `next_response`.
 
-        If `send_nowait` returns False, the response must be delivered through `next_answer`.
+        If `send_nowait` returns False, the response must be delivered through `next_response`.
         """
 
     async def handle(self, request: Any) -> None: ...
@@ -40,7 +40,7 @@ class StreamingCall(Protocol):
         """Signal that the client has finished sending."""
         ...
 
-    async def next_answer(self) -> object | None:
+    async def next_response(self) -> object | None:
         """Wait for the next response, or return None after the last. Raises ApiError."""
         ...
 
@@ -54,7 +54,7 @@ class OpensCalls(Protocol):
 
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
-AnswerMethod = Callable[[Any, CallContext], Awaitable[object]]
+ResponseMethod = Callable[[Any, CallContext], Awaitable[object]]
 _ServerStreamingMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
@@ -104,14 +104,14 @@ class _RequireLeaderCall:
         self._is_leaderless = True
         self._waiting.cancel()
 
-    async def next_answer(self) -> object | None:
+    async def next_response(self) -> object | None:
         if not self._is_leaderless:
             with trio.CancelScope() as self._waiting:
-                return await self._call.next_answer()
+                return await self._call.next_response()
         raise ApiError.of(ErrorKind.NO_LEADER)
 
 
-def is_answered_singly(rpc: Rpc) -> bool:
+def has_one_response_per_request(rpc: Rpc) -> bool:
     """Return True if the RPC sends one response per request, so `UnaryRpc` can serve a single-request stream."""
     return rpc.name == "LeaseKeepAlive"
 
@@ -147,13 +147,13 @@ class _WatchCall:
     def finish_requests(self) -> None:
         """Do nothing, because a watch continues after the client stops sending."""
 
-    async def next_answer(self) -> object | None:
+    async def next_response(self) -> object | None:
         message = await self._session.receive()
         self._received.set()
         return message
 
 
-def _request_response_opener(method: AnswerMethod) -> OpenCall:
+def _request_response_opener(method: ResponseMethod) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
         yield _RequestResponseCall(method, context)
@@ -162,14 +162,14 @@ def _request_response_opener(method: AnswerMethod) -> OpenCall:
 
 
 class _TaskCall:
-    """A call whose responses are produced in `next_answer` and never sent inline."""
+    """A call whose responses are produced in `next_response` and never sent inline."""
 
     def allow_inline(self, _: Callable[[Any], bool]) -> None:
         return
 
 
 class _RequestResponseCall(_TaskCall):
-    def __init__(self, method: AnswerMethod, context: CallContext) -> None:
+    def __init__(self, method: ResponseMethod, context: CallContext) -> None:
         self._method = method
         self._context = context
         self._sender, self._receiver = trio.open_memory_channel[Any](_REQUESTS_AHEAD_MAX)
@@ -180,7 +180,7 @@ class _RequestResponseCall(_TaskCall):
     def finish_requests(self) -> None:
         self._sender.close()
 
-    async def next_answer(self) -> object | None:
+    async def next_response(self) -> object | None:
         try:
             request = await self._receiver.receive()
         except trio.EndOfChannel:
@@ -215,7 +215,7 @@ class _ServerStreamingCall(_TaskCall):
     def finish_requests(self) -> None:
         """Do nothing, because the only request has already been handled."""
 
-    async def next_answer(self) -> object | None:
+    async def next_response(self) -> object | None:
         await self._requested.wait()
         assert self._responses is not None
         return await anext(self._responses, None)

@@ -74,7 +74,7 @@ class UnaryRpc:
             call = self._timed(self._monitor, call, message, context)
         return await self._end(call, self.clock())
 
-    async def go_on(self, later: Later) -> object:
+    async def resume(self, later: Later) -> object:
         """Finish a long-running call that started inline, and return its response. Raises ApiError."""
         return await later.make()
 
@@ -149,8 +149,8 @@ class InlineCall:
         """Send the error. May be called before `begin` has returned."""
         raise NotImplementedError
 
-    def answer_later(self, later: Later) -> None:
-        """Finish the call in a task, using `UnaryRpc.go_on`. May be called before `begin` has returned."""
+    def respond_later(self, later: Later) -> None:
+        """Finish the call in a task, using `UnaryRpc.resume`. May be called before `begin` has returned."""
         raise NotImplementedError
 
     def abort(self, error: Exception) -> None:
@@ -189,7 +189,7 @@ class InlineCall:
                 self.refuse(error)
                 return
             if type(response) is Later:
-                self.answer_later(rpc.timed(response, self._message, self._context, self._began_at))
+                self.respond_later(rpc.timed(response, self._message, self._context, self._began_at))
             else:
                 rpc.handled(_OK, self._began_at)
                 self.answer(response)

@@ -9,7 +9,7 @@ import trio
 
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
 from trioetcd.api.go_compat.scanner import LONG_BYTES
-from trioetcd.api.json_codec import JsonError, decode, decode_at_once, decode_in_steps, encode, encode_unary_error
+from trioetcd.api.json_codec import JsonError, decode, decode_in_steps, decode_unsliced, encode, encode_unary_error
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, json_slices
@@ -29,7 +29,7 @@ UNFIT_BODY_BYTES_MAX: Final = 32 << 20
 """A body up to this size is read even if its message is too large; etcd reads bodies of any size."""
 
 
-class ErrorHeads:
+class ErrorHeaders:
     """Pre-encoded error response headers, by HTTP status."""
 
     def __init__(self, cors: Cors) -> None:
@@ -57,7 +57,7 @@ class UnaryHandler:
         services: Services,
         calls: RpcCalls,
         cors: Cors,
-        errors: ErrorHeads,
+        errors: ErrorHeaders,
         max_request_bytes: int,
     ) -> None:
         self.rpc = UnaryRpc(rpc=rpc, services=services, calls=calls)
@@ -101,7 +101,7 @@ class UnaryHandler:
     async def _resume(self, connection: ServerConnection, request: Request) -> None:
         """Finish a long-running call that started inline."""
         try:
-            response = await self.rpc.go_on(request.started_call)
+            response = await self.rpc.resume(request.started_call)
         except ApiError as error:
             await self._send_error(connection, request, error)
         else:
@@ -140,7 +140,7 @@ class UnaryHandler:
         if len(body) > self._message_bytes_max:
             return None
         try:
-            decode_soon = decode if len(body) <= LONG_BYTES else decode_at_once  # saves a call for short bodies
+            decode_soon = decode if len(body) <= LONG_BYTES else decode_unsliced  # saves a call for short bodies
             message: object = decode_soon(self.request_class, body)
         except JsonError:
             return None
@@ -164,7 +164,7 @@ class UnaryHandler:
     async def _decode(self, body: bytes) -> object:
         """Decode the request, incrementally if it is large. Raises JsonError, or ApiError if it exceeds the limit."""
         size_max = self._message_bytes_max
-        message: object = decode_at_once(self.request_class, body)
+        message: object = decode_unsliced(self.request_class, body)
         if message is None:
             message, size = await decode_large(decode_in_steps(self.request_class, body, size_max=size_max))
         else:  # JSON is never shorter than the message in protobuf
@@ -200,9 +200,9 @@ class _HttpInlineCall(InlineCall):
         handler = self._handler
         data = encode(response)
         handler.rpc.calls.sent_bytes += len(data)
-        self._connection.answer_inline(handler.head.prepared(self._headers), data)
+        self._connection.respond_inline(handler.head.prepared(self._headers), data)
 
-    def answer_later(self, later: Later) -> None:
+    def respond_later(self, later: Later) -> None:
         """Wake the connection's task, which calls `handle`."""
         self._connection.return_inline(later)
 
@@ -211,7 +211,7 @@ class _HttpInlineCall(InlineCall):
 
     def refuse(self, error: ApiError) -> None:
         head = self._handler.errors.of(error).prepared(self._headers)
-        self._connection.answer_inline(head, encode_unary_error(error))
+        self._connection.respond_inline(head, encode_unary_error(error))
 
 
 class _ObservedInlineCall(ObservedCall, _HttpInlineCall):

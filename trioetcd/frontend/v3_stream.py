@@ -31,10 +31,10 @@ from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout, with_trace
 from trioetcd.frontend.pump import StreamRpc
 from trioetcd.frontend.response_headers import GRPC_JSON, Cors, Head
-from trioetcd.frontend.stream_calls import is_answered_singly
+from trioetcd.frontend.stream_calls import has_one_response_per_request
 from trioetcd.frontend.stream_encoding import is_large, json_line, prepare_json_line
 from trioetcd.frontend.unary_calls import InlineCall, UnaryRpc
-from trioetcd.frontend.v3_http import ErrorHeads
+from trioetcd.frontend.v3_http import ErrorHeaders
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import BadBody, ClientGone, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
@@ -71,7 +71,7 @@ class LineWire(Protocol):
 class HttpLines:
     """A `LineWire` over a chunked HTTP response."""
 
-    def __init__(self, connection: ServerConnection, request: Request, *, head: Head, errors: ErrorHeads) -> None:
+    def __init__(self, connection: ServerConnection, request: Request, *, head: Head, errors: ErrorHeaders) -> None:
         self._connection = connection
         self._headers = request.headers
         self._head = head
@@ -198,13 +198,15 @@ class StreamHandler:
         services: Services,
         calls: RpcCalls,
         cors: Cors,
-        errors: ErrorHeads,
+        errors: ErrorHeaders,
         max_request_bytes: int,
     ) -> None:
         self._rpc = rpc
         self._calls = calls
         self._stream_rpc = StreamRpc(rpc=rpc, services=services, calls=calls)
-        self._unary_rpc = UnaryRpc(rpc=rpc, services=services, calls=calls) if is_answered_singly(rpc) else None
+        self._unary_rpc = (
+            UnaryRpc(rpc=rpc, services=services, calls=calls) if has_one_response_per_request(rpc) else None
+        )
         self._head = Head(cors, 200, GRPC_JSON)
         self._errors = errors
         self._value_bytes_max = 2 * message_bytes_max(max_request_bytes)
@@ -272,10 +274,10 @@ class StreamHandler:
         except ApiError as error:
             head, line = self.encode_error(error)
         else:
-            head, line = self.encode_answer(response)
+            head, line = self.encode_response(response)
         await connection.respond_as_stream(head.prepared(request.headers), line)
 
-    def encode_answer(self, response: object) -> tuple[Head, bytes]:
+    def encode_response(self, response: object) -> tuple[Head, bytes]:
         """Return the headers and body of a stream with a single response."""
         line = encode_stream_result(encode(response))
         self._calls.sent_bytes += len(line)
@@ -312,12 +314,12 @@ class _SingleResponseCall(InlineCall):
         self._headers = headers
 
     def answer(self, response: object) -> None:
-        head, line = self._handler.encode_answer(response)
-        self._connection.answer_inline_as_stream(head.prepared(self._headers), line)
+        head, line = self._handler.encode_response(response)
+        self._connection.respond_inline_as_stream(head.prepared(self._headers), line)
 
     def abort(self, error: Exception) -> None:
         self._connection.abort_inline(error)
 
     def refuse(self, error: ApiError) -> None:
         head, line = self._handler.encode_error(error)
-        self._connection.answer_inline_as_stream(head.prepared(self._headers), line)
+        self._connection.respond_inline_as_stream(head.prepared(self._headers), line)

@@ -128,8 +128,8 @@ class RpcCounters:
         """Return the counters for an RPC and client version."""
         calls = self._versions.get(version)
         if calls is None:
-            has_room = len(self._versions) < _VERSIONS_MAX
-            calls = self._add_version(version) if has_room else self._versions[UNKNOWN_VERSION]
+            has_capacity = len(self._versions) < _VERSIONS_MAX
+            calls = self._add_version(version) if has_capacity else self._versions[UNKNOWN_VERSION]
         return calls[rpc.grpc_path]
 
     def watch(self, monitor: CallMonitor) -> None:

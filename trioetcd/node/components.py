@@ -54,7 +54,7 @@ _INFLIGHT_BYTES_MAX: Final = 64 << 20
 """Bounds the entries that a follower holds in memory while its disk is stalled."""
 
 
-class Parts:
+class Components:
     """A member's components. Must be constructed inside `trio.run`, because they use Trio's clock."""
 
     def __init__(

@@ -22,7 +22,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import READ_ONLY
 
-ASK_ALONE: Final = -1
+RETRY_ONE: Final = -1
 """A placeholder TTL in a batch result: this renewal has to wait and must be retried individually."""
 
 
@@ -70,10 +70,10 @@ class LeasePrimary:
         if self._lessor.term is None or not self._reads.may_read_now():
             return None
         ttl = self._renew_now(lease_id)
-        return None if ttl == ASK_ALONE else ttl
+        return None if ttl == RETRY_ONE else ttl
 
     async def keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
-        """Renew leases and return their TTLs, with `ASK_ALONE` for any that would block. May raise `NotPrimary`."""
+        """Renew leases and return their TTLs, with `RETRY_ONE` for any that would block. May raise `NotPrimary`."""
         await self._confirmed_term()
         return [self._renew_now(lease_id) for lease_id in lease_ids]
 
@@ -83,7 +83,7 @@ class LeasePrimary:
         if lease is None:
             return 0
         if lessor.is_checkpointed(lease) or lessor.is_expired(lease):
-            return ASK_ALONE
+            return RETRY_ONE
         return lessor.renew(lease)
 
     async def time_to_live(self, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:

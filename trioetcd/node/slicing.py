@@ -17,7 +17,7 @@ T = TypeVar("T")
 _lock: Final[trio.lowlevel.RunVar[trio.Lock]] = trio.lowlevel.RunVar("large request lock")
 
 
-def _turn() -> trio.Lock:
+def _slice_lock() -> trio.Lock:
     try:
         return _lock.get()
     except LookupError:
@@ -27,13 +27,13 @@ def _turn() -> trio.Lock:
 
 async def next_slice(pieces: Iterator[T]) -> T | None:
     """Return the next item, computed in its own event loop iteration, or None when exhausted."""
-    async with _turn():
+    async with _slice_lock():
         return next(pieces, None)
 
 
-async def run_in_turn(step: Callable[[], None]) -> None:
+async def run_as_slice(step: Callable[[], None]) -> None:
     """Run one slice-sized function in its own event loop iteration."""
-    async with _turn():
+    async with _slice_lock():
         step()
 
 
@@ -41,7 +41,7 @@ async def run_slices(steps: Generator[Any, None, T]) -> T:
     """Run a generator one step per event loop iteration and return its result. Always closes the generator."""
     with closing(steps):
         while True:
-            async with _turn():
+            async with _slice_lock():
                 try:
                     next(steps)
                 except StopIteration as end:

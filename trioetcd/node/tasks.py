@@ -12,10 +12,10 @@ from trioetcd.node.background.purge import Purge
 from trioetcd.node.background.removed_files import RemovedFiles
 from trioetcd.node.background.versions import VersionMonitor
 from trioetcd.node.background.watches import ProgressNotifier, WatchResync
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.maintenance.corruption import CorruptionCheck
-from trioetcd.node.maintenance.space_monitor import RoomWatch
+from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.protocols import HashSource, Transport
 from trioetcd.node.startup.bootstrap import Recovered
 
@@ -23,31 +23,31 @@ Run = Callable[..., Awaitable[None]]
 """A component's `run` method, suitable for `nursery.start`."""
 
 
-def upkeep_tasks(
+def background_tasks(
     *,
     config: MemberConfig,
     environment: Environment,
     recovered: Recovered,
-    parts: Parts,
+    components: Components,
     transport: Transport,
     hashes: HashSource,
     log: Logger,
 ) -> list[Run]:
     """Return the background tasks in startup order."""
-    machine, leadership, proposals = parts.machine, parts.leadership, parts.proposals
+    machine, leadership, proposals = components.machine, components.leadership, components.proposals
     run_blocking = environment.run_blocking
     progress_seconds = config.watch_progress_notify_interval_seconds
     runs: list[Run] = [
-        parts.task_times.run,
-        parts.gone_leader.run,
-        parts.compactor.run,
-        parts.defragmenter.run,
-        parts.leaderless.run,
-        parts.quota.run,
+        components.task_times.run,
+        components.gone_leader.run,
+        components.compactor.run,
+        components.defragmenter.run,
+        components.leaderless.run,
+        components.quota.run,
         WatchResync(machine=machine).run,
         ProgressNotifier(machine=machine, interval_seconds=progress_seconds, random=environment.random).run,
         VersionMonitor(machine=machine, transport=transport, leadership=leadership, proposals=proposals, log=log).run,
-        LeaseExpiry(lessor=parts.lessor, leadership=leadership, proposals=proposals, log=log).run,
+        LeaseExpiry(lessor=components.lessor, leadership=leadership, proposals=proposals, log=log).run,
         Purge(
             wal=recovered.wal,
             snapshots=recovered.snapshot_files,
@@ -56,17 +56,17 @@ def upkeep_tasks(
             run_blocking=run_blocking,
             log=log,
         ).run,
-        RemovedFiles(machine=machine, write_behind=parts.write_behind, run_blocking=run_blocking).run,
+        RemovedFiles(machine=machine, write_behind=components.write_behind, run_blocking=run_blocking).run,
     ]
     if config.quota_bytes is not None:
         runs.append(
-            RoomWatch(
+            SpaceMonitor(
                 machine=machine,
                 member_id=recovered.member_id,
                 proposals=proposals,
-                quota=parts.quota,
+                quota=components.quota,
                 ends_alarm=config.quota_alarm_auto_disarm,
-                check_known=parts.known_requests.check,
+                check_known=components.known_requests.check,
                 log=log,
             ).run
         )
@@ -78,7 +78,7 @@ def upkeep_tasks(
         CorruptionCheck(
             machine=machine,
             leadership=leadership,
-            reads=parts.reads,
+            reads=components.reads,
             proposals=proposals,
             source=hashes,
             interval_seconds=interval_seconds,

@@ -18,14 +18,14 @@ from trioetcd.node.startup.joining import (
     hosts_to_resolve,
     lost,
     match_cluster,
-    peer_urls_to_ask,
+    peer_urls_to_query,
     refuse_added,
 )
 from trioetcd.peer.remote import BOOTSTRAP_SECONDS, JOIN_SECONDS, RemoteCluster, fetch_cluster
 from trioetcd.storage.members import compute_cluster_id
 
 
-async def look_at_cluster(config: MemberConfig, environment: Environment) -> Joining | None:
+async def probe_cluster(config: MemberConfig, environment: Environment) -> Joining | None:
     """Return the cluster to join on a first start, or None to bootstrap or restart. May raise `StartRefused`."""
     if has_log(config, environment):
         return None
@@ -40,7 +40,7 @@ async def _find_cluster(config: MemberConfig, environment: Environment) -> Joini
 
     Lagging peers are skipped, because they may learn about this member only after it starts.
     """
-    urls = peer_urls_to_ask(config)
+    urls = peer_urls_to_query(config)
     refusal = StartRefused(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
         f"({', '.join(urls) or 'no other members listed'}); check that --initial-cluster lists a running member"
@@ -75,12 +75,12 @@ async def _match(config: MemberConfig, environment: Environment, cluster: Remote
     return match_cluster(config, cluster_id=cluster_id, members=members, addresses=addresses)
 
 
-async def ask_for_members(config: MemberConfig, environment: Environment, recovered: Recovered) -> Recovered:
+async def fetch_peer_members(config: MemberConfig, environment: Environment, recovered: Recovered) -> Recovered:
     """Fetch the member list from peers. If none responds, the member waits for an incoming connection.
 
     No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
     """
-    cluster = await fetch_cluster(environment.dialer, peer_urls_to_ask(config), each_seconds=BOOTSTRAP_SECONDS)
+    cluster = await fetch_cluster(environment.dialer, peer_urls_to_query(config), each_seconds=BOOTSTRAP_SECONDS)
     if cluster is None or cluster.cluster_id != recovered.cluster_id:
         return recovered
     return recovered.with_members(cluster.members)

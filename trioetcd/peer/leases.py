@@ -26,7 +26,7 @@ from trioetcd.api.proto_codec import ProtoError
 from trioetcd.api.schema import message, nested
 from trioetcd.net.http11 import Response
 from trioetcd.node.leader_calls import NotPrimary
-from trioetcd.node.lease_primary import ASK_ALONE
+from trioetcd.node.lease_primary import RETRY_ONE
 from trioetcd.node.parking import Parked
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.protocols import RaftHandler
@@ -61,14 +61,14 @@ class LeaseInternalResponse:
     LeaseTimeToLiveResponse: m.LeaseTimeToLiveResponse | None = nested(1, lambda: m.LeaseTimeToLiveResponse)
 
 
-class LeaseAnswer(NamedTuple):
+class LeaseReply(NamedTuple):
     """An HTTP status and body. The body is a plain-text reason unless the status is 200."""
 
     status: int
     body: bytes
 
 
-async def answer_keep_alive(handler: RaftHandler, body: bytes) -> LeaseAnswer:
+async def handle_keep_alive(handler: RaftHandler, body: bytes) -> LeaseReply:
     """Handle POST /leases."""
     try:
         request = proto_codec.decode(m.LeaseKeepAliveRequest, body)
@@ -76,11 +76,11 @@ async def answer_keep_alive(handler: RaftHandler, body: bytes) -> LeaseAnswer:
     except (ProtoError, NotPrimary, ApiError) as error:
         return _refusal(error)
     if not ttl:
-        return LeaseAnswer(404, _NOT_FOUND.encode())
-    return LeaseAnswer(200, proto_codec.encode(m.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl)))
+        return LeaseReply(404, _NOT_FOUND.encode())
+    return LeaseReply(200, proto_codec.encode(m.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl)))
 
 
-async def answer_internal(handler: RaftHandler, body: bytes) -> LeaseAnswer:
+async def handle_internal(handler: RaftHandler, body: bytes) -> LeaseReply:
     """Handle POST /leases/internal."""
     try:
         request = proto_codec.decode(LeaseInternalRequest, body).LeaseTimeToLiveRequest
@@ -88,17 +88,17 @@ async def answer_internal(handler: RaftHandler, body: bytes) -> LeaseAnswer:
     except (ProtoError, NotPrimary, ApiError) as error:
         return _refusal(error)
     if response.TTL < 0:
-        return LeaseAnswer(404, _NOT_FOUND.encode())
-    return LeaseAnswer(200, proto_codec.encode(LeaseInternalResponse(LeaseTimeToLiveResponse=response)))
+        return LeaseReply(404, _NOT_FOUND.encode())
+    return LeaseReply(200, proto_codec.encode(LeaseInternalResponse(LeaseTimeToLiveResponse=response)))
 
 
-async def answer_batch(handler: RaftHandler, body: bytes) -> LeaseAnswer:
+async def handle_batch(handler: RaftHandler, body: bytes) -> LeaseReply:
     """Handle POST /leases/batch."""
     try:
         ttls = await handler.lease_keep_alive_many(_numbers(body))
     except (ValueError, NotPrimary) as error:
         return _refusal(error)
-    return LeaseAnswer(200, orjson.dumps(ttls))
+    return LeaseReply(200, orjson.dumps(ttls))
 
 
 def _numbers(body: bytes) -> list[int]:
@@ -109,8 +109,8 @@ def _numbers(body: bytes) -> list[int]:
     return numbers
 
 
-def _refusal(error: Exception) -> LeaseAnswer:
-    return LeaseAnswer(400, str(error).encode())
+def _refusal(error: Exception) -> LeaseReply:
+    return LeaseReply(400, str(error).encode())
 
 
 class LeaseForwarder:
@@ -138,7 +138,7 @@ class LeaseForwarder:
             self._nursery.start_soon(self._send_queued, member_id)
         ttl = await parked.wait()
         assert isinstance(ttl, int)
-        return await self._keep_alive_single(member_id, lease_id) if ttl == ASK_ALONE else ttl
+        return await self._keep_alive_single(member_id, lease_id) if ttl == RETRY_ONE else ttl
 
     async def _keep_alive_single(self, member_id: int, lease_id: int) -> int:
         body = await self._post(member_id, KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(ID=lease_id))

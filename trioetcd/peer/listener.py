@@ -49,16 +49,16 @@ from trioetcd.peer.leases import (
     INTERNAL_PATH,
     KEEP_ALIVE_PATH,
     PROTOBUF,
-    LeaseAnswer,
-    answer_batch,
-    answer_internal,
-    answer_keep_alive,
+    LeaseReply,
+    handle_batch,
+    handle_internal,
+    handle_keep_alive,
 )
 from trioetcd.peer.link import IO_SECONDS
 from trioetcd.peer.members import encode_members
 from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.prober import format_time
-from trioetcd.peer.promotion import PROMOTE_PATH, answer_promotion
+from trioetcd.peer.promotion import PROMOTE_PATH, handle_promotion
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.snapshot import SnapshotReceiver
 from trioetcd.peer.stream import StreamKind
@@ -152,9 +152,9 @@ class PeerListener:
                 Route(OVERVIEW_PATH, "GET", self._own_overview),
                 Route("/downgrade/enabled", "GET", self._downgrade_enabled),
                 Route(PROMOTE_PATH, "POST", self._promote, has_rest=True),
-                Route(KEEP_ALIVE_PATH, "POST", self._lease_route(answer_keep_alive)),
-                Route(INTERNAL_PATH, "POST", self._lease_route(answer_internal)),
-                Route(BATCH_PATH, "POST", self._lease_route(answer_batch, _JSON)),
+                Route(KEEP_ALIVE_PATH, "POST", self._lease_route(handle_keep_alive)),
+                Route(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),
+                Route(BATCH_PATH, "POST", self._lease_route(handle_batch, _JSON)),
             )
         }
 
@@ -339,7 +339,7 @@ class PeerListener:
         headers = self._checked(exchange.request, LEASE_RULES, is_noted=False)
         if isinstance(headers, Answer):
             return headers
-        answer = await answer_promotion(self._handler, exchange.rest)
+        answer = await handle_promotion(self._handler, exchange.rest)
         if answer.is_json:
             return Answer(answer.status, answer.body, (_JSON,))
         return _text(answer.status, answer.body.decode())._replace(headers=(_TEXT, *answer.headers))
@@ -369,7 +369,7 @@ class PeerListener:
 
     def _lease_route(
         self,
-        answer: Callable[[RaftHandler, bytes], Awaitable[LeaseAnswer]],
+        answer: Callable[[RaftHandler, bytes], Awaitable[LeaseReply]],
         content: tuple[bytes, bytes] = PROTOBUF,
     ) -> Serve:
         async def serve(exchange: Exchange) -> Answer:

@@ -38,7 +38,7 @@ _REFUSALS: Final = (
 )
 
 
-class PromotionAnswer(NamedTuple):
+class PromotionReply(NamedTuple):
     """An HTTP response. The body is JSON for 200 and 500, and plain text otherwise. `code` is a gRPC status code."""
 
     status: int
@@ -54,19 +54,19 @@ class PromotionAnswer(NamedTuple):
         return self.status in (HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-async def answer_promotion(handler: RaftHandler, text: str) -> PromotionAnswer:
+async def handle_promotion(handler: RaftHandler, text: str) -> PromotionReply:
     """Handle POST /members/promote/ID, where `text` is the unparsed ID."""
     if not (text.isascii() and text.isdigit() and len(text) <= 20 and int(text) < _ID_END):
-        return PromotionAnswer(404, f"member {text[:40]} not found in cluster".encode())
+        return PromotionReply(404, f"member {text[:40]} not found in cluster".encode())
     try:
-        return PromotionAnswer(200, encode_members(await handler.promote_member(int(text))))
+        return PromotionReply(200, encode_members(await handler.promote_member(int(text))))
     except NotPrimary:
-        return PromotionAnswer(500, _INTERNAL)
+        return PromotionReply(500, _INTERNAL)
     except ApiError as error:
         for kind, status, reason in _REFUSALS:
             if error == ApiError.of(kind):
-                return PromotionAnswer(status, reason.encode())
-        return PromotionAnswer(400, error.message.encode(), error.code)
+                return PromotionReply(status, reason.encode())
+        return PromotionReply(400, error.message.encode(), error.code)
 
 
 class PromotionForwarder:

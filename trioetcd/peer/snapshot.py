@@ -29,7 +29,7 @@ from trioetcd.raft.types import Message, MessageType
 from trioetcd.storage.engine import EngineClosed, EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage
 
-ANSWER_SECONDS: Final = 60.0
+RESPONSE_SECONDS: Final = 60.0
 """How long the receiver may stop reading, or take to respond. In both cases it may be waiting for several fsyncs."""
 
 REFUSAL_SECONDS: Final = 1.0
@@ -117,7 +117,7 @@ class SnapshotSender:
     async def _post(self, frame: bytes, source: SnapshotSource) -> Response:
         fields = [*self._link.headers, (b"Content-Type", b"application/octet-stream"), (b"Connection", b"close")]
         async with (
-            self._link.connection(receive_seconds=ANSWER_SECONDS, send_seconds=ANSWER_SECONDS) as connection,
+            self._link.connection(receive_seconds=RESPONSE_SECONDS, send_seconds=RESPONSE_SECONDS) as connection,
             connection.stream("POST", "/raft/snapshot", fields) as exchange,
         ):
             try:

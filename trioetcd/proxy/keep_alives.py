@@ -87,6 +87,6 @@ class _KeepAliveCall:
     def finish_requests(self) -> None:
         self._sender.close()
 
-    async def next_answer(self) -> m.LeaseKeepAliveResponse | None:
+    async def next_response(self) -> m.LeaseKeepAliveResponse | None:
         renewal = await anext(self._receiver, None)
         return None if renewal is None else await renewal.wait()

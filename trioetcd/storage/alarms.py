@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
 from trioetcd.storage.schema import ALARM_PREFIX, id_key, prefix_end, unsigned_id
@@ -15,7 +15,7 @@ _TYPE_BYTES: Final = 1
 _TYPES: Final = frozenset((int(m.AlarmType.NOSPACE), int(m.AlarmType.CORRUPT)))
 
 
-class Alarms(Part):
+class Alarms(Component):
     """The active (alarm type, member ID) pairs. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
@@ -80,5 +80,5 @@ class Alarms(Part):
     def _key(member_id: int, alarm: int) -> bytes:
         return id_key(ALARM_PREFIX + bytes((alarm,)), member_id)
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         return [list(one) for one in sorted(self._raised)]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Self
 
 
-class Part:
+class Component:
     """A component of the replicated state, held in memory and under its own engine prefixes.
 
     It is modified only by applying log entries. `changes` maps request types to handlers. The state machine fills in
@@ -15,7 +15,7 @@ class Part:
 
     changes: Mapping[type, Callable[[Any], object]]
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         """Return the state that must match on all members."""
         raise NotImplementedError
 

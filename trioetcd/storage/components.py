@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Leases
@@ -21,15 +21,15 @@ from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
 
 
-class PartContext(NamedTuple):
-    """The dependencies needed to construct a `Part`."""
+class ComponentContext(NamedTuple):
+    """The dependencies needed to construct a `Component`."""
 
     engine: Reader
     writes: PendingWrites
     leases: Leases
 
 
-PARTS: Final[dict[str, Callable[[PartContext], Part]]] = {
+COMPONENTS: Final[dict[str, Callable[[ComponentContext], Component]]] = {
     "members": lambda of: Membership(engine=of.engine, writes=of.writes),
     "alarms": lambda of: Alarms(engine=of.engine, writes=of.writes),
     "auth": lambda of: AuthStore(engine=of.engine, writes=of.writes, leases=of.leases),

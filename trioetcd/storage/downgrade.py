@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import DowngradeSet
 from trioetcd.storage.schema import META_DOWNGRADE
 from trioetcd.storage.writes import PendingWrites
 
 
-class Downgrade(Part):
+class Downgrade(Component):
     """Holds the target version (`X.Y.0`), or None. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
@@ -32,5 +32,5 @@ class Downgrade(Part):
         self.target = None
         self._writes.delete(META_DOWNGRADE)
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         return [self.target]

@@ -29,10 +29,10 @@ LOCK_FILE: Final = "lock"
 TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of temporary files, which are safe to delete after a crash."""
 
-NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
-def how_to_make_room(path: Path) -> str:
+def how_to_free_space(path: Path) -> str:
     """Return the advice shown to an operator when the disk is full."""
     return (
         f"free some space on its disk (`df -h {path.parent}` shows it), without touching the member's own files, then "
@@ -47,7 +47,7 @@ class DiskFailure(Exception):
     """
 
     def __init__(self, path: Path, action: str, cause: OSError) -> None:
-        hint = how_to_make_room(path) if cause.errno in NO_ROOM else "check the disk"
+        hint = how_to_free_space(path) if cause.errno in NO_SPACE_ERRNOS else "check the disk"
         super().__init__(f"{action} {path} failed: {cause.strerror or cause}; writes have stopped; {hint}")
         self.path = path
         self.action = action

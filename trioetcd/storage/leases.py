@@ -254,7 +254,7 @@ class Leases:
         value = msgpack.packb((lease.ttl_seconds, lease.remaining_ttl_seconds))
         self._writes.put(id_key(LEASE_PREFIX, lease.id), value)
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         """Return the state that must match on all members, in a deterministic order."""
         ordered = sorted(self._leases.values(), key=attrgetter("id"))
         return [[one.id, one.ttl_seconds, one.remaining_ttl_seconds] for one in ordered]

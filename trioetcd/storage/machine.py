@@ -24,7 +24,7 @@ from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.store import AuthStore
-from trioetcd.storage.components import PARTS, PartContext
+from trioetcd.storage.components import COMPONENTS, ComponentContext
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
@@ -41,7 +41,7 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
-from trioetcd.storage.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_whole
+from trioetcd.storage.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_to_completion
 from trioetcd.storage.standby import READ_ONLY, Standby
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
@@ -131,7 +131,7 @@ class StateMachine:
             HistoryExpired: self._compact,
             TokenGranted: self._grant_token,
             StandbyUpdated: lambda op: self.standby.update(op, self, self._skip_revisions),
-        }  # `_load` adds the handlers of each `Part`
+        }  # `_load` adds the handlers of each `Component`
         self.counts: Final = OpCounts()
         self.durations = Durations()  # replaced by a running member's; the state never depends on its clock
         self._load(engine)
@@ -153,7 +153,7 @@ class StateMachine:
         self._conf_state_bytes: bytes = msgpack.packb(self.applied.conf_state)
         if scanned is None:
             with engine.view() as view:  # bypasses the block cache
-                scanned = run_whole(scan_in_slices(view))
+                scanned = run_to_completion(scan_in_slices(view))
         self.leases = Leases(writes=self._writes, leases=scanned.leases, leased=scanned.leased)
         self.store = MvccStore(
             engine=engine,
@@ -164,11 +164,11 @@ class StateMachine:
             scanned=scanned,
             cache_bytes=self._cache_bytes,
         )
-        context = PartContext(engine=engine, writes=self._writes, leases=self.leases)
-        self._parts = {name: make(context) for name, make in PARTS.items()}
-        for name, part in self._parts.items():
-            setattr(self, name, part)
-            self._handlers.update((op, partial(self._change, change)) for op, change in part.changes.items())
+        context = ComponentContext(engine=engine, writes=self._writes, leases=self.leases)
+        self._components = {name: make(context) for name, make in COMPONENTS.items()}
+        for name, component in self._components.items():
+            setattr(self, name, component)
+            self._handlers.update((op, partial(self._change, change)) for op, change in component.changes.items())
 
     # -- apply
 
@@ -422,7 +422,7 @@ class StateMachine:
             raise ApiError.of(ErrorKind.NOT_LEADER)
 
     def _change(self, change: Callable[[Any], Any], request: object) -> object:
-        """Run a `Part`'s handler and add the response header."""
+        """Run a `Component`'s handler and add the response header."""
         response = change(request)
         if hasattr(response, "header"):
             response.header = self._header()
@@ -481,12 +481,12 @@ class StateMachine:
         `scanned` is the result of calling `scan` on the new engine. `store`, `leases` and the other components are
         replaced with new objects. Watch streams stay open and catch up from the new store.
         """
-        leases, parts, on_write = self.leases, self._parts, self._engine.on_write
+        leases, components, on_write = self.leases, self._components, self._engine.on_write
         self._load(engine, scanned)
         self._engine.on_write = on_write
         self.leases.listen_as(leases)
-        for name, part in self._parts.items():
-            part.take_over(parts[name])
+        for name, component in self._components.items():
+            component.take_over(components[name])
         self.watch_hub.rebind(self.store)
 
     @property
@@ -512,18 +512,18 @@ class StateMachine:
     def digest(self) -> str:
         """Return a hash of all replicated state, which tests use to compare members."""
         attached = [[one.id, sorted(one.keys)] for one in self.leases.all.values() if one.keys]
-        parts = msgpack.packb([sorted(attached), self.store.hash_kv()])
-        return sha256(self.pack_without_keys() + parts).hexdigest()
+        keys = msgpack.packb([sorted(attached), self.store.hash_kv()])
+        return sha256(self.pack_without_keys() + keys).hexdigest()
 
     def pack_without_keys(self) -> bytes:
         """Serialize all replicated state except keys, identically on every member.
 
         Lease attachments are omitted because there may be millions, and each key's record already names its lease.
         """
-        members, *others = [part.digest_parts() for part in self._parts.values()]
+        members, *others = [component.digest_items() for component in self._components.values()]
         while not others[-1]:  # omit unused newer components, so that the hash matches older releases
             others.pop()
-        packed: bytes = msgpack.packb([members, self.leases.digest_parts(), *others])
+        packed: bytes = msgpack.packb([members, self.leases.digest_items(), *others])
         return packed
 
 

@@ -20,7 +20,7 @@ import msgpack
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfChangeV2
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import ClusterVersionSet, LearnerLimitSet, MemberAttributes
 from trioetcd.storage.schema import (
@@ -119,7 +119,7 @@ def _urls(value: object) -> tuple[str, ...]:
     return tuple(value)
 
 
-class Membership(Part):
+class Membership(Component):
     """The cluster's members. Modified only by applying log entries."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
@@ -261,7 +261,7 @@ class Membership(Part):
         self._members[member.id] = member
         self._writes.put(id_key(MEMBER_PREFIX, member.id), msgpack.packb(member))
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         return [list(self.members()), sorted(self._removed), self.cluster_version, self.changed_at]
 
 

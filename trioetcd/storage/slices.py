@@ -66,7 +66,7 @@ def first_step(steps: Steps[T]) -> T | Unfinished[T]:
     return Unfinished(steps)
 
 
-def run_whole(steps: Generator[Any, None, T]) -> T:
+def run_to_completion(steps: Generator[Any, None, T]) -> T:
     """Take all steps and return the result."""
     while True:
         try:
@@ -78,4 +78,4 @@ def run_whole(steps: Generator[Any, None, T]) -> T:
 
 def complete(result: T | Unfinished[T]) -> T:
     """Take any remaining steps and return the result."""
-    return run_whole(result.steps) if isinstance(result, Unfinished) else result
+    return run_to_completion(result.steps) if isinstance(result, Unfinished) else result

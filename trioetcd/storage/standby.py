@@ -20,7 +20,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import decode, encode
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import StandbyUpdated
 from trioetcd.storage.mvcc.records import decode_record
@@ -38,7 +38,7 @@ BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30
 
 
-class Standby(Part):
+class Standby(Component):
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
         self._chunks = [chunk for _, chunk in engine.range(META_STANDBY_CHUNKS, prefix_end(META_STANDBY_CHUNKS))]
@@ -124,5 +124,5 @@ class Standby(Part):
         self.active = self.status.active
         self._writes.put(META_STANDBY, encode(self.status))
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         return [encode(self.status), len(self._chunks)] if self.active else []

@@ -15,7 +15,7 @@ from trioetcd.client import Client, connect
 from trioetcd.client.transport.endpoints import Endpoint
 from trioetcd.config import MemberConfig, StartRefused, Url
 from trioetcd.log import Logger, null_logger
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.service.registry import Services
@@ -202,7 +202,7 @@ class MemoryMember:
         return view
 
     @property
-    def parts(self) -> Parts:
+    def parts(self) -> Components:
         """The running member's internal components."""
         return self.view.parts
 

@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 from trioetcd.net.http11 import (
     BadRequest,
     DateField,
-    KnownHeads,
+    HeaderCache,
     Limits,
     Reaper,
     Request,
@@ -47,7 +47,7 @@ class Call:
     def answer(self, body: bytes | None = None) -> None:
         """Answer it, with what it sent unless that is told."""
         self.is_waiting = False
-        self.connection.answer_inline(HEAD, self.body if body is None else body)
+        self.connection.respond_inline(HEAD, self.body if body is None else body)
 
     def give_back(self) -> None:
         """Leave the answer to the connection's task."""
@@ -71,7 +71,7 @@ class Rig:
         self.peer.setblocking(False)
         self.reader = reader
         self.stream = LeanSocketStream(ours, reader=reader)
-        self.connection = ServerConnection(self.stream, date=DATE, limits=limits, known_heads=KnownHeads())
+        self.connection = ServerConnection(self.stream, date=DATE, limits=limits, header_cache=HeaderCache())
         self.reaper = Reaper()
         self.calls: list[Call] = []
         self.inline_bodies: list[bytes] = []

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.net.http11.readers import ENGINES, body_of, make_reader, read
-from trioetcd.net.http11 import BadRequest, Engine, KnownHeads, Request
+from trioetcd.net.http11 import BadRequest, Engine, HeaderCache, Request
 from trioetcd.net.http11.engines import head_parser
 from trioetcd.net.http11.header_cache import HEADS_MAX
 from trioetcd.net.http11.request_reader import RequestReader
@@ -30,9 +30,9 @@ def test_a_head_is_parsed_once(engine: Engine) -> None:
         parsed.append(head)
         return head_parser(engine)(head)
 
-    known = KnownHeads()
+    known = HeaderCache()
     for _ in range(2):
-        reader = RequestReader(parse_head=parse, known_heads=known, head_bytes_max=65_536)
+        reader = RequestReader(parse_head=parse, header_cache=known, head_bytes_max=65_536)
         for body in (b"first", b"other", b"third"):
             [request] = read(reader, post(body))
             assert facts(request) == (
@@ -56,14 +56,14 @@ def test_a_head_is_parsed_once(engine: Engine) -> None:
     ids=["close", "expect", "chunked", "old", "long", "upgrade"],
 )
 def test_what_is_out_of_the_ordinary_is_not_remembered(data: bytes) -> None:
-    known = KnownHeads()
-    assert len(read(make_reader("httptools", known_heads=known), data)) == 1
-    assert make_reader("httptools", known_heads=known).take_known(data) is None
+    known = HeaderCache()
+    assert len(read(make_reader("httptools", header_cache=known), data)) == 1
+    assert make_reader("httptools", header_cache=known).take_known(data) is None
 
 
 def test_a_known_request_is_taken_whole_and_alone() -> None:
-    known = KnownHeads()
-    reader = make_reader("httptools", known_heads=known)
+    known = HeaderCache()
+    reader = make_reader("httptools", header_cache=known)
     read(reader, post(b"four"))
     read(reader, post(b""))
     partial = (post(b"four")[:-1], post(b"")[:-1], post(b"")[:-4])
@@ -101,19 +101,19 @@ def test_a_known_head_after_a_broken_message_is_not_served() -> None:
 
 def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
     """Go takes lines that end in a bare LF: then the first CRLF CRLF is that of the second request."""
-    known = KnownHeads()
+    known = HeaderCache()
     data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
-    requests = read(make_reader("httptools", known_heads=known), data)
+    requests = read(make_reader("httptools", header_cache=known), data)
     assert [request.target for request in requests] == ["/v3/kv/put", "/version"]
-    assert make_reader("httptools", known_heads=known).take_known(data) is None
+    assert make_reader("httptools", header_cache=known).take_known(data) is None
 
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_what_others_sent_changes_no_refusal(engine: Engine) -> None:
     """Only the first line of a connection may be that of another protocol; a later one is refused in HTTP's words."""
-    known = KnownHeads()
+    known = HeaderCache()
     for _ in range(2):
-        reader = make_reader(engine, known_heads=known)
+        reader = make_reader(engine, header_cache=known)
         if reader.take_known(post(b"x")) is None:
             read(reader, post(b"x"))
         with pytest.raises(BadRequest, match="505"):

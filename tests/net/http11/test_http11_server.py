@@ -22,7 +22,7 @@ from trioetcd.net.http11 import (
     Reaper,
     ServerConnection,
 )
-from trioetcd.net.sockets.pacing import CALLS_A_TURN
+from trioetcd.net.sockets.pacing import CALLS_PER_ITERATION
 
 DATE = DateField(lambda: 784111777.0)
 DATE_LINE = b"Date: Sun, 06 Nov 1994 08:49:37 GMT\r\n"
@@ -489,11 +489,11 @@ async def test_connections_that_time_out_together_are_ended_few_at_a_time(autoju
         await nursery.start(reaper.run)
         trio.lowlevel.add_instrument(Turns())
         async with trio.open_nursery() as connections:
-            for _ in range(10 * CALLS_A_TURN):
+            for _ in range(10 * CALLS_PER_ITERATION):
                 connections.start_soon(idle)
         nursery.cancel_scope.cancel()
-    assert ended_in.total() == 10 * CALLS_A_TURN
-    assert max(ended_in.values()) == CALLS_A_TURN
+    assert ended_in.total() == 10 * CALLS_PER_ITERATION
+    assert max(ended_in.values()) == CALLS_PER_ITERATION
 
 
 async def test_a_client_that_leaves_cancels_the_request_that_waits(engine: Engine, autojump_clock: MockClock) -> None:

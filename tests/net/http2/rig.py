@@ -9,7 +9,7 @@ import h2.connection
 import h2.events
 from hpack import Encoder
 
-from trioetcd.net.http2 import PREFACE, Block, Event, HeadCache, ServerConnection, Stream, encode_block
+from trioetcd.net.http2 import PREFACE, Block, Event, HeaderBlockCache, ServerConnection, Stream, encode_block
 from trioetcd.net.http2 import frames as f
 
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/a.B/C"), (":authority", "x"), ("te", "trailers"))
@@ -28,7 +28,7 @@ class Clock:
 
 
 def make_server(**options: object) -> ServerConnection:
-    options.setdefault("heads", HeadCache(varying=b"deadline"))
+    options.setdefault("heads", HeaderBlockCache(varying=b"deadline"))
     options.setdefault("clock", Clock())
     return ServerConnection(**options)  # type: ignore[arg-type] # passed through by tests
 

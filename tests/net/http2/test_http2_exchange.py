@@ -14,7 +14,7 @@ from trioetcd.net.http2 import (
     Drained,
     ErrorCode,
     Event,
-    PingAnswered,
+    PingAcked,
     Pinged,
     ServerConnection,
     Stream,
@@ -244,7 +244,7 @@ def test_a_ping_is_answered_now_and_then_or_at_once_while_data_waits_for_a_windo
     pair.client.ping(b"the 1st.")
     pair.exchange()
     assert pair.events(h2.events.PingAckReceived) == []
-    pair.server.answer_pings()
+    pair.server.ack_pings()
     pair.exchange()
     assert len(pair.events(h2.events.PingAckReceived)) == 1
     pair.client.ping(b"the 2nd.")
@@ -273,10 +273,10 @@ def test_the_ping_by_which_go_measures_is_answered_later_unless_data_waits_for_a
     pair.client.ping(bytes((2, 4, 16, 16, 9, 14, 7, 7)))
     pair.exchange()
     for _ in range(7):
-        pair.server.answer_pings()
+        pair.server.ack_pings()
         assert not pair.server.output
         assert pair.server.has_pings
-    pair.server.answer_pings()
+    pair.server.ack_pings()
     pair.exchange()
     assert len(pair.events(h2.events.PingAckReceived)) == 1
     pair.client.ping(bytes((2, 4, 16, 16, 9, 14, 7, 7)))
@@ -307,7 +307,7 @@ def test_pings_are_told_where_nothing_was_sent_between() -> None:
     assert pair.server_events[-1] == Pinged(1), "they are counted from the last frame sent"
     pair.server.ping(b"from us.")
     pair.exchange()
-    assert pair.server_events[-1] == PingAnswered(b"from us.")
+    assert pair.server_events[-1] == PingAcked(b"from us.")
 
 
 def test_each_frame_of_a_long_answer_may_be_answered_with_a_ping() -> None:
@@ -403,9 +403,9 @@ def test_however_the_input_is_cut_the_answers_are_the_same(seed: int) -> None:
 
 
 def test_a_second_connection_finds_the_heads_of_the_first() -> None:
-    from trioetcd.net.http2 import HeadCache
+    from trioetcd.net.http2 import HeaderBlockCache
 
-    heads = HeadCache()
+    heads = HeaderBlockCache()
     streams = [opened(headers(1), heads=heads)[1][0] for _ in range(2)]
     assert isinstance(streams[0], Stream)
     assert isinstance(streams[1], Stream)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.net.http2.rig import Clock, block, goaway_code, headers, make_server, opened, split
-from trioetcd.net.http2 import PREFACE, ErrorCode, HeadCache, Stream, StreamReset
+from trioetcd.net.http2 import PREFACE, ErrorCode, HeaderBlockCache, Stream, StreamReset
 from trioetcd.net.http2 import frames as f
 
 E = ErrorCode
@@ -171,7 +171,7 @@ def test_a_client_that_keeps_the_table_of_the_initial_size_is_served() -> None:
 def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
     reserved = 1 << 31
     server, events = opened(f.frame(f.PING, 0, reserved, b"12345678"), headers(1 | reserved))
-    server.answer_pings()
+    server.ack_pings()
     assert (f.PING, f.ACK, 0, b"12345678") in split(server.take_output())
     assert [event.id for event in events if isinstance(event, Stream)] == [1]
 
@@ -221,7 +221,7 @@ def test_frames_that_carry_nothing_are_limited(chore: bytes) -> None:
 
 
 def test_the_cache_of_heads_is_bounded() -> None:
-    heads = HeadCache()
+    heads = HeaderBlockCache()
     for number in range(5000):
         heads.find(block(("n", str(number))))
     assert len(heads) == 4096
@@ -230,7 +230,7 @@ def test_the_cache_of_heads_is_bounded() -> None:
 
 
 def test_bytes_that_look_like_the_varying_field_inside_a_value_are_no_field() -> None:
-    heads = HeadCache(varying=b"deadline")
+    heads = HeaderBlockCache(varying=b"deadline")
     mark = b"\x40\x08deadline\x02"  # as the field begins
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"
     beside = block() + mark + b"1S" + b"\x00\x01a\x01b"

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from trioetcd.net.sockets.busy_poll import LATE_YIELDS_MAX, REVIEW_SECONDS, TURNS_MAX, YIELD_SECONDS_MAX, BusyPoll
+from trioetcd.net.sockets.busy_poll import ITERATIONS_MAX, LATE_YIELDS_MAX, REVIEW_SECONDS, YIELD_SECONDS_MAX, BusyPoll
 
 LOOK_SECONDS = 0.00001
 
@@ -48,7 +48,7 @@ def poll(machine: Machine) -> BusyPoll:
 
 def test_it_ends_when_its_time_is_over(machine: Machine, poll: BusyPoll) -> None:
     assert machine.looks(poll) == 21
-    assert machine.looks(poll, seconds_max=1.0) == TURNS_MAX
+    assert machine.looks(poll, seconds_max=1.0) == ITERATIONS_MAX
 
 
 def test_a_busy_neighbour_ends_it_for_a_while(machine: Machine, poll: BusyPoll) -> None:

@@ -15,7 +15,7 @@ import trio.testing
 from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.net.sockets import BusyPoll, EpollReader, LeanSocketStream, epoll_reader
-from trioetcd.net.sockets.epoll_reader import TURN_SECONDS
+from trioetcd.net.sockets.epoll_reader import ITERATION_SECONDS
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 
@@ -527,7 +527,7 @@ async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of
     moments = count()
     requests_a_turn = 4
     reader = EpollReader.create(
-        busy_poll=BusyPoll(stopwatch=lambda: 0.0), stopwatch=lambda: next(moments) * 0.3 * TURN_SECONDS
+        busy_poll=BusyPoll(stopwatch=lambda: 0.0), stopwatch=lambda: next(moments) * 0.3 * ITERATION_SECONDS
     )
     assert reader is not None
     with closing(reader):

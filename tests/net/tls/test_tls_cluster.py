@@ -25,7 +25,7 @@ from trioetcd.frontend.hosts import guard_hosts
 from trioetcd.log import null_logger
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.net.tls.client import TlsClient
-from trioetcd.net.tls.handshake import PLAIN_HTTP_ANSWER, SecureStream
+from trioetcd.net.tls.handshake import PLAIN_HTTP_RESPONSE, SecureStream
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.environment import Environment
@@ -260,7 +260,7 @@ async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -
 
     async def answer(stream: trio.SocketStream) -> None:
         has_hello = (await stream.receive_some()).startswith(b"\x16\x03")
-        await stream.send_all(b"\x15\x03\x01\x00\x02\x02\x28" if has_hello else PLAIN_HTTP_ANSWER)
+        await stream.send_all(b"\x15\x03\x01\x00\x02\x02\x28" if has_hello else PLAIN_HTTP_RESPONSE)
         await trio.aclose_forcefully(stream)
 
     async with trio.open_nursery() as nursery:

@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from trioetcd.api.errors import ApiError
-from trioetcd.node.auth.passwords import AT_ONCE_MAX, Passwords
+from trioetcd.node.auth.passwords import CONCURRENCY_MAX, Passwords
 
 
 async def _inline(work: Callable[[], None]) -> None:
@@ -74,4 +74,4 @@ async def test_only_so_many_at_once(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(7):
             nursery.start_soon(made.hash, "apw")
-    assert peak == AT_ONCE_MAX
+    assert peak == CONCURRENCY_MAX

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.net.http11 import ClientConnection
-from trioetcd.net.sockets.pacing import CALLS_A_TURN
+from trioetcd.net.sockets.pacing import CALLS_PER_ITERATION
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.leadership import Leadership
@@ -71,7 +71,7 @@ async def test_thousands_of_streams_end_few_at_a_time(autojump_clock: MockClock,
         trio.lowlevel.add_instrument(Turns())
         await trio.sleep(100)
     assert ended_in.total() == 1000
-    assert max(ended_in.values()) == CALLS_A_TURN
+    assert max(ended_in.values()) == CALLS_PER_ITERATION
 
 
 async def _isolated_follower(cluster: MemoryCluster) -> MemoryMember:

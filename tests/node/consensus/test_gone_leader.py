@@ -13,7 +13,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.consensus.gone_leader import CHANCE_HEARTBEATS, GoneLeader
+from trioetcd.node.consensus.gone_leader import JITTER_HEARTBEATS, GoneLeader
 from trioetcd.node.leadership import Leadership
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import NO_NODE, StateType
@@ -194,7 +194,7 @@ async def test_a_campaign_has_its_chance_before_the_next(autojump_clock: MockClo
         await trio.sleep(0.01)
     campaigns = case.core.campaigns
     assert len(campaigns) > 1
-    assert min(b - a for a, b in pairwise(campaigns)) >= CHANCE_HEARTBEATS[0] * HEARTBEAT_SECONDS
+    assert min(b - a for a, b in pairwise(campaigns)) >= JITTER_HEARTBEATS[0] * HEARTBEAT_SECONDS
 
 
 @pytest.mark.parametrize("seed", range(3))

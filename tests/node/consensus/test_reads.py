@@ -148,7 +148,7 @@ async def test_a_slow_reply_confirms_its_own_round_but_not_the_next(
     assert rig.outcomes == ["may read"]
     await rig.read()
     rig.reads.confirm([ReadState(0, second)])
-    assert rig.reads.status().late_answers == 1
+    assert rig.reads.status().late_responses == 1
     await trio.sleep(0.1)
     assert rig.outcomes == ["may read"]
 

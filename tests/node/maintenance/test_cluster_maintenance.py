@@ -144,7 +144,7 @@ def make_from(snapshot: bytes, members: Iterable[MemoryMember], path: Path) -> N
 
 
 def what_clients_know(machine: StateMachine) -> list[object]:
-    return [kind.digest_parts() for kind in (machine.leases, machine.alarms, machine.auth)] + [machine.store.hash_kv()]
+    return [kind.digest_items() for kind in (machine.leases, machine.alarms, machine.auth)] + [machine.store.hash_kv()]
 
 
 async def fill(cluster: MemoryCluster) -> None:

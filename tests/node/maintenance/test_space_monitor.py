@@ -14,7 +14,7 @@ from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
 from trioetcd.storage.mvcc.usage import Usage, estimate_usage, prefix_of
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 from trioetcd.testing.cluster import MemoryCluster
 
 QUOTA = 400_000
@@ -111,10 +111,10 @@ async def test_an_estimate_from_a_sample_is_about_right(autojump_clock: object) 
             ]
             await cluster.client.call(m.TxnRequest(success=puts))
         store = cluster.members[0].parts.machine.store
-        a, b = run_whole(estimate_usage(store, 5))
+        a, b = run_to_completion(estimate_usage(store, 5))
         assert (a.prefix, b.prefix) == (b"a/x/", b"b/x/")
         assert a.size_bytes == pytest.approx(3 * b.size_bytes, rel=0.05)
-        assert run_whole(estimate_usage(store, 1)) == [Usage(b"a/x/", a.size_bytes)]
+        assert run_to_completion(estimate_usage(store, 1)) == [Usage(b"a/x/", a.size_bytes)]
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, parse_url
-from trioetcd.node.startup.joining import Joining, hosts_to_resolve, match_cluster, peer_urls_to_ask, refuse_added
+from trioetcd.node.startup.joining import Joining, hosts_to_resolve, match_cluster, peer_urls_to_query, refuse_added
 from trioetcd.storage.members import Member
 
 OLD = Member(7, "old", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
@@ -31,7 +31,7 @@ def match(config: MemberConfig, *members: Member) -> Joining:
 
 def test_ids_come_from_the_cluster_whatever_the_names_and_the_order_of_urls() -> None:
     config = make_config(other="http://localhost:1", new="http://b:2 http://b:1")
-    assert peer_urls_to_ask(config) == ["http://localhost:1"]
+    assert peer_urls_to_query(config) == ["http://localhost:1"]
     assert match(config, OLD, NEW) == Joining(cluster_id=9, own=NEW, members=(OLD, NEW))
 
 

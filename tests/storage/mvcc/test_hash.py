@@ -10,7 +10,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import hash_in_slices
-from trioetcd.storage.slices import SliceSize, run_whole
+from trioetcd.storage.slices import SliceSize, run_to_completion
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def test_writes_between_slices_do_no_harm(machine: StateMachine) -> None:
         next(steps)
         do(machine, m.PutRequest(key=b"k0"), m.PutRequest(key=b"new"))
         machine.store.compaction.step(1)
-    assert run_whole(steps) == expected
+    assert run_to_completion(steps) == expected
     assert machine.store.hash_kv(expected.revision) == expected
     assert machine.store.hash_kv() != expected
 
@@ -60,17 +60,17 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     hashes, compaction = store.compaction_hashes, store.compaction
     while hashes.step() or compaction.step():
         """The first compaction, to begin with."""
-    before = run_whole(hashes.answer(15))
+    before = run_to_completion(hashes.answer(15))
     assert before.compact_revision == 10
     do(machine, m.CompactionRequest(revision=15), m.CompactionRequest(revision=18))
-    assert run_whole(hashes.answer(15)) == before, "while it is under way"
+    assert run_to_completion(hashes.answer(15)) == before, "while it is under way"
     while hashes.step() or compaction.step():
         """The others."""
-    assert run_whole(hashes.answer(15)) == before
-    assert run_whole(hashes.answer(18)).compact_revision == 15
+    assert run_to_completion(hashes.answer(15)) == before
+    assert run_to_completion(hashes.answer(18)).compact_revision == 15
     assert store.hash_kv(18).compact_revision == 18, "members compare the state alone"
     restarted = StateMachine.open(engine=machine.engine).store
-    assert run_whole(restarted.compaction_hashes.answer(18)) == restarted.hash_kv(18) == store.hash_kv(18)
+    assert run_to_completion(restarted.compaction_hashes.answer(18)) == restarted.hash_kv(18) == store.hash_kv(18)
 
 
 def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> None:
@@ -81,6 +81,6 @@ def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> N
         while hashes.step():
             """Each in as many slices as it needs."""
     newest = machine.store.revision
-    assert run_whole(hashes.answer(newest - 9)).revision == newest - 9
+    assert run_to_completion(hashes.answer(newest - 9)).revision == newest - 9
     with pytest.raises(ApiError):
-        run_whole(hashes.answer(newest - 10))
+        run_to_completion(hashes.answer(newest - 10))

@@ -19,7 +19,7 @@ from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs
 from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.txn import read_txn
-from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_step, run_whole
+from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_step, run_to_completion
 
 
 def change(machine: StateMachine, random: Random) -> None:
@@ -63,7 +63,7 @@ def random_range(machine: StateMachine, random: Random) -> m.RangeRequest:
 
 
 def protobuf(response: object) -> bytes:
-    return b"".join(run_whole(proto_slices(response, 1 << 30))[1])
+    return b"".join(run_to_completion(proto_slices(response, 1 << 30))[1])
 
 
 def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
@@ -184,7 +184,7 @@ def test_the_response_to_a_write_delays_compaction_until_it_is_finished_or_dropp
     requests = m.DeleteRangeRequest(b"k", b"l", prev_kv=True), m.PutRequest(b"k19"), m.CompactionRequest(23)
     machine.apply([entry(machine, *requests)], lambda _, found: results.extend(found))
     assert all(machine.store.compaction.step() for _ in range(10))
-    response = run_whole(results[0].steps) if is_finished else None
+    response = run_to_completion(results[0].steps) if is_finished else None
     results.clear()
     assert not all(machine.store.compaction.step() for _ in range(10))
     assert response is None or finish(response).prev_kvs == before

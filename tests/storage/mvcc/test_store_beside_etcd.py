@@ -25,7 +25,7 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import check_delete_range, check_put, check_range, check_txn
 from trioetcd.storage.mvcc.txn import is_read_only, read_txn
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process]
 
@@ -247,5 +247,5 @@ def compare_hashes(etcd: Etcd, ours: Ours, number: int) -> None:
     store = ours.machine.store
     middle = (max(store.compact_revision, 0) + store.revision) // 2
     for revision in {0, middle} - {store.compact_revision}:
-        mine = run_whole(store.compaction_hashes.answer(revision))
+        mine = run_to_completion(store.compaction_hashes.answer(revision))
         assert (mine.hash, mine.compact_revision) == etcd.hash_kv(revision), f"at {revision} after request {number}"

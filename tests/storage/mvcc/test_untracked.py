@@ -9,7 +9,7 @@ import pytest
 
 from trioetcd.storage.containers import SortedKeys, untracked
 from trioetcd.storage.mvcc.index import KeyIndex
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 
 def tracked_lists() -> int:
@@ -34,7 +34,7 @@ def test_an_index_adds_nothing_to_look_through() -> None:
 def test_an_index_that_is_built_adds_nothing_either() -> None:
     records = [(b"%05d" % (number % 50_000), number << 33) for number in range(1, 150_001)]
     before = tracked_lists()
-    index = run_whole(KeyIndex.build(iter(records)))
+    index = run_to_completion(KeyIndex.build(iter(records)))
     assert index.live_count == 50_000
     assert tracked_lists() - before <= 2  # the greatest keys of all parts, live and dead
 
@@ -57,7 +57,7 @@ def test_an_index_that_is_built_in_slices_is_in_order(keys_max: int) -> None:
         [random.randbytes(3) for _ in range(900)],
         [b"%d/%03d" % (number % 10, number) for number in range(900)],  # as if ten clients took turns
     ):
-        index = run_whole(KeyIndex.build(((key, rev << 33) for rev, key in enumerate(keys, start=1)), keys_max))
+        index = run_to_completion(KeyIndex.build(((key, rev << 33) for rev, key in enumerate(keys, start=1)), keys_max))
         assert index.live(b"", None) == sorted(set(keys))
         assert index.count_live(b"", None) == len(set(keys))
 

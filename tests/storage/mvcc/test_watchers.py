@@ -13,7 +13,7 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 
@@ -161,7 +161,7 @@ def test_a_start_in_the_past_is_read_from_the_store() -> None:
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=2, prev_kv=True))
     assert world.hub.has_unsynced
-    assert not run_whole(world.hub.catch_up_steps())
+    assert not run_to_completion(world.hub.catch_up_steps())
     created, past = drain(stream)
     assert created.created
     assert keys_of(past) == [(2, b"k"), (4, b"k")]
@@ -191,7 +191,7 @@ def test_a_start_before_compaction_is_canceled_with_the_revision() -> None:
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=3))
     stream.create(watch(key=b"k", start_revision=4))
-    run_whole(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_steps())
     deliveries = drain(stream)
     assert [one.canceled for one in deliveries] == [False, False, True, False]
     assert (deliveries[2].watch_id, deliveries[2].compact_revision, deliveries[2].revision) == (0, 4, 0)
@@ -206,7 +206,7 @@ def test_an_id_that_compaction_ended_is_taken_until_it_is_canceled() -> None:
     world.compact(4)
     stream = world.stream()
     stream.create(watch(key=b"a", start_revision=2, watch_id=1))
-    run_whole(world.hub.catch_up_steps(100))
+    run_to_completion(world.hub.catch_up_steps(100))
     drain(stream)
     stream.create(watch(key=b"a", watch_id=1))
     assert drain(stream)[0].cancel_reason == "mvcc: duplicate watch ID provided on the WatchStream"
@@ -226,7 +226,7 @@ def test_a_deletion_at_the_compact_revision_is_told() -> None:
     world.machine.reload(world.machine._engine)  # as a restart finds it
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=3))
-    run_whole(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_steps())
     assert keys_of(drain(stream)[1]) == [(3, b"k")]
 
 
@@ -239,7 +239,7 @@ def test_progress_is_told_when_all_watchers_are_synced() -> None:
     stream.create(watch(key=b"k", start_revision=1))
     stream.request_progress()
     assert [one.created for one in drain(stream)] == [True]
-    run_whole(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_steps())
     events, progress = drain(stream)
     assert keys_of(events) == [(2, b"k")]
     assert progress == WatchDelivery(-1, 2)
@@ -269,7 +269,7 @@ def test_a_slow_reader_holds_a_bounded_queue_and_misses_nothing() -> None:
     for _ in range(100):
         world.do(put(b"k"))
     assert world.hub.has_unsynced
-    assert not run_whole(world.hub.catch_up_steps())
+    assert not run_to_completion(world.hub.catch_up_steps())
     revisions = []
     while True:
         deliveries = drain(stream)
@@ -277,7 +277,7 @@ def test_a_slow_reader_holds_a_bounded_queue_and_misses_nothing() -> None:
         revisions += [event.mod_revision for one in deliveries for event in one.events]
         if not world.hub.has_unsynced:
             break
-        run_whole(world.hub.catch_up_steps(4))
+        run_to_completion(world.hub.catch_up_steps(4))
     assert revisions == list(range(2, 102))
     assert woken
 
@@ -330,7 +330,7 @@ def test_streams_survive_a_snapshot() -> None:
     for _ in range(5):
         other.do(put(b"k"))
     world.machine.reload(other.machine._engine)  # the state of a member that is ahead
-    run_whole(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_steps())
     told = [pair for one in drain(stream) for pair in keys_of(one)]
     assert [revision for revision, _ in told] == [2, 3, 4, 5, 6]
 
@@ -424,7 +424,7 @@ def test_every_promise_holds_under_slow_readers_and_compactions(plan: list[tuple
             reader.read(world, 100)
         if not world.hub.has_unsynced:
             break
-        run_whole(world.hub.catch_up_steps(2))
+        run_to_completion(world.hub.catch_up_steps(2))
     for reader in readers:
         reader.read(world, 100)
         for record in [*reader.records.values(), *reader.done]:
@@ -462,7 +462,7 @@ def run_step(world: World, readers: list[Reader], step: tuple[object, ...]) -> N
         case ("notify", int(who)):
             readers[who].stream.notify_progress()
         case ("catch up", int(limit)):
-            run_whole(world.hub.catch_up_steps(limit))
+            run_to_completion(world.hub.catch_up_steps(limit))
         case ("compact", int(back)):
             world.do(m.CompactionRequest(revision=revision - back))
             world.machine.store.compaction.step(2)
@@ -489,7 +489,7 @@ def test_of_very_many_watchers_of_a_key_some_are_told_from_the_store() -> None:
     told = [[keys_of(one) for one in drain(stream)] for stream in streams]
     assert told.count([[(2, b"k")]]) == 1_000
     world.do(put(b"k"))
-    while run_whole(world.hub.catch_up_steps()):
+    while run_to_completion(world.hub.catch_up_steps()):
         pass
     for stream, first in zip(streams, told, strict=True):
         later = [keys_of(one) for one in drain(stream)]

@@ -54,7 +54,7 @@ def decode_single(cls: type[T], data: bytes) -> T | None:
     return None
 
 
-def decode_at_once(cls: type[T], data: bytes) -> T | None:
+def decode_unsliced(cls: type[T], data: bytes) -> T | None:
     """Like `decode`, but return None if the input is expensive enough to need `decode_in_steps`."""
     if len(data) <= LONG_BYTES:
         return decode(cls, data)

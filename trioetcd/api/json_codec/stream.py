@@ -76,7 +76,7 @@ class StreamDecoder(Generic[T]):
                 value = bytes(self._buffer[:end])
                 del self._buffer[:end]
                 self._scanner = Scanner()
-                message = json_decode.decode_at_once(self._cls, value)
+                message = json_decode.decode_unsliced(self._cls, value)
                 if message is None:
                     message, _ = yield from json_decode.decode_in_steps(self._cls, value, size_max=len(value))
                 messages.append(message)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from trioetcd.api.proto_codec.decoder import decode
 from trioetcd.api.proto_codec.encoder import encode, encode_watch_response, encode_watched_event, encoded_size
-from trioetcd.api.proto_codec.large import AT_ONCE_BYTES_MAX, decode_in_steps
+from trioetcd.api.proto_codec.large import UNSLICED_BYTES_MAX, decode_in_steps
 from trioetcd.api.proto_codec.wire import NotUtf8, ProtoError
 
 __all__ = [
-    "AT_ONCE_BYTES_MAX",
+    "UNSLICED_BYTES_MAX",
     "NotUtf8",
     "ProtoError",
     "decode",

@@ -14,7 +14,7 @@ from trioetcd.varint import VarintOverflow, read_varint, varint
 T = TypeVar("T")
 Steps = Generator[None, None, T]
 
-AT_ONCE_BYTES_MAX: Final = 16 << 10
+UNSLICED_BYTES_MAX: Final = 16 << 10
 """Any message up to this size decodes within a few milliseconds, so it needs no steps."""
 SHORT_BYTES: Final = 4096
 """Within a large message, fields up to this size are decoded in one piece."""

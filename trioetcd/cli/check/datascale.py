@@ -11,7 +11,7 @@ import trio
 
 from trioetcd.cli.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_prefix
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.member_metrics import UNREADABLE, read_metrics
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -42,7 +42,7 @@ _SCALES: Final = {
 @click.option("--auto-compact", is_flag=True, help="Compact the history after the test.")
 @click.option("--auto-defrag", is_flag=True, help="Defragment after the test.")
 @unbounded
-async def datascale(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
+async def datascale(call: Invocation, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
     """Write keys and report how much memory they use.
 
     Memory is measured on the first endpoint. The keys are deleted afterwards.
@@ -67,7 +67,7 @@ async def datascale(call: Call, load: str, prefix: str, *, auto_compact: bool, a
     click.echo(f"PASS: Approximate system memory used : {(after - before) / 2**20:.2f} MB.")
 
 
-async def _memory_bytes(call: Call, when: str) -> float:
+async def _memory_bytes(call: Invocation, when: str) -> float:
     try:
         metrics = await read_metrics(call.settings, call.settings.endpoints[0])
         return metrics.values["process_resident_memory_bytes"]
@@ -76,7 +76,7 @@ async def _memory_bytes(call: Call, when: str) -> float:
         sys.exit(Exit.ERROR)
 
 
-async def _write(call: Call, prefix: bytes, scale: _Scale) -> list[str]:
+async def _write(call: Invocation, prefix: bytes, scale: _Scale) -> list[str]:
     """Write the keys, and return the error messages of failed writes."""
     errors: list[str] = []
     random = Random()  # noqa: S311 # only for test keys

@@ -8,7 +8,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import OneOf
-from trioetcd.cli.ctl.command import Call
+from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.exits import Exit, Refusal
 
 _CLEANUP_SECONDS_MAX: Final = 60
@@ -20,14 +20,14 @@ LOAD_NAMES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"} 
 LOAD: Final = OneOf("unknown load option {}", tuple(LOAD_NAMES))
 
 
-async def refuse_used_prefix(call: Call, prefix: str) -> None:
+async def refuse_used_prefix(call: Invocation, prefix: str) -> None:
     """Reject a prefix that already has keys, because cleanup would delete them."""
     if (await call.client.get(prefix, prefix=True, limit=1)).kvs:
         message = f"prefix {prefix!r} has keys. Delete with 'trioetcd del --prefix {prefix}' first"
         raise Refusal(message, Exit.INVALID_INPUT)
 
 
-async def clean_up(call: Call, prefix: str, *, compacts: bool, defragments: bool) -> None:
+async def clean_up(call: Invocation, prefix: str, *, compacts: bool, defragments: bool) -> None:
     """Delete the check's keys, even if the check was interrupted."""
     with trio.move_on_after(_CLEANUP_SECONDS_MAX, shield=True):
         deleted = await call.client.delete(prefix, prefix=True)

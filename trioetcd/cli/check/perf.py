@@ -13,7 +13,7 @@ import trio
 
 from trioetcd.cli.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_prefix
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.progress import Progress
@@ -40,7 +40,7 @@ _LOADS: Final = {"s": _Load(150, 50), "m": _Load(1000, 200), "l": _Load(8000, 50
 @click.option("--auto-compact", is_flag=True, help="Compact the history after the test.")
 @click.option("--auto-defrag", is_flag=True, help="Defragment after the test.")
 @unbounded
-async def perf(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
+async def perf(call: Invocation, load: str, prefix: str, *, auto_compact: bool, auto_defrag: bool) -> None:
     """Check that the cluster sustains a steady write load.
 
     The test takes one minute. Its keys are deleted afterwards.
@@ -60,7 +60,7 @@ async def perf(call: Call, load: str, prefix: str, *, auto_compact: bool, auto_d
 class _Writer:
     """Sends puts at a fixed rate with bounded concurrency."""
 
-    def __init__(self, call: Call, prefix: str, load: _Load) -> None:
+    def __init__(self, call: Invocation, prefix: str, load: _Load) -> None:
         self._client = call.client
         self._prefix = prefix.encode()
         self._load = load

@@ -8,7 +8,7 @@ import sys
 import click
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.command import Call, connected
+from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import bad_arguments
 from trioetcd.cli.ctl.keys import key_range
 from trioetcd.cli.ctl.settings import CtlGroup, ask_password
@@ -24,7 +24,7 @@ def auth() -> None:
 
 @auth.command(needs="auth enable command does not accept any arguments")
 @connected
-async def enable(call: Call) -> None:
+async def enable(call: Invocation) -> None:
     """Enable authentication. The root user must exist, and is granted the root role if necessary."""
     try:
         await call.client.call(m.AuthEnableRequest())
@@ -40,7 +40,7 @@ async def enable(call: Call) -> None:
 
 @auth.command(needs="auth disable command does not accept any arguments")
 @connected
-async def disable(call: Call) -> None:
+async def disable(call: Invocation) -> None:
     """Disable authentication. All clients then have full access."""
     await call.client.call(m.AuthDisableRequest())
     click.echo("Authentication Disabled")
@@ -48,7 +48,7 @@ async def disable(call: Call) -> None:
 
 @auth.command(needs="auth status command does not accept any arguments")
 @connected
-async def status(call: Call) -> None:
+async def status(call: Invocation) -> None:
     """Show whether authentication is enabled."""
     call.display.show(await call.client.call(m.AuthStatusRequest()))
 
@@ -58,7 +58,7 @@ def user() -> None:
     """Manage users."""
 
 
-def _ask_password(call: Call, name: str, *, interactive: bool) -> str:
+def _ask_password(call: Invocation, name: str, *, interactive: bool) -> str:
     with call.aside():
         if not interactive:
             return sys.stdin.readline().strip()
@@ -79,7 +79,9 @@ _interactive = click.option(
 @click.option("--new-user-password", default="", help="Password of the new user.")
 @click.option("--no-password", is_flag=True, help="Allow only client certificate authentication.")
 @connected
-async def add_user(call: Call, name: str, new_user_password: str, *, interactive: bool, no_password: bool) -> None:
+async def add_user(
+    call: Invocation, name: str, new_user_password: str, *, interactive: bool, no_password: bool
+) -> None:
     """Add a user, given as NAME or NAME:PASSWORD."""
     password = new_user_password
     if not no_password and not password:
@@ -96,7 +98,7 @@ async def add_user(call: Call, name: str, new_user_password: str, *, interactive
 @user.command("delete", needs="user delete command requires user name as its argument")
 @click.argument("name")
 @connected
-async def delete_user(call: Call, name: str) -> None:
+async def delete_user(call: Invocation, name: str) -> None:
     """Delete the user NAME."""
     call.display.show(await call.client.call(m.AuthUserDeleteRequest(name=name)), user=name)
 
@@ -105,7 +107,7 @@ async def delete_user(call: Call, name: str) -> None:
 @click.argument("name")
 @click.option("--detail", is_flag=True, help="Also show each role's permissions.")
 @connected
-async def get_user(call: Call, name: str, *, detail: bool) -> None:
+async def get_user(call: Invocation, name: str, *, detail: bool) -> None:
     """Show the roles of the user NAME."""
     found = await call.client.call(m.AuthUserGetRequest(name=name))
     if not detail:
@@ -119,7 +121,7 @@ async def get_user(call: Call, name: str, *, detail: bool) -> None:
 
 @user.command("list", needs="user list command requires no arguments")
 @connected
-async def list_users(call: Call) -> None:
+async def list_users(call: Invocation) -> None:
     """List all users."""
     call.display.show(await call.client.call(m.AuthUserListRequest()))
 
@@ -128,7 +130,7 @@ async def list_users(call: Call) -> None:
 @click.argument("name")
 @_interactive
 @connected
-async def passwd(call: Call, name: str, *, interactive: bool) -> None:
+async def passwd(call: Invocation, name: str, *, interactive: bool) -> None:
     """Change the password of the user NAME."""
     request = m.AuthUserChangePasswordRequest(name=name, password=_ask_password(call, name, interactive=interactive))
     call.display.show(await call.client.call(request))
@@ -138,7 +140,7 @@ async def passwd(call: Call, name: str, *, interactive: bool) -> None:
 @click.argument("name")
 @click.argument("role_name")
 @connected
-async def grant_role(call: Call, name: str, role_name: str) -> None:
+async def grant_role(call: Invocation, name: str, role_name: str) -> None:
     """Grant the role ROLE_NAME to the user NAME."""
     request = m.AuthUserGrantRoleRequest(user=name, role=role_name)
     call.display.show(await call.client.call(request), user=name, role=role_name)
@@ -148,7 +150,7 @@ async def grant_role(call: Call, name: str, role_name: str) -> None:
 @click.argument("name")
 @click.argument("role_name")
 @connected
-async def revoke_role(call: Call, name: str, role_name: str) -> None:
+async def revoke_role(call: Invocation, name: str, role_name: str) -> None:
     """Revoke the role ROLE_NAME from the user NAME."""
     request = m.AuthUserRevokeRoleRequest(name=name, role=role_name)
     call.display.show(await call.client.call(request), user=name, role=role_name)
@@ -162,7 +164,7 @@ def role() -> None:
 @role.command("add", needs="role add command requires role name as its argument")
 @click.argument("name")
 @connected
-async def add_role(call: Call, name: str) -> None:
+async def add_role(call: Invocation, name: str) -> None:
     """Add the role NAME."""
     call.display.show(await call.client.call(m.AuthRoleAddRequest(name=name)), role=name)
 
@@ -170,7 +172,7 @@ async def add_role(call: Call, name: str) -> None:
 @role.command("delete", needs="role delete command requires role name as its argument")
 @click.argument("name")
 @connected
-async def delete_role(call: Call, name: str) -> None:
+async def delete_role(call: Invocation, name: str) -> None:
     """Delete the role NAME."""
     call.display.show(await call.client.call(m.AuthRoleDeleteRequest(role=name)), role=name)
 
@@ -178,14 +180,14 @@ async def delete_role(call: Call, name: str) -> None:
 @role.command("get", needs="role get command requires role name as its argument")
 @click.argument("name")
 @connected
-async def get_role(call: Call, name: str) -> None:
+async def get_role(call: Invocation, name: str) -> None:
     """Show the permissions of the role NAME."""
     call.display.show(await call.client.call(m.AuthRoleGetRequest(role=name)), role=name)
 
 
 @role.command("list", needs="role list command requires no arguments")
 @connected
-async def list_roles(call: Call) -> None:
+async def list_roles(call: Invocation) -> None:
     """List all roles."""
     call.display.show(await call.client.call(m.AuthRoleListRequest()))
 
@@ -207,7 +209,7 @@ _from_key = click.option("--from-key", is_flag=True, help="Select all keys great
 @_from_key
 @connected
 async def grant_permission(
-    call: Call, name: str, kind: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
+    call: Invocation, name: str, kind: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
 ) -> None:
     """Grant a permission to the role NAME.
 
@@ -230,7 +232,7 @@ async def grant_permission(
 @_from_key
 @connected
 async def revoke_permission(
-    call: Call, name: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
+    call: Invocation, name: str, key: str, end_key: str | None, *, prefix: bool, from_key: bool
 ) -> None:
     """Revoke a permission from the role NAME.
 

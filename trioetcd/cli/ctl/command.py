@@ -30,7 +30,7 @@ from trioetcd.client.blocks import sole_error
 from trioetcd.client.client import open_channel
 
 
-class Call:
+class Invocation:
     """The context passed to every client command: its settings, client and output."""
 
     def __init__(self, *, settings: Settings, client: Client, display: Display) -> None:
@@ -134,13 +134,13 @@ unbounded = partial(connected, has_deadline=False)
 """Like `connected`, without a default timeout. Used for watches, locks and snapshots."""
 
 
-async def _run(settings: Settings, seconds: float | None, function: Callable[[Call], Awaitable[None]]) -> None:
+async def _run(settings: Settings, seconds: float | None, function: Callable[[Invocation], Awaitable[None]]) -> None:
     columns = shutil.get_terminal_size().columns if settings.is_write_out_default and sys.stdout.isatty() else 0
     display = Display(settings.write_out, is_hex=settings.is_hex, terminal_columns=columns)
     if settings.srv is not None:
         settings = await _with_discovered(settings)
     async with open_client(settings, settings.endpoints) as client:
-        call = Call(settings=settings, client=client, display=display)
+        call = Invocation(settings=settings, client=client, display=display)
         if seconds is None:
             await function(call)
             return

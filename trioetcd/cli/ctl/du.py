@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.output.terminal import escape_line
 
 _SEPARATOR: Final = b"/"
@@ -26,7 +26,7 @@ def up_to_slash(key: bytes, start: int) -> bytes:
 @command("du")
 @click.argument("prefix", default="")
 @unbounded
-async def usage(call: Call, prefix: str) -> None:
+async def usage(call: Invocation, prefix: str) -> None:
     """Print the bytes and keys in each folder under PREFIX, largest first. Supports -w json.
 
     Only current keys and values are counted, not their history.

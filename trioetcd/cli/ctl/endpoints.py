@@ -11,7 +11,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, connected, unbounded
+from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.output.display import AtEndpoint, Health
 from trioetcd.cli.ctl.output.terminal import escape_text
@@ -35,7 +35,7 @@ def endpoint() -> None:
     """Show the health, status or hash of each endpoint."""
 
 
-async def asked(call: Call, *, cluster: bool) -> tuple[str, ...]:
+async def asked(call: Invocation, *, cluster: bool) -> tuple[str, ...]:
     """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
         return call.settings.endpoints
@@ -45,7 +45,7 @@ async def asked(call: Call, *, cluster: bool) -> tuple[str, ...]:
 @endpoint.command(ignores_more=True)
 @_cluster
 @connected
-async def health(call: Call, *, cluster: bool) -> None:
+async def health(call: Invocation, *, cluster: bool) -> None:
     """Check the health of each endpoint. Reads a key and checks for alarms; exits with 1 if any is unhealthy."""
     endpoints = await asked(call, cluster=cluster)
     found: dict[str, Health] = {}
@@ -61,7 +61,7 @@ async def health(call: Call, *, cluster: bool) -> None:
         raise Refusal("unhealthy cluster")
 
 
-async def _check_health(call: Call, one: str) -> Health:
+async def _check_health(call: Invocation, one: str) -> Health:
     started = trio.current_time()
 
     def took() -> str:
@@ -84,7 +84,7 @@ async def _check_health(call: Call, one: str) -> Health:
 
 
 async def _each(
-    call: Call, what: str, *, cluster: bool, ask: Callable[[Client], Awaitable[Any]]
+    call: Invocation, what: str, *, cluster: bool, ask: Callable[[Client], Awaitable[Any]]
 ) -> tuple[list[AtEndpoint], bool]:
     """Query each endpoint. Return the responses, and whether all endpoints responded."""
     found, is_complete = [], True
@@ -101,7 +101,7 @@ async def _each(
 @endpoint.command(ignores_more=True)
 @_cluster
 @unbounded
-async def status(call: Call, *, cluster: bool) -> None:
+async def status(call: Invocation, *, cluster: bool) -> None:
     """Show each endpoint's version, size and Raft state."""
     found, is_complete = await _each(call, "status", cluster=cluster, ask=lambda client: client.status())
     call.display.show_statuses(found)
@@ -113,7 +113,7 @@ async def status(call: Call, *, cluster: bool) -> None:
 @_cluster
 @click.option("--rev", type=int, default=0, help="Revision to hash. Defaults to the latest.")
 @unbounded
-async def hashkv(call: Call, rev: int, *, cluster: bool) -> None:
+async def hashkv(call: Invocation, rev: int, *, cluster: bool) -> None:
     """Show the hash of each endpoint's key-value history."""
     request = m.HashKVRequest(revision=rev)
     found, is_complete = await _each(call, "hash", cluster=cluster, ask=lambda client: client.call(request))
@@ -129,14 +129,14 @@ def alarm() -> None:
 
 @alarm.command("list", needs="alarm list command accepts no arguments")
 @connected
-async def list_alarms(call: Call) -> None:
+async def list_alarms(call: Invocation) -> None:
     """List the active alarms."""
     call.display.show(await call.client.call(m.AlarmRequest()))
 
 
 @alarm.command(needs="alarm disarm command accepts no arguments")
 @connected
-async def disarm(call: Call) -> None:
+async def disarm(call: Invocation) -> None:
     """Disarm all alarms."""
     ended = m.AlarmResponse()
     for raised in (await call.client.call(m.AlarmRequest())).alarms:
@@ -148,7 +148,7 @@ async def disarm(call: Call) -> None:
 @command(ignores_more=True)
 @_cluster
 @unbounded
-async def defrag(call: Call, *, cluster: bool) -> None:
+async def defrag(call: Invocation, *, cluster: bool) -> None:
     """Reclaim the disk space of deleted and compacted data, one endpoint at a time."""
     is_complete = True
     for one in await asked(call, cluster=cluster):
@@ -174,7 +174,7 @@ def downgrade() -> None:
     """Manage cluster downgrades."""
 
 
-async def _downgrade(call: Call, action: m.DowngradeAction, version: str = "") -> None:
+async def _downgrade(call: Invocation, action: m.DowngradeAction, version: str = "") -> None:
     request = m.DowngradeRequest(action=action, version=version)
     call.display.show(await call.client.call(request), action=action.name.lower())
 
@@ -182,7 +182,7 @@ async def _downgrade(call: Call, action: m.DowngradeAction, version: str = "") -
 @downgrade.command(needs="TARGET_VERSION not provided")
 @click.argument("version")
 @connected
-async def validate(call: Call, version: str) -> None:
+async def validate(call: Invocation, version: str) -> None:
     """Check whether the cluster can be downgraded to VERSION."""
     await _downgrade(call, m.DowngradeAction.VALIDATE, version)
 
@@ -190,13 +190,13 @@ async def validate(call: Call, version: str) -> None:
 @downgrade.command(needs="TARGET_VERSION not provided")
 @click.argument("version")
 @connected
-async def enable(call: Call, version: str) -> None:
+async def enable(call: Invocation, version: str) -> None:
     """Start a downgrade to VERSION."""
     await _downgrade(call, m.DowngradeAction.ENABLE, version)
 
 
 @downgrade.command(ignores_more=True)
 @connected
-async def cancel(call: Call) -> None:
+async def cancel(call: Invocation) -> None:
     """Cancel the downgrade in progress."""
     await _downgrade(call, m.DowngradeAction.CANCEL)

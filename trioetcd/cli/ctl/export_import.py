@@ -14,7 +14,7 @@ import click
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, key_line, lease_line, read_line
 from trioetcd.cli.ctl.progress import Progress
@@ -47,7 +47,7 @@ class _Count:
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", help="Export only keys with this prefix.")
 @unbounded
-async def export(call: Call, file: Path, prefix: str) -> None:
+async def export(call: Invocation, file: Path, prefix: str) -> None:
     """Write all keys with their values and leases to FILE, or standard output, as JSON lines.
 
     All keys are read at one revision. An existing FILE is replaced only when the export is complete.
@@ -80,7 +80,7 @@ async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object
 @command("import")
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True), default="-")
 @unbounded
-async def import_(call: Call, file: Path) -> None:
+async def import_(call: Invocation, file: Path) -> None:
     """Import keys and leases from FILE, or standard input, in the format of `export`.
 
     FILE is validated before anything is written. Existing keys are overwritten, so an import can be repeated.

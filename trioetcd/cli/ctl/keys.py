@@ -12,7 +12,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import quote
 from trioetcd.cli.ctl.arguments import OneOf, command
-from trioetcd.cli.ctl.command import Call, connected
+from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key, complete_value
 from trioetcd.client import FROM_KEY, prefix_end
@@ -93,7 +93,7 @@ def range_request(key: str, range_end: str | None, options: dict[str, Any]) -> m
 @click.option("--min-mod-rev", type=int, default=0, help="Minimum modification revision.")
 @click.option("--max-mod-rev", type=int, default=0, help="Maximum modification revision.")
 @connected
-async def get(call: Call, key: str, range_end: str | None, **options: Any) -> None:
+async def get(call: Invocation, key: str, range_end: str | None, **options: Any) -> None:
     """Get KEY, or the keys from KEY up to RANGE_END."""
     if options["keys_only"] and options["count_only"]:
         raise bad_arguments("`--keys-only` and `--count-only` cannot be set at the same time, choose one")
@@ -133,7 +133,7 @@ def put_request(key: str, value: str | None, options: dict[str, Any], *, reads_i
 @click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")
 @click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
 @connected
-async def put(call: Call, key: str, value: str | None, **options: Any) -> None:
+async def put(call: Invocation, key: str, value: str | None, **options: Any) -> None:
     """Set KEY to VALUE.
 
     If VALUE is omitted, it is read from standard input. Put `--` before a value that starts with a dash.
@@ -157,7 +157,7 @@ def delete_request(key: str, range_end: str | None, options: dict[str, Any]) -> 
 @click.option("--range", "is_range", is_flag=True, help="Delete a range without the two-second warning.")
 @click.option("--prev-kv", is_flag=True, help="Print the deleted key-value pairs.")
 @connected
-async def delete(call: Call, key: str, range_end: str | None, **options: Any) -> None:
+async def delete(call: Invocation, key: str, range_end: str | None, **options: Any) -> None:
     """Delete KEY, or the keys from KEY up to RANGE_END."""
     request = delete_request(key, range_end, options)
     if range_end is not None and not options["is_range"]:
@@ -176,7 +176,7 @@ async def delete(call: Call, key: str, range_end: str | None, **options: Any) ->
 @click.argument("text", metavar="REVISION")
 @click.option("--physical", is_flag=True, help="Wait until the history is removed from the member's disk.")
 @connected
-async def compaction(call: Call, text: str, *, physical: bool) -> None:
+async def compaction(call: Invocation, text: str, *, physical: bool) -> None:
     """Discard the history before REVISION."""
     try:
         revision = int(text)

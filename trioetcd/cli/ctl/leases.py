@@ -10,7 +10,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text
-from trioetcd.cli.ctl.command import Call, connected, unbounded
+from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.keys import lease_id
 from trioetcd.cli.ctl.settings import CtlGroup
@@ -27,7 +27,7 @@ def lease() -> None:
 @lease.command(needs="lease grant command needs TTL argument")
 @click.argument("ttl", type=int)
 @connected
-async def grant(call: Call, ttl: int) -> None:
+async def grant(call: Invocation, ttl: int) -> None:
     """Grant a lease of TTL seconds."""
     call.display.show(await call.client.lease_grant(ttl))
 
@@ -35,7 +35,7 @@ async def grant(call: Call, ttl: int) -> None:
 @lease.command(needs="lease revoke command needs 1 argument")
 @click.argument("text", metavar="LEASE")
 @connected
-async def revoke(call: Call, text: str) -> None:
+async def revoke(call: Invocation, text: str) -> None:
     """Revoke LEASE (hexadecimal) and delete its keys."""
     number = lease_id(text)
     call.display.show(await call.client.lease_revoke(number), lease=number)
@@ -45,14 +45,14 @@ async def revoke(call: Call, text: str) -> None:
 @click.argument("text", metavar="LEASE")
 @click.option("--keys", is_flag=True, help="Also list the attached keys.")
 @connected
-async def timetolive(call: Call, text: str, *, keys: bool) -> None:
+async def timetolive(call: Invocation, text: str, *, keys: bool) -> None:
     """Show the remaining TTL of LEASE (hexadecimal)."""
     call.display.show(await call.client.lease_time_to_live(lease_id(text), keys=keys), keys=keys)
 
 
 @lease.command("list", ignores_more=True)
 @connected
-async def list_leases(call: Call) -> None:
+async def list_leases(call: Invocation) -> None:
     """List all leases."""
     call.display.show(await call.client.leases())
 
@@ -61,7 +61,7 @@ async def list_leases(call: Call) -> None:
 @click.argument("text", metavar="LEASE")
 @click.option("--once", is_flag=True, help="Renew the lease once and exit.")
 @unbounded
-async def keep_alive(call: Call, text: str, *, once: bool) -> None:
+async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
     """Keep LEASE (hexadecimal) alive until interrupted."""
     number = lease_id(text)
     sent_at = trio.current_time()

@@ -12,7 +12,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.client import LeaseLost
 from trioetcd.client.blocks import background
@@ -40,7 +40,7 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @unbounded
-async def lock(call: Call, name: str, command: tuple[str, ...], ttl: int) -> None:
+async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through.
@@ -72,7 +72,7 @@ async def lock(call: Call, name: str, command: tuple[str, ...], ttl: int) -> Non
 @click.argument("proposal", required=False)
 @click.option("-l", "--listen", is_flag=True, help="Print each new leader instead of campaigning.")
 @unbounded
-async def elect(call: Call, name: str, proposal: str | None, *, listen: bool) -> None:
+async def elect(call: Invocation, name: str, proposal: str | None, *, listen: bool) -> None:
     """Campaign in the election NAME with the value PROPOSAL until interrupted, or observe it with --listen."""
     if proposal is None and not listen:
         raise bad_arguments("no proposal argument but -l not set")

@@ -8,7 +8,7 @@ import click
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, connected, unbounded
+from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import bad_arguments
 from trioetcd.cli.ctl.keys import CONSISTENCIES
 from trioetcd.cli.ctl.replace_member import replace
@@ -40,7 +40,7 @@ def _urls(text: str) -> list[str]:
 @click.option("--peer-urls", default="", help="Comma-separated peer URLs of the new member.")
 @click.option("--learner", is_flag=True, help="Add the member as a non-voting learner.")
 @connected
-async def add(call: Call, name: str, more: tuple[str, ...], peer_urls: str, *, learner: bool) -> None:
+async def add(call: Invocation, name: str, more: tuple[str, ...], peer_urls: str, *, learner: bool) -> None:
     """Add the member NAME, and print how to start it."""
     if more:
         meant = "".join(
@@ -69,7 +69,7 @@ def _double_quoted(text: str) -> str:
 @member.command(needs="member ID is not provided")
 @click.argument("member_text", metavar="MEMBER")
 @connected
-async def remove(call: Call, member_text: str) -> None:
+async def remove(call: Invocation, member_text: str) -> None:
     """Remove MEMBER (hexadecimal)."""
     number = member_id(member_text)
     call.display.show(await call.client.call(m.MemberRemoveRequest(ID=number)), member=number)
@@ -79,7 +79,7 @@ async def remove(call: Call, member_text: str) -> None:
 @click.argument("member_text", metavar="MEMBER")
 @click.option("--peer-urls", default="", help="New peer URLs, separated by commas.")
 @connected
-async def update(call: Call, member_text: str, peer_urls: str) -> None:
+async def update(call: Invocation, member_text: str, peer_urls: str) -> None:
     """Change the peer URLs of MEMBER (hexadecimal)."""
     number = member_id(member_text)
     request = m.MemberUpdateRequest(ID=number, peerURLs=_urls(peer_urls))
@@ -90,7 +90,7 @@ async def update(call: Call, member_text: str, peer_urls: str) -> None:
 @click.argument("old")
 @click.argument("peer_urls", metavar="NEW-URL")
 @unbounded
-async def replace_member(call: Call, old: str, peer_urls: str) -> None:
+async def replace_member(call: Invocation, old: str, peer_urls: str) -> None:
     """Replace the member OLD with a new one at NEW-URL.
 
     OLD is a member ID or name, and NEW-URL is the new member's peer URL. This prints the command that starts the new
@@ -102,7 +102,7 @@ async def replace_member(call: Call, old: str, peer_urls: str) -> None:
 @member.command(needs="member ID is not provided")
 @click.argument("member_text", metavar="MEMBER")
 @connected
-async def promote(call: Call, member_text: str) -> None:
+async def promote(call: Invocation, member_text: str) -> None:
     """Promote the learner MEMBER (hexadecimal) to a voter."""
     number = member_id(member_text)
     call.display.show(await call.client.call(m.MemberPromoteRequest(ID=number)), member=number)
@@ -111,7 +111,7 @@ async def promote(call: Call, member_text: str) -> None:
 @member.command("list", ignores_more=True)
 @click.option("--consistency", type=CONSISTENCIES, default="l", help="Linearizable (l) or serializable (s).")
 @connected
-async def list_members(call: Call, consistency: str) -> None:
+async def list_members(call: Invocation, consistency: str) -> None:
     """List the cluster's members."""
     call.display.show(await call.client.member_list(linearizable=consistency == "l"))
 
@@ -119,7 +119,7 @@ async def list_members(call: Call, consistency: str) -> None:
 @command("move-leader", needs="move-leader command needs 1 argument")
 @click.argument("member_text", metavar="MEMBER")
 @connected
-async def move_leader(call: Call, member_text: str) -> None:
+async def move_leader(call: Invocation, member_text: str) -> None:
     """Transfer leadership to MEMBER (hexadecimal). --endpoints must include the current leader."""
     target = member_id(member_text)
     for endpoint in call.settings.endpoints:

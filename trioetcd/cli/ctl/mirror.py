@@ -15,7 +15,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, open_client, unbounded
+from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
@@ -56,7 +56,7 @@ _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
 @click.option("--dest-key", default="", help="Private key for --dest-cert (PEM).")
 @click.option("--dest-insecure-transport", type=bool, default=True, help="If false, DESTINATION defaults to TLS.")
 @unbounded
-async def make_mirror(call: Call, destination: str, **options: Any) -> None:
+async def make_mirror(call: Invocation, destination: str, **options: Any) -> None:
     """Mirror keys to the cluster at DESTINATION until interrupted.
 
     Prints the number of copied changes every 30 seconds. Writes are retried while DESTINATION is unreachable or out of

@@ -16,12 +16,12 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.add_member import RETRY_SECONDS, add_learner, promote, remove
-from trioetcd.cli.ctl.command import Call, open_client
+from trioetcd.cli.ctl.command import Invocation, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError
 
-ANSWER_SECONDS: Final = 3.0
+RESPONSE_SECONDS: Final = 3.0
 """The timeout after which the old member is considered down."""
 
 
@@ -37,7 +37,7 @@ class _Progress:
             self._last = line
 
 
-async def replace(call: Call, old: str, peer_urls: list[str]) -> None:
+async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     """Replace the member whose ID or name is `old`."""
     client, tell = call.client, _Progress()
     members = tuple((await client.member_list()).members)
@@ -68,7 +68,7 @@ async def replace(call: Call, old: str, peer_urls: list[str]) -> None:
         tell(f"removed {leaving.ID:x} ({leaving.name})")
 
 
-async def _reason_to_go_first(call: Call, leaving: m.Member, peer_urls: list[str]) -> str:
+async def _reason_to_go_first(call: Invocation, leaving: m.Member, peer_urls: list[str]) -> str:
     """Return the reason to remove the old member before the new one is added; empty if there is none."""
     is_same_place = bool(set(leaving.peerURLs).intersection(peer_urls))
     if not leaving.clientURLs:
@@ -84,8 +84,8 @@ async def _reason_to_go_first(call: Call, leaving: m.Member, peer_urls: list[str
     return ""
 
 
-async def _is_reachable(call: Call, member: m.Member) -> bool:
-    with trio.move_on_after(ANSWER_SECONDS):
+async def _is_reachable(call: Invocation, member: m.Member) -> bool:
+    with trio.move_on_after(RESPONSE_SECONDS):
         try:
             async with open_client(call.settings, member.clientURLs) as client:
                 await client.status()
@@ -108,7 +108,7 @@ def _find(members: tuple[m.Member, ...], old: str, peer_urls: list[str]) -> m.Me
     raise bad_arguments(f"member {old} not found; the members are {names}. To add a member, use trioetcd join")
 
 
-async def _wait_started(call: Call, member_id: int) -> None:
+async def _wait_started(call: Invocation, member_id: int) -> None:
     """Wait until the member publishes its name, which it does when it starts serving."""
     while True:
         try:

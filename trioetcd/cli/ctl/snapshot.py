@@ -13,7 +13,7 @@ import click
 import trio
 
 from trioetcd.cli.ctl.arguments import Unreadable
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
@@ -45,7 +45,7 @@ def snapshot() -> None:
 @click.option("--every", type=Duration(), help="Save a snapshot at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(min=1), default=None, help="Number of snapshots to keep with --every.")
 @unbounded
-async def save(call: Call, file: Path, every: float | None, keep: int | None) -> None:
+async def save(call: Invocation, file: Path, every: float | None, keep: int | None) -> None:
     """Save a snapshot of a member to FILE.
 
     FILE is written atomically and is readable only by its owner.
@@ -78,7 +78,7 @@ def _remove_old(file: Path, keep: int | None) -> None:
         path.unlink()
 
 
-async def _save(call: Call, file: Path) -> None:
+async def _save(call: Invocation, file: Path) -> None:
     try:
         with output_file(file) as output:
             version = await _receive(call.client, output)

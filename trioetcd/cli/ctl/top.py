@@ -15,7 +15,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.member_metrics import UNREADABLE, Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -65,7 +65,7 @@ class _Sample(NamedTuple):
 @click.option("--interval", type=Duration(), default="1s", show_default=True, help="The time between samples.")
 @click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
 @unbounded
-async def top(call: Call, interval: float, *, once: bool) -> None:
+async def top(call: Invocation, interval: float, *, once: bool) -> None:
     """Show each member's role, lag, request rates and resource use until Ctrl+C. Works without quorum.
 
     SLOW counts slow applies and slow linearizable reads. DATABASE is the size in use.
@@ -97,7 +97,7 @@ async def top(call: Call, interval: float, *, once: bool) -> None:
             click.echo(_FORMER_SCREEN, nl=False)
 
 
-async def _sample(call: Call, members: Sequence[m.Member]) -> dict[int, _Sample]:
+async def _sample(call: Invocation, members: Sequence[m.Member]) -> dict[int, _Sample]:
     samples = {member.ID: _Sample(error="not started") for member in members}
 
     async def poll(member: m.Member) -> None:

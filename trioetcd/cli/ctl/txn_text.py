@@ -19,7 +19,7 @@ import click
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl import keys
 from trioetcd.cli.ctl.arguments import Unreadable, command
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal
 
 _COMPARE: Final = re.compile(r'(\w+)\(("(?:[^"\\]|\\.)*")\)\s*(=|!=|<|>)\s*("(?:[^"\\]|\\.)*")')
@@ -48,7 +48,7 @@ _TARGETS: Final = {
 @command(needs="txn command does not accept argument")
 @click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
 @unbounded
-async def txn(call: Call, *, interactive: bool) -> None:
+async def txn(call: Invocation, *, interactive: bool) -> None:
     """Read a transaction from standard input and execute it.
 
     The input has three sections, each followed by an empty line: comparisons, requests to run if all comparisons hold,

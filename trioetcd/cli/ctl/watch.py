@@ -14,7 +14,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import quote
 from trioetcd.cli.ctl.arguments import CtlCommand, Unreadable
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import escape_text
@@ -48,7 +48,7 @@ class WatchCommand(CtlCommand):
 @click.option("--progress-notify", is_flag=True, help="Print periodic progress notifications.")
 @click.option("-i", "--interactive", is_flag=True, help="Read `watch [OPTIONS] KEY` lines from standard input.")
 @unbounded
-async def watch(call: Call, key: str | None, range_end: str | None, **options: Any) -> None:
+async def watch(call: Invocation, key: str | None, range_end: str | None, **options: Any) -> None:
     """Print the events of KEY, or of the keys from KEY up to RANGE_END: `watch KEY [RANGE_END] [-- COMMAND ...]`.
 
     COMMAND is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
@@ -61,7 +61,7 @@ async def watch(call: Call, key: str | None, range_end: str | None, **options: A
     await _print_events(call, _from_environment(key, range_end), command, options)
 
 
-async def _read_watches(call: Call) -> None:
+async def _read_watches(call: Invocation) -> None:
     async with trio.open_nursery() as nursery:
         async for line in trio.wrap_file(sys.stdin):
             words = split(line)
@@ -80,7 +80,7 @@ async def _read_watches(call: Call) -> None:
 
 
 async def _print_events(
-    call: Call, keys: tuple[str, str | None], command: Sequence[str], options: dict[str, Any]
+    call: Invocation, keys: tuple[str, str | None], command: Sequence[str], options: dict[str, Any]
 ) -> None:
     key, range_end = map(os.fsencode, (keys[0], keys[1] or ""))
     if options["prefix"]:

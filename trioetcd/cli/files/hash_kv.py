@@ -22,7 +22,7 @@ from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
-from trioetcd.storage.slices import run_whole
+from trioetcd.storage.slices import run_to_completion
 
 _SERVER: Final = "etcdserver: "
 
@@ -32,7 +32,7 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
     """Print the hash of the key-value history up to `revision`; 0 means the latest."""
     with when_free(partial(_opened, source), wait_seconds) as machine:
         try:
-            found = run_whole(CompactionHashes(machine.store).answer(revision))
+            found = run_to_completion(CompactionHashes(machine.store).answer(revision))
         except ApiError as error:
             raise click.ClickException(error.message.removeprefix(_SERVER)) from error
     show(

@@ -18,7 +18,7 @@ from trioetcd.log.files import LogFile
 TIDY_SECONDS: Final = 10.0
 
 
-async def answer_signals(
+async def handle_log_signals(
     *,
     log: Logger,
     files: Sequence[LogFile],

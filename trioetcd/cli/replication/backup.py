@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from trioetcd.cli.ctl.command import Call, unbounded
+from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.settings import CtlGroup
 from trioetcd.cli.output_file import output_file
 from trioetcd.cli.replication.follower import PositiveDuration, explained_failures, real_runtime, until_signal
@@ -34,7 +34,7 @@ def backup() -> None:
     "--retention", type=PositiveDuration(), default="168h", show_default=True, help="How much history to keep."
 )
 @unbounded
-async def run(call: Call, directory: Path, snapshot_interval: float, retention: float) -> None:
+async def run(call: Invocation, directory: Path, snapshot_interval: float, retention: float) -> None:
     """Write snapshots and changes to DIRECTORY until interrupted."""
     runtime = real_runtime()
     with explained_failures():

@@ -14,7 +14,7 @@ from typing import Any
 import click
 import trio
 
-from trioetcd.cli.ctl.command import Call, connected, open_client, unbounded
+from trioetcd.cli.ctl.command import Invocation, connected, open_client, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import CtlGroup, Duration, credentials_of, tls_of
@@ -44,7 +44,7 @@ def _source_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _open_source(call: Call, options: dict[str, str]) -> AbstractAsyncContextManager[Client]:
+def _open_source(call: Invocation, options: dict[str, str]) -> AbstractAsyncContextManager[Client]:
     endpoints, user, ca, cert, key = (options[f"source_{name}"] for name in _SOURCE_OPTIONS)
     settings = call.settings
     if not endpoints:
@@ -84,7 +84,7 @@ def init(snapshot: Path, **settings: str) -> None:
     "--hash-interval", type=PositiveDuration(), default="15m", show_default=True, help="Time between hash checks."
 )
 @unbounded
-async def follow(call: Call, hash_interval: float, **options: str) -> None:
+async def follow(call: Invocation, hash_interval: float, **options: str) -> None:
     """Copy the source's changes until the standby is promoted."""
     runtime = real_runtime()
     with explained_failures():
@@ -94,7 +94,7 @@ async def follow(call: Call, hash_interval: float, **options: str) -> None:
 
 @standby.command()
 @connected
-async def status(call: Call) -> None:
+async def status(call: Invocation) -> None:
     """Show the standby's revision and lag."""
     found = await read_status(call.client)
     revision = header_of(found).revision
@@ -140,7 +140,7 @@ async def status(call: Call) -> None:
     help="With --force, the number of revisions to skip.",
 )
 @unbounded
-async def promote(call: Call, *, fence_source: bool, force: bool, switch: str | None, **options: Any) -> None:
+async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: str | None, **options: Any) -> None:
     """Open the standby for writes."""
     if fence_source == force:
         raise bad_arguments(
@@ -174,7 +174,7 @@ async def _run_switch(command: str | None) -> None:
         raise promotion.PromotionFailed(f"the --switch command exited with status {code}")
 
 
-async def _force(call: Call, options: dict[str, Any]) -> None:
+async def _force(call: Invocation, options: dict[str, Any]) -> None:
     with explained_failures():
         async with _open_source(call, options) if options["source_endpoints"] else nullcontext() as source:
             last = await promotion.force_promotion(
@@ -193,7 +193,7 @@ async def _force(call: Call, options: dict[str, Any]) -> None:
 @standby.command()
 @_source_options
 @unbounded
-async def unfence(call: Call, **options: str) -> None:
+async def unfence(call: Invocation, **options: str) -> None:
     """Lift the fence that an interrupted promotion left."""
     with explained_failures():
         async with _open_source(call, options) as source:

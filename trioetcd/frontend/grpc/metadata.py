@@ -9,7 +9,7 @@ from typing import Final
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.frontend.grpc.status import internal
 from trioetcd.metrics import UNKNOWN_VERSION
-from trioetcd.net.http2 import RequestHead, Stream, decode_string
+from trioetcd.net.http2 import RequestHeaders, Stream, decode_string
 from trioetcd.node.calls import ANYONE, CallContext
 
 TIMEOUT: Final = b"grpc-timeout"
@@ -17,7 +17,7 @@ _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
-def context_of(head: RequestHead) -> CallContext:
+def context_of(head: RequestHeaders) -> CallContext:
     """Return the call's token and leader requirement, or `ANYONE` if it has neither."""
     token = head.first(b"token")
     if token is None:
@@ -29,7 +29,7 @@ def context_of(head: RequestHead) -> CallContext:
     return CallContext(token=text, require_leader=require_leader)
 
 
-def client_version_of(head: RequestHead) -> str:
+def client_version_of(head: RequestHeaders) -> str:
     """Return the API version that the client reports. Raises ApiError if it is not valid UTF-8."""
     version = head.first(b"client-api-version")
     if version is None:

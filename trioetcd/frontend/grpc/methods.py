@@ -17,7 +17,7 @@ from trioetcd.frontend.grpc.status import internal
 from trioetcd.frontend.grpc.streaming import StreamMethod
 from trioetcd.frontend.grpc.unary import UnaryMethod
 from trioetcd.frontend.member import FrontendMember
-from trioetcd.net.http2 import RequestHead, Stream
+from trioetcd.net.http2 import RequestHeaders, Stream
 from trioetcd.node.calls import CallContext
 
 _CONTENT_TYPE: Final = b"application/grpc"
@@ -48,7 +48,7 @@ class Methods:
         self._rows = {path.encode(): lru_cache(_VERSIONS_MAX)(make) for path, make in rows.items()}
         self._services = {path.rpartition("/")[0].removeprefix("/") for path in rows}
 
-    def find(self, head: RequestHead) -> Route:
+    def find(self, head: RequestHeaders) -> Route:
         """Return the route for requests with these headers."""
         if not _is_grpc(head.first(b"content-type") or b""):
             return Route(PlainRequests())

@@ -27,7 +27,7 @@ class Output(Protocol):
         """Send pending output now or in the next event loop iteration."""
         ...
 
-    def flush_next_turn(self) -> None:
+    def flush_next_iteration(self) -> None:
         """Send pending output in the next event loop iteration, so that more can accumulate."""
         ...
 
@@ -56,7 +56,7 @@ class InlineOutput:
             self._is_requested = True
             self._stream.flush_soon(self)
 
-    def flush_next_turn(self) -> None:
+    def flush_next_iteration(self) -> None:
         if not self._is_requested:
             self._is_requested = True
             self._stream.gather(self)
@@ -116,7 +116,7 @@ class TaskOutput:
     def flush_soon(self) -> None:
         self._wanted.set()
 
-    def flush_next_turn(self) -> None:
+    def flush_next_iteration(self) -> None:
         self._wanted.set()
 
     async def wait_sent(self) -> None:

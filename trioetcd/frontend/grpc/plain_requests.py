@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, StreamOwner
-from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHead, Stream, encode_block
+from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, encode_block
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
@@ -42,7 +42,7 @@ class PlainRequests:
         session.start_task(call.run)
 
 
-def _fits_http1(head: RequestHead) -> bool:
+def _fits_http1(head: RequestHeaders) -> bool:
     """True if the request can be written as HTTP/1.1."""
     return (
         _METHOD.fullmatch(head.method) is not None
@@ -52,7 +52,7 @@ def _fits_http1(head: RequestHead) -> bool:
     )
 
 
-def _host_of(head: RequestHead) -> bytes:
+def _host_of(head: RequestHeaders) -> bytes:
     return head.first(b":authority") or (head.first(b"host") or b"").strip(b" \t")
 
 

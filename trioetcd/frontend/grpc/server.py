@@ -10,12 +10,12 @@ from trioetcd.frontend.grpc.keepalive import Keepalive
 from trioetcd.frontend.grpc.metadata import TIMEOUT
 from trioetcd.frontend.grpc.methods import Methods
 from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Sessions
-from trioetcd.net.http2 import HeadCache
+from trioetcd.net.http2 import HeaderBlockCache
 from trioetcd.net.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext
 
 _TICK_SECONDS: Final = 0.25
-_TICKS_PER_TURN: Final = 100
+_TICKS_PER_ITERATION: Final = 100
 """Connections checked per event loop iteration (about 0.1 ms of work)."""
 ALL_UNREAD_BYTES_MAX: Final = 1 << 30
 """The limit on unread output across all clients. It is checked once per tick, so it can be exceeded briefly."""
@@ -29,7 +29,7 @@ class GrpcServer:
         self._methods = methods
         self._keepalive = keepalive or Keepalive()
         self._streams_max = STREAM_MAX if streams_max is None else min(streams_max, STREAM_MAX)
-        self._heads = HeadCache(varying=TIMEOUT)
+        self._heads = HeaderBlockCache(varying=TIMEOUT)
         self._sessions = Sessions()
 
     def make_session(self, stream: trio.abc.Stream, caller: CallContext, make_http1: MakeSession) -> GrpcSession:
@@ -58,5 +58,5 @@ class GrpcServer:
             for number, session in enumerate(sessions.due(trio.current_time()), start=1):
                 if session in sessions:  # it may have closed during a checkpoint
                     session.tick(trio.current_time())
-                if not number % _TICKS_PER_TURN:
+                if not number % _TICKS_PER_ITERATION:
                     await trio.lowlevel.checkpoint()

@@ -31,10 +31,10 @@ from trioetcd.net.http2 import (
     Drained,
     ErrorCode,
     Event,
-    HeadCache,
-    PingAnswered,
+    HeaderBlockCache,
+    PingAcked,
     Pinged,
-    RequestHead,
+    RequestHeaders,
     ServerConnection,
     Stream,
     StreamReset,
@@ -169,8 +169,8 @@ class GrpcSession:
         *,
         stream: trio.abc.Stream,
         caller: CallContext,
-        find_route: Callable[[RequestHead], Route],
-        heads: HeadCache,
+        find_route: Callable[[RequestHeaders], Route],
+        heads: HeaderBlockCache,
         keepalive: Keepalive,
         streams_max: int,
         sessions: Sessions,
@@ -298,7 +298,7 @@ class GrpcSession:
 
     def tick(self, now: float) -> None:
         """Check deadlines and send keepalive pings. Called several times per second."""
-        self.connection.answer_pings()
+        self.connection.ack_pings()
         self._notify_capacity()
         if self._postponed:
             self._serve_postponed_soon()
@@ -358,7 +358,7 @@ class GrpcSession:
         if self._is_serving:
             return
         if self.connection.streams:
-            self._output.flush_next_turn()
+            self._output.flush_next_iteration()
         else:
             self._output.flush_soon()
             if self._is_last:
@@ -375,12 +375,12 @@ class GrpcSession:
             await self._output.wait_sent()
 
     @cached_property
-    def large_answers(self) -> trio.Lock:
+    def large_responses(self) -> trio.Lock:
         """Held while encoding a large response, so that concurrent responses cannot exceed the output limit."""
         return trio.Lock()
 
-    async def wait_room(self) -> None:
-        """Wait until the output limits allow another large response. The caller must hold `large_answers`."""
+    async def wait_capacity(self) -> None:
+        """Wait until the output limits allow another large response. The caller must hold `large_responses`."""
         while not self._has_capacity:
             self._capacity = trio.Event()
             await self._capacity.wait()
@@ -502,7 +502,7 @@ class GrpcSession:
         elif isinstance(event, Pinged):
             if not self._pings.allows(trio.current_time(), event.number, has_calls=bool(self.connection.streams)):
                 self.connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
-        elif isinstance(event, PingAnswered) and event.payload != _PING:
+        elif isinstance(event, PingAcked) and event.payload != _PING:
             self._refuse_more()
 
     def _refuse_more(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps
+from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_steps
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message
@@ -28,12 +28,12 @@ from trioetcd.net.sockets import pace
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import WatchMessage
-from trioetcd.node.slicing import run_in_turn
+from trioetcd.node.slicing import run_as_slice
 
 _KEPT_BYTES_MAX: Final = 1 << 20
 
 
-class AnswerEncoder:
+class ResponseEncoder:
     """Encodes gRPC messages, reusing the last encoding when consecutive watchers get the same response."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class StreamMethod:
         self._calls = calls
         self._serve = StreamRpc(rpc=rpc, services=services, calls=calls).serve
         self._message_bytes_max = message_bytes_max(max_request_bytes)
-        self._encoder = AnswerEncoder()
+        self._encoder = ResponseEncoder()
 
     def begin(self, session: GrpcSession, stream: Stream, context: CallContext) -> None:
         """Start a task that serves the call."""
@@ -165,7 +165,7 @@ class GrpcWire(StreamOwner):
         self._calls.received_bytes += len(data)
         self._calls.stream_messages_received += 1
         try:
-            if len(data) <= AT_ONCE_BYTES_MAX:
+            if len(data) <= UNSLICED_BYTES_MAX:
                 return decode(self._request_class, data)
             return await decode_large(decode_in_steps(self._request_class, data))
         except ProtoError as error:
@@ -179,7 +179,7 @@ class GrpcWire(StreamOwner):
         """Send a response and wait until it has been written."""
         if is_large(answer):
             await prepare_protobuf(answer)
-            await run_in_turn(partial(self._send, answer))
+            await run_as_slice(partial(self._send, answer))
         else:
             self._send(answer)
         while self._stream.unsent_bytes:

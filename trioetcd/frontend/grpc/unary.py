@@ -14,7 +14,7 @@ from typing import Any, Final
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.proto_codec import AT_ONCE_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
+from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
@@ -49,7 +49,7 @@ class UnaryMethod(MessageMethod):
 
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
         try:
-            if len(data) <= AT_ONCE_BYTES_MAX:
+            if len(data) <= UNSLICED_BYTES_MAX:
                 message: Any = decode(self._request_class, data)
             else:
                 steps: Generator[None, None, Any] = decode_in_steps(self._request_class, data)
@@ -118,8 +118,8 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
     if not is_sliced(response):
         _respond(rpc, session, stream, encode(response))
         return
-    async with session.large_answers:
-        await session.wait_room()
+    async with session.large_responses:
+        await session.wait_capacity()
         try:
             size, pieces = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
         except EngineClosed as error:
@@ -174,7 +174,7 @@ class _InlineCall(InlineCall, StreamOwner):
         self._release()
         _respond(self._rpc, self._session, self._stream, encode(response))
 
-    def answer_later(self, later: Later) -> None:
+    def respond_later(self, later: Later) -> None:
         self._release()
         self._stream.owner = _TaskCall()
         self._session.start_task(partial(self._resume, later))
@@ -186,7 +186,7 @@ class _InlineCall(InlineCall, StreamOwner):
             return
         with owner.scope:
             try:
-                response = await self._rpc.go_on(later)
+                response = await self._rpc.resume(later)
                 await _respond_any(self._rpc, self._session, self._stream, response, owner)
             except ApiError as error:
                 self._session.refuse(self._stream, error)

@@ -13,7 +13,7 @@ from trioetcd.api.json_codec import encode_unary_error
 from trioetcd.frontend.metadata import call_context
 from trioetcd.frontend.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.routes import Route
-from trioetcd.frontend.v3_http import ErrorHeads
+from trioetcd.frontend.v3_http import ErrorHeaders
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
 
@@ -70,7 +70,7 @@ class OverviewPage:
     def __init__(self, overview: GetOverview) -> None:
         self._overview = overview
         self._ok = prepare_head(200, (*JSON, *_SECURITY_HEADERS))
-        self._errors = ErrorHeads(Cors(()))
+        self._errors = ErrorHeaders(Cors(()))
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         try:

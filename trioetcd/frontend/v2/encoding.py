@@ -16,7 +16,7 @@ from trioetcd.storage.v2.tree import Directory, File, Node, TreeView
 
 _NODES_PER_SLICE: Final = 500
 _BYTES_PER_SLICE: Final = 1 << 18
-_SORTED_AT_ONCE_MAX: Final = 2_000
+_UNSLICED_SORT_MAX: Final = 2_000
 _SCANNED_PER_SLICE: Final = 20_000
 _SECOND: Final = 1_000_000_000
 _NO_UTF8: Final = re.compile("[\udc80-\udcff]")
@@ -156,11 +156,11 @@ class NodeEncoder:
                 yield b""
             part = everything[start : start + _SCANNED_PER_SLICE]
             names += [one for one in part if one[:1] != b"_" and self._view.child(directory, one) is not None]
-        if self._in_order and len(names) <= _SORTED_AT_ONCE_MAX:
+        if self._in_order and len(names) <= _UNSLICED_SORT_MAX:
             names.sort()
         elif self._in_order:
-            starts = range(0, len(names), _SORTED_AT_ONCE_MAX)
-            runs = (names[start : start + _SORTED_AT_ONCE_MAX] for start in starts)
+            starts = range(0, len(names), _UNSLICED_SORT_MAX)
+            runs = (names[start : start + _UNSLICED_SORT_MAX] for start in starts)
             steps = sort_runs(runs, len(names), key=bytes, descending=False)
             while True:
                 try:

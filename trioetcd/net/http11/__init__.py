@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from trioetcd.net.http11.client import ClientConnection, ClientExchange
 from trioetcd.net.http11.engines import Engine
-from trioetcd.net.http11.header_cache import KnownHeads
+from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.messages import (
     BadBody,
     BadRequest,
@@ -40,10 +40,10 @@ __all__ = [
     "ClientGone",
     "DateField",
     "Engine",
+    "HeaderCache",
     "HeaderList",
     "Headers",
     "HttpError",
-    "KnownHeads",
     "Limits",
     "NotHttp",
     "PendingResponse",

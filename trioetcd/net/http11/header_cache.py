@@ -15,7 +15,7 @@ HEAD_BYTES_MAX: Final = 2048
 HEAD_END: Final = b"\r\n\r\n"
 
 
-class KnownHeads:
+class HeaderCache:
     """Maps raw header bytes to parsed requests without bodies. Shared by all connections of a listener."""
 
     def __init__(self) -> None:

@@ -2,7 +2,7 @@
 
 The request line and headers are buffered until complete, and then tried against the following, in order:
 
-    KnownHeads        a cache shared by all connections
+    HeaderCache        a cache shared by all connections
     the engine        httptools or h11
     parse_go_head     a fallback that follows Go's net/http, which etcd uses
 
@@ -21,7 +21,7 @@ from typing import Final
 
 from trioetcd.net.http11.bodies import BodyReader, ChunkedBody, SizedBody
 from trioetcd.net.http11.go_parser import parse_go_head
-from trioetcd.net.http11.header_cache import HEAD_END, KnownHeads
+from trioetcd.net.http11.header_cache import HEAD_END, HeaderCache
 from trioetcd.net.http11.messages import BadRequest, HttpError, NotHttp, Request
 
 _HEAD_END: Final = re.compile(rb"\n\r?\n")  # Go accepts bare LF line endings
@@ -37,11 +37,11 @@ HeadParser = Callable[[bytes], Request]
 class RequestReader:
     """A sans-I/O request parser."""
 
-    def __init__(self, *, parse_head: HeadParser, known_heads: KnownHeads, head_bytes_max: int) -> None:
+    def __init__(self, *, parse_head: HeadParser, header_cache: HeaderCache, head_bytes_max: int) -> None:
         self.error: HttpError | None = None  # a parse error, which is fatal to the connection
         self._parse_head = parse_head
-        self._known_heads = known_heads
-        self._find_known = known_heads.find
+        self._header_cache = header_cache
+        self._find_known = header_cache.find
         self._head_bytes_max = head_bytes_max
         self._buffer = bytearray()
         self._searched = 0  # offset at which to resume searching for the blank line
@@ -107,10 +107,10 @@ class RequestReader:
             return None
         self._searched = 0
         head = bytes(self._buffer[:end])
-        request = self._known_heads.get(head)
+        request = self._header_cache.get(head)
         if request is None:
             request = self._parse(head)
-            self._known_heads.learn(head, request)
+            self._header_cache.learn(head, request)
         del self._buffer[:end]
         self._start_body(request)
         return request

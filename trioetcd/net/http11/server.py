@@ -5,7 +5,7 @@ shared `Reaper` enforces timeouts and detects disconnects.
 
 Simple requests are served inline, without waking the connection's task: they are offered to the `begin` callback of
 `next_request` as soon as they arrive. If the callback accepts one, the task that produces the result calls
-`answer_inline`. Reading continues in the meantime to detect a disconnect, but further requests wait for the response.
+`respond_inline`. Reading continues in the meantime to detect a disconnect, but further requests wait for the response.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.net.http11.engines import Engine, head_parser
-from trioetcd.net.http11.header_cache import KnownHeads
+from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.incoming import Incoming, ReplayStream
 from trioetcd.net.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
 from trioetcd.net.http11.outgoing import Outgoing
@@ -36,7 +36,7 @@ _HALF_CLOSE_SECONDS: Final = 0.25
 
 
 class PendingResponse(Protocol):
-    """The response to a request that `begin` accepted. Its owner calls `answer_inline` once, unless it is abandoned."""
+    """The response to a request that `begin` accepted. Its owner calls `respond_inline` once, unless abandoned."""
 
     @property
     def is_waiting(self) -> bool:
@@ -81,7 +81,7 @@ class ServerConnection:
         engine: Engine = "httptools",
         limits: Limits | None = None,
         date: DateField | None = None,
-        known_heads: KnownHeads | None = None,
+        header_cache: HeaderCache | None = None,
     ) -> None:
         self.limits = limits or Limits()
         self.requests_served = 0
@@ -90,7 +90,7 @@ class ServerConnection:
         self._stream = stream
         self._reader = RequestReader(
             parse_head=head_parser(engine),
-            known_heads=KnownHeads() if known_heads is None else known_heads,
+            header_cache=HeaderCache() if header_cache is None else header_cache,
             head_bytes_max=self.limits.head_bytes_max,
         )
         self._incoming = Incoming(stream, reader=self._reader, limits=self.limits)
@@ -219,7 +219,7 @@ class ServerConnection:
         self._reader.feed(data)
         return True
 
-    def answer_inline(self, head: bytes, body: bytes) -> None:
+    def respond_inline(self, head: bytes, body: bytes) -> None:
         """Respond to the request that `begin` accepted, buffering any data that cannot be sent immediately."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader"
@@ -227,8 +227,8 @@ class ServerConnection:
         self._request = None
         self._end_inline(stream)
 
-    def answer_inline_as_stream(self, head: bytes, data: bytes) -> None:
-        """Like `answer_inline`, but send a chunked response with a single chunk."""
+    def respond_inline_as_stream(self, head: bytes, data: bytes) -> None:
+        """Like `respond_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
         assert stream is not None, "inline calls need a reader"
         stream.send_whole(self._encode_stream(head, data))

@@ -6,8 +6,8 @@ from trioetcd.net.http2.blocks import NO_TRAILERS, Block, encode_block
 from trioetcd.net.http2.client import ClientConnection, ClientStream, Fields
 from trioetcd.net.http2.connection import ServerConnection
 from trioetcd.net.http2.frames import PREFACE, ConnectionFault, ErrorCode
-from trioetcd.net.http2.headers import HeadCache, RequestHead, decode_string
-from trioetcd.net.http2.streams import DataReceived, Drained, Event, PingAnswered, Pinged, Stream, StreamReset
+from trioetcd.net.http2.headers import HeaderBlockCache, RequestHeaders, decode_string
+from trioetcd.net.http2.streams import DataReceived, Drained, Event, PingAcked, Pinged, Stream, StreamReset
 
 __all__ = [
     "NO_TRAILERS",
@@ -21,10 +21,10 @@ __all__ = [
     "ErrorCode",
     "Event",
     "Fields",
-    "HeadCache",
-    "PingAnswered",
+    "HeaderBlockCache",
+    "PingAcked",
     "Pinged",
-    "RequestHead",
+    "RequestHeaders",
     "ServerConnection",
     "Stream",
     "StreamReset",

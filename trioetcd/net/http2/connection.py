@@ -19,10 +19,10 @@ from typing import Final
 from trioetcd.net.http2 import frames as f
 from trioetcd.net.http2.floods import FloodGuard
 from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, Setting, StreamFault
-from trioetcd.net.http2.header_reader import HeadReader
-from trioetcd.net.http2.headers import HEADER_LIST_BYTES_MAX, HeadCache
+from trioetcd.net.http2.header_reader import HeaderReader
+from trioetcd.net.http2.headers import HEADER_LIST_BYTES_MAX, HeaderBlockCache
 from trioetcd.net.http2.responses import Responses
-from trioetcd.net.http2.streams import DataReceived, Event, PingAnswered, Pinged, Stream, StreamReset
+from trioetcd.net.http2.streams import DataReceived, Event, PingAcked, Pinged, Stream, StreamReset
 
 STREAM_WINDOW: Final = 256 << 10
 CONNECTION_WINDOW: Final = 1 << 20
@@ -41,13 +41,13 @@ _FINAL_PING: Final = b"goingoff"
 
 
 class ServerConnection(Responses):
-    def __init__(self, *, heads: HeadCache, clock: Callable[[], float], streams_max: int = f.STREAM_MAX) -> None:
+    def __init__(self, *, heads: HeaderBlockCache, clock: Callable[[], float], streams_max: int = f.STREAM_MAX) -> None:
         """`heads` is shared by all connections. `clock` returns seconds."""
         super().__init__()
         self.fault: ConnectionFault | None = None
         self.is_open = False  # the preface has been received
         self._streams_max = streams_max
-        self._heads = HeadReader(heads)
+        self._heads = HeaderReader(heads)
         self._floods = FloodGuard(clock)
         self._partial = b""
         self._batch = 0
@@ -68,7 +68,7 @@ class ServerConnection(Responses):
     # -- shutdown
 
     def announce_end(self) -> None:
-        """Start a graceful shutdown with GOAWAY and PING. `PingAnswered` confirms that the client received them."""
+        """Start a graceful shutdown with GOAWAY and PING. `PingAcked` confirms that the client received them."""
         self.output.append(f.goaway(f.STREAM_MAX, ErrorCode.NO_ERROR) + f.ping(_FINAL_PING))
 
     def refuse_more(self) -> None:
@@ -165,7 +165,7 @@ class ServerConnection(Responses):
             position = stop
             stream_id &= _STREAM_MAX  # the highest bit is reserved, and ignored
             if self._heads.is_gathering:
-                block = self._heads.go_on(kind, flags, stream_id, data[start:stop])
+                block = self._heads.add_continuation(kind, flags, stream_id, data[start:stop])
                 if block is not None:
                     self._read_request(stream_id, block.data, block.flags, events)
             elif kind == _HEADERS:
@@ -309,7 +309,7 @@ class ServerConnection(Responses):
 
     def _read_ping(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if flags & f.ACK:
-            events.append(PingAnswered(payload))
+            events.append(PingAcked(payload))
             return
         self._hold_ping(payload)
         if undue := self._floods.count_ping(self._sent_frames):

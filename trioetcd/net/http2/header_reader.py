@@ -10,27 +10,27 @@ from hpack import Decoder, HPACKError
 from trioetcd.net.http2 import frames as f
 from trioetcd.net.http2.blocks import TABLE_SIZE_0
 from trioetcd.net.http2.frames import ConnectionFault, ErrorCode, StreamFault
-from trioetcd.net.http2.headers import DECODED_BYTES_MAX, HeadCache, RequestHead, decode_head
+from trioetcd.net.http2.headers import DECODED_BYTES_MAX, HeaderBlockCache, RequestHeaders, decode_head
 
 _CONTINUATIONS_MAX: Final = 16
 
 
-class WholeBlock(NamedTuple):
+class CompleteBlock(NamedTuple):
     """A complete header block, with the flags of its HEADERS frame."""
 
     data: bytes
     flags: int
 
 
-class HeadReader:
+class HeaderReader:
     """Joins CONTINUATION frames and decodes header blocks, using the client's HPACK table if it has one."""
 
-    def __init__(self, heads: HeadCache) -> None:
+    def __init__(self, heads: HeaderBlockCache) -> None:
         """`heads` is shared by all connections."""
         self._heads = heads
         self._decoder: Decoder | None = None  # used until the client sets its table size to 0
         self._is_stateless = False
-        self.known: Mapping[bytes, RequestHead] = {}
+        self.known: Mapping[bytes, RequestHeaders] = {}
         """Cached headers by encoded block. Empty while decoding depends on connection state."""
         self.is_gathering = False
         """True while a CONTINUATION frame is expected."""
@@ -44,7 +44,7 @@ class HeadReader:
         self.is_gathering, self.known = True, {}
         self._stream_id, self._flags, self._data, self._frames = stream_id, flags, data, 0
 
-    def go_on(self, kind: int, flags: int, stream_id: int, payload: bytes) -> WholeBlock | None:
+    def add_continuation(self, kind: int, flags: int, stream_id: int, payload: bytes) -> CompleteBlock | None:
         """Add a CONTINUATION frame, and return the block if it is complete."""
         if kind != f.CONTINUATION or stream_id != self._stream_id:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block is interrupted by another frame")
@@ -61,13 +61,13 @@ class HeadReader:
         if self._is_stateless:
             self.known = self._heads.known
         data, self._data = self._data, b""
-        return WholeBlock(data, self._flags)
+        return CompleteBlock(data, self._flags)
 
-    def read(self, block: bytes) -> tuple[RequestHead, bytes | None]:
-        """Decode a block, with the same result and exceptions as `HeadCache.find`."""
+    def read(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
+        """Decode a block, with the same result and exceptions as `HeaderBlockCache.find`."""
         return self._heads.find(block) if self._is_stateless else self._decode(block)
 
-    def find(self, block: bytes) -> tuple[RequestHead, bytes | None] | None:
+    def find(self, block: bytes) -> tuple[RequestHeaders, bytes | None] | None:
         """Decode a valid, stateless block. Return None if the caller must use `read` instead."""
         if not self._is_stateless or self.is_gathering:
             return None
@@ -84,7 +84,7 @@ class HeadReader:
             except (HPACKError, IndexError) as error:
                 raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
 
-    def _decode(self, block: bytes) -> tuple[RequestHead, bytes | None]:
+    def _decode(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
         """Decode a block that may refer to the dynamic table.
 
         Clients that ignore our setting and keep the default 4096-byte table are also supported.

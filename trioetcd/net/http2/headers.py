@@ -35,7 +35,7 @@ _PSEUDO: Final = frozenset({b":method", b":scheme", b":authority", b":path"})
 _HOP_BY_HOP: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 
 
-class RequestHead:
+class RequestHeaders:
     """The header fields of a request. Instances are cached and shared; the application may store data in `memo`."""
 
     __slots__ = ("content_length", "fields", "memo", "method", "path")
@@ -58,15 +58,15 @@ class RequestHead:
 class _Cut(NamedTuple):
     """Headers without the varying field, which was at offset `at`."""
 
-    head: RequestHead
+    head: RequestHeaders
     at: int
 
 
-class HeadCache:
+class HeaderBlockCache:
     """Decodes and caches stateless header blocks. The field named `varying` is excluded from the cache key."""
 
     def __init__(self, *, varying: bytes | None = None) -> None:
-        self.known: Final[dict[bytes, RequestHead]] = {}
+        self.known: Final[dict[bytes, RequestHeaders]] = {}
         self._cuts: dict[bytes, _Cut] = {}
         self._marks = () if varying is None else _encodings_of_name(varying)
         self._decoder = Decoder(max_header_list_size=DECODED_BYTES_MAX)
@@ -76,7 +76,7 @@ class HeadCache:
     def __len__(self) -> int:
         return len(self.known) + len(self._cuts)
 
-    def find(self, block: bytes) -> tuple[RequestHead, bytes | None]:
+    def find(self, block: bytes) -> tuple[RequestHeaders, bytes | None]:
         """Return the decoded headers, and the encoded value of the varying field if it was extracted.
 
         Raises ConnectionFault for invalid HPACK, and StreamFault for a malformed request.
@@ -147,7 +147,7 @@ def decode_string(encoded: bytes) -> bytes:
     return encoded[1:]
 
 
-def decode_head(decoder: Decoder, block: bytes) -> RequestHead:
+def decode_head(decoder: Decoder, block: bytes) -> RequestHeaders:
     """Decode and validate a request header block."""
     try:
         fields = tuple((bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True))
@@ -159,12 +159,12 @@ def decode_head(decoder: Decoder, block: bytes) -> RequestHead:
         raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, str(error)) from error
     if sum(len(name) + len(value) + _FIELD_OVERHEAD_BYTES for name, value in fields) > HEADER_LIST_BYTES_MAX:
         raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "the header list is too large")  # the code that grpc-go uses
-    head = RequestHead(fields)
+    head = RequestHeaders(fields)
     _check(head)
     return head
 
 
-def _check(head: RequestHead) -> None:
+def _check(head: RequestHeaders) -> None:
     """Raise StreamFault if the request is malformed (RFC 9113 sections 8.2 and 8.3)."""
     seen: set[bytes] = set()
     after_pseudo = False

@@ -3,7 +3,7 @@
 Frames are queued until `take_output` is called. Data that exceeds the client's windows is buffered in its stream.
 Senders of large responses check `unsent_bytes` and wait for the `Drained` event.
 
-PING acknowledgments are delayed until `answer_pings`. grpc-go sends a PING and a WINDOW_UPDATE for every call unless a
+PING acknowledgments are delayed until `ack_pings`. grpc-go sends a PING and a WINDOW_UPDATE for every call unless a
 PING is outstanding, and acknowledging immediately would more than halve throughput. Its bandwidth estimation PING is
 delayed by about two seconds. While data is blocked by flow control, PINGs are acknowledged immediately, because clients
 use the round-trip time to size their windows.
@@ -26,7 +26,7 @@ _PINGS_HELD_BYTES_MAX: Final = 17
 _BDP_PING_ACK: Final = f.PING_ACK_HEAD + bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """The acknowledgment of grpc-go's bandwidth estimation PING. Keepalive PINGs have a different payload."""
 _BDP_DELAY_TICKS: Final = 7
-"""How many `answer_pings` calls skip a bandwidth estimation PING. Each acknowledgment triggers another PING."""
+"""How many `ack_pings` calls skip a bandwidth estimation PING. Each acknowledgment triggers another PING."""
 
 # These aliases avoid attribute lookups for each response.
 _FRAME_BYTES_MAX: Final = f.FRAME_BYTES_MAX
@@ -43,7 +43,7 @@ class Responses:
         self.output: list[bytes | memoryview] = []
         self._sent_frames = 1  # HEADERS and DATA only
         self._pings = b""  # delayed PING acknowledgments
-        self._ping_delay_ticks = 0  # `answer_pings` calls that have skipped them
+        self._ping_delay_ticks = 0  # `ack_pings` calls that have skipped them
         self._table = EMPTY_TABLE  # the client's HPACK table
         self._client_table_bytes = TABLE_BYTES
         self._owes_table_size = True  # the next block must start with a table size update; Netty requires it
@@ -153,14 +153,14 @@ class Responses:
         """True if a PING acknowledgment is pending."""
         return bool(self._pings)
 
-    def answer_pings(self) -> None:
+    def ack_pings(self) -> None:
         """Send the PING acknowledgments that are due. Call this several times per second."""
         if self._pings == _BDP_PING_ACK and self._ping_delay_ticks < _BDP_DELAY_TICKS:
             self._ping_delay_ticks += 1
         else:
-            self._answer_pings()
+            self._ack_pings()
 
-    def _answer_pings(self) -> None:
+    def _ack_pings(self) -> None:
         if self._pings:
             self.output.append(self._pings)
             self._pings, self._ping_delay_ticks = b"", 0
@@ -178,7 +178,7 @@ class Responses:
         """Queue a PING acknowledgment, delaying it if possible."""
         self._pings += f.PING_ACK_HEAD + payload
         if self.unsent_bytes or len(self._pings) > _PINGS_HELD_BYTES_MAX:
-            self._answer_pings()
+            self._ack_pings()
 
     def _open_window(self, increment: int, events: list[Event]) -> None:
         """Grow the connection's send window and resume blocked streams, adding `Drained` events."""
@@ -226,7 +226,7 @@ class Responses:
             piece = unsent[0]
             size = min(len(piece), f.FRAME_BYTES_MAX, self._window, self._stream_window + stream.credit)
             if size <= 0:
-                self._answer_pings()
+                self._ack_pings()
                 if self._window <= 0:
                     self._starved[stream] = None
                 return

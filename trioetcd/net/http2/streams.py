@@ -6,7 +6,7 @@ from collections import deque
 from typing import Any, NamedTuple
 
 from trioetcd.net.http2.blocks import Block
-from trioetcd.net.http2.headers import RequestHead
+from trioetcd.net.http2.headers import RequestHeaders
 
 
 class Stream:
@@ -32,7 +32,7 @@ class Stream:
     unsent_bytes: int = 0
     trailers: Block | None = None
 
-    def __init__(self, stream_id: int, head: RequestHead, varying: bytes | None, batch: int) -> None:
+    def __init__(self, stream_id: int, head: RequestHeaders, varying: bytes | None, batch: int) -> None:
         self.id = stream_id
         self.head = head
         self.encoded_varying = varying  # stateless, so it can be used as a cache key
@@ -66,10 +66,10 @@ class Pinged(NamedTuple):
     number: int
 
 
-class PingAnswered(NamedTuple):
+class PingAcked(NamedTuple):
     """The client acknowledged a PING."""
 
     payload: bytes
 
 
-Event = Stream | DataReceived | StreamReset | Drained | Pinged | PingAnswered
+Event = Stream | DataReceived | StreamReset | Drained | Pinged | PingAcked

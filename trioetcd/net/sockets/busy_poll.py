@@ -23,7 +23,7 @@ YIELD_SECONDS_MAX: Final = 0.0002
 """Yields longer than this count as slow. A local client needs less time to send its next request."""
 LATE_YIELDS_MAX: Final = 8
 """The number of slow yields within `REVIEW_SECONDS` that indicates CPU contention."""
-TURNS_MAX: Final = 500
+ITERATIONS_MAX: Final = 500
 """Bounds the polling loop if the clock does not advance."""
 
 
@@ -52,7 +52,7 @@ class BusyPoll:
         if not self.is_enabled or not self._is_free(now):
             return
         end = now + seconds_max
-        for _ in range(TURNS_MAX):
+        for _ in range(ITERATIONS_MAX):
             os.sched_yield()
             after = self._stopwatch()
             if after - now > YIELD_SECONDS_MAX:

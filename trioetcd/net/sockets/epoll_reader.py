@@ -34,7 +34,7 @@ from trioetcd.net.sockets.outbox import Outbox
 from trioetcd.net.sockets.pacing import pace
 
 _EVENTS_MAX: Final = 256
-TURN_SECONDS: Final = 0.001
+ITERATION_SECONDS: Final = 0.001
 """How long the reader may poll and serve before it yields to other tasks."""
 _BUSY_POLL_SECONDS: Final = 0.00006
 """How long to poll for a nearby client's next request."""
@@ -161,11 +161,11 @@ class EpollReader:
             if self._busy_poll is None:
                 self._serve_all(ready)
                 continue
-            end = self._stopwatch() + TURN_SECONDS
+            end = self._stopwatch() + ITERATION_SECONDS
             while ready and self._serve_and_expect(ready):
                 if self._stopwatch() >= end:
                     await trio.lowlevel.checkpoint()
-                    end = self._stopwatch() + TURN_SECONDS
+                    end = self._stopwatch() + ITERATION_SECONDS
                 ready = self._poll_for_client()
 
     def _pass_on_ended(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:

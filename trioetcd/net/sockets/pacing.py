@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-CALLS_A_TURN: Final = 16
+CALLS_PER_ITERATION: Final = 16
 """Callbacks per event loop iteration. Each wakes a task with about 0.2 ms of work."""
 
 _paced: Final[trio.lowlevel.RunVar[deque[Callable[[], object]]]] = trio.lowlevel.RunVar("paced calls")
@@ -31,7 +31,7 @@ def pace(call: Callable[[], object]) -> None:
 
 
 def _call_some(calls: deque[Callable[[], object]]) -> None:
-    for _ in range(min(len(calls), CALLS_A_TURN)):
+    for _ in range(min(len(calls), CALLS_PER_ITERATION)):
         calls[0]()
         calls.popleft()  # pop last, so that a nested `pace` does not schedule this function twice
     if calls:

@@ -22,7 +22,7 @@ _LINGER_SECONDS: Final = 0.5
 """How long a rejected client has to read the alert before the connection is reset."""
 
 # The same response as Go's net/http, which users recognize and search for.
-PLAIN_HTTP_ANSWER: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
+PLAIN_HTTP_RESPONSE: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
 
 class SecureStream(LeanSocketStream):
@@ -93,7 +93,7 @@ class Handshake:
             raise ConnectionAbortedError("the client closed the connection without sending anything")
         if not first.startswith(HANDSHAKE_RECORD):
             if first[:1].isalpha():
-                await self._send_error(PLAIN_HTTP_ANSWER)
+                await self._send_error(PLAIN_HTTP_RESPONSE)
             raise TlsFailure("the client does not speak TLS: its first bytes are not a handshake")
         return first
 

@@ -14,7 +14,7 @@ from trioetcd.api.errors import ApiError, Code
 
 T = TypeVar("T")
 
-AT_ONCE_MAX: Final = 2
+CONCURRENCY_MAX: Final = 2
 """Maximum concurrent hashes, so that logins cannot exhaust the threads needed for disk I/O."""
 
 _USED_BYTES: Final = 72
@@ -39,7 +39,7 @@ class Passwords:
         self._cost = cost
         self._secrets = secrets
         self._run_blocking = run_blocking
-        self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._limiter = trio.CapacityLimiter(CONCURRENCY_MAX)
 
     async def hash(self, password: str) -> bytes:
         """Hash a password with a new salt. Raises `ApiError` if it exceeds 72 bytes."""

@@ -23,7 +23,7 @@ from trioetcd.storage.internal_ops import HistoryExpired
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
-REVISION_LOOK_SECONDS: Final = 300.0
+REVISION_POLL_SECONDS: Final = 300.0
 INTERVAL_SECONDS_MAX: Final = 3600.0
 LOOKS_AN_INTERVAL: Final = 10
 
@@ -70,7 +70,7 @@ class AutoCompactor:
 
     async def _run_by_revision(self, revisions: int) -> None:
         while True:
-            await trio.sleep(REVISION_LOOK_SECONDS)
+            await trio.sleep(REVISION_POLL_SECONDS)
             if self._leadership.is_leader:
                 await self._compact(self._machine.store.revision - revisions)
 

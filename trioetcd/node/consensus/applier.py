@@ -125,7 +125,7 @@ class Applier:
         while True:
             await self._queued.wait()
             self.is_waiting_for_engine = True
-            await self._write_behind.wait_room()
+            await self._write_behind.wait_capacity()
             self.is_waiting_for_engine = False
             if not self._queue:
                 continue

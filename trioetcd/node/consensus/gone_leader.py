@@ -23,7 +23,7 @@ from trioetcd.node.leadership import Leadership
 from trioetcd.node.parking import Signal
 from trioetcd.raft.types import NO_NODE
 
-CHANCE_HEARTBEATS: Final = (3, 6)
+JITTER_HEARTBEATS: Final = (3, 6)
 """Range of the random delay between campaigns, in heartbeat intervals.
 
 A campaign takes two round trips and two fsyncs, and retrying sooner would abort it.
@@ -93,4 +93,4 @@ class GoneLeader:
             await trio.sleep(self._random.uniform(0, self._heartbeat_seconds))
             if not self._leadership.has_leader and self._clock() < self._until:
                 self._driver.campaign()
-                await trio.sleep(self._random.uniform(*CHANCE_HEARTBEATS) * self._heartbeat_seconds)
+                await trio.sleep(self._random.uniform(*JITTER_HEARTBEATS) * self._heartbeat_seconds)

@@ -63,7 +63,7 @@ class ReadsStatus(NamedTuple):
 
     rounds: int
     failed: int
-    late_answers: int  # replies that arrived after their round was confirmed or had failed
+    late_responses: int  # replies that arrived after their round was confirmed or had failed
 
 
 @dataclass(slots=True)
@@ -101,7 +101,7 @@ class LinearizableReads:
         self._round: _Round | None = None
         self._rounds = 0
         self._failed = 0
-        self._late_answers = 0
+        self._late_responses = 0
 
     def may_read_now(self) -> bool:
         """Return whether a local read is linearizable without a ReadIndex round.
@@ -151,7 +151,7 @@ class LinearizableReads:
         for index, request_id in read_states:
             current = self._round
             if current is None or request_id not in current.request_ids:
-                self._late_answers += 1
+                self._late_responses += 1
                 continue
             current.request_ids.clear()
             if self._applied.applied_index >= index:
@@ -212,4 +212,4 @@ class LinearizableReads:
                 waiter.fail(ApiError.of(ErrorKind.TIMEOUT))
 
     def status(self) -> ReadsStatus:
-        return ReadsStatus(self._rounds, self._failed, self._late_answers)
+        return ReadsStatus(self._rounds, self._failed, self._late_responses)

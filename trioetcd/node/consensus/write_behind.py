@@ -2,7 +2,7 @@
 
 Applied changes wait in the engine's write buffer (`storage/engine/buffered.py`), where reads already see them. The
 write-ahead log has made them durable, so flushing is not urgent, and large batches cost less CPU than small ones. If
-the disk cannot keep up, the buffer fills and the applier waits in `wait_room`.
+the disk cannot keep up, the buffer fills and the applier waits in `wait_capacity`.
 
 A large deletion takes effect in memory immediately. This task then adds its tombstones to the index and the engine in
 slices, using half of the CPU, while the applier continues with later entries.
@@ -61,7 +61,7 @@ class WriteBehind:
         self._has_work.set()
         self._may_be_due.set()
 
-    async def wait_room(self) -> None:
+    async def wait_capacity(self) -> None:
         """Wait until another batch may be applied. Not a checkpoint if the buffer has capacity."""
         if not self._has_capacity():
             await self._wait_until(self._has_capacity)

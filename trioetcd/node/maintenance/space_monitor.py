@@ -28,7 +28,7 @@ ROOM_PERCENT: Final = 90
 _LARGEST: Final = 3
 
 
-class RoomWatch:
+class SpaceMonitor:
     """Checks this member's quota usage every few seconds."""
 
     def __init__(

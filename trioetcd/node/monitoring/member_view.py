@@ -10,9 +10,9 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, Metrics, RpcCalls
 from trioetcd.node.background.file_descriptors import descriptor_limit
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.diagnostics import task_tree
-from trioetcd.node.monitoring.metrics import MemberMeasures
+from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.service.registry import Services
 from trioetcd.raft import StateType
 
@@ -23,9 +23,11 @@ class MemberView:
     `parts` exposes the member's components to tests and tools.
     """
 
-    def __init__(self, *, parts: Parts, services: Services, metrics: Metrics, measures: MemberMeasures) -> None:
-        self.parts = parts
-        self._measures = measures
+    def __init__(
+        self, *, components: Components, services: Services, metrics: Metrics, metrics_source: MemberMetricsSource
+    ) -> None:
+        self.parts = components
+        self._metrics_source = metrics_source
         self._metrics = metrics
         self.services = services
 
@@ -49,10 +51,10 @@ class MemberView:
         await self.services.kv.probe(serializable=serializable)
 
     def count_check(self, page: str, name: str, *, ok: bool) -> None:
-        self._measures.count_check(page, name, ok=ok)
+        self._metrics_source.count_check(page, name, ok=ok)
 
     def count_health(self, *, ok: bool) -> None:
-        self._measures.count_health(ok=ok)
+        self._metrics_source.count_health(ok=ok)
 
     def metrics_text(self) -> bytes:
         """Return all metrics in the Prometheus text format."""

@@ -10,11 +10,11 @@ from trioetcd.config import MemberConfig
 from trioetcd.metrics import NetworkMetrics, PeerMetrics, ProcessMetrics, ServerMetrics, StoreMetrics
 from trioetcd.metrics.source import StandbyMetrics
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.startup.bootstrap import Recovered
 
 
-class MemberMeasures:
+class MemberMetricsSource:
     """Reads current values from the member's components on each scrape."""
 
     def __init__(
@@ -22,7 +22,7 @@ class MemberMeasures:
         *,
         config: MemberConfig,
         recovered: Recovered,
-        parts: Parts,
+        components: Components,
         peers: Callable[[], tuple[PeerMetrics, ...]],
         descriptors: DescriptorMonitor,
         wall_seconds: Callable[[], float],
@@ -36,7 +36,7 @@ class MemberMeasures:
         self._check_results: dict[tuple[str, ...], bool] = {}
         self._check_counts: Counter[tuple[str, ...]] = Counter()
         self._recovered = recovered
-        self._parts = parts
+        self._components = components
         self._peers = peers
         self._wall_seconds = wall_seconds
         self._descriptors = descriptors
@@ -54,58 +54,58 @@ class MemberMeasures:
 
     def count_late_tick(self) -> None:
         """Count a late tick on the leader as one failed heartbeat per peer."""
-        if self._parts.leadership.is_leader:
+        if self._components.leadership.is_leader:
             self._heartbeat_send_failures += len(self._peers())
 
     def server_metrics(self) -> ServerMetrics:
-        parts = self._parts
-        proposals, reads = parts.proposals.status(), parts.reads.status()
+        components = self._components
+        proposals, reads = components.proposals.status(), components.reads.status()
         local = f"{self._recovered.member_id:x}"
         return ServerMetrics(
             member_id=self._recovered.member_id,
-            cluster_version=parts.machine.members.cluster_version,
-            has_leader=parts.leadership.has_leader,
-            is_leader=parts.leadership.is_leader,
-            is_learner=parts.membership.is_learner,
-            leader_changes_seen=parts.leadership.changes_seen,
-            commit_index=parts.driver.status().commit,
-            applied_index=parts.applier.applied_index,
+            cluster_version=components.machine.members.cluster_version,
+            has_leader=components.leadership.has_leader,
+            is_leader=components.leadership.is_leader,
+            is_learner=components.membership.is_learner,
+            leader_changes_seen=components.leadership.changes_seen,
+            commit_index=components.driver.status().commit,
+            applied_index=components.applier.applied_index,
             proposals_pending=proposals.waiting + proposals.in_flight,
             proposals_failed=proposals.failed,
             read_indexes_failed=reads.failed,
-            slow_read_indexes=reads.late_answers,
-            slow_applies=parts.applier.status().slow,
+            slow_read_indexes=reads.late_responses,
+            slow_applies=components.applier.status().slow,
             heartbeat_send_failures=self._heartbeat_send_failures,
-            learners_promoted=parts.promotion.succeeded,
+            learners_promoted=components.promotion.succeeded,
             health_successes=self._health_successes,
             health_failures=self._health_failures,
-            is_applying_snapshot=parts.snapshotter.is_installing,
-            known_peers={(local, f"{member.id:x}"): 1 for member in parts.machine.members.members()},
-            alarms={(f"{one.memberID:x}", m.AlarmType(one.alarm).name): 1 for one in parts.machine.alarms.get()},
+            is_applying_snapshot=components.snapshotter.is_installing,
+            known_peers={(local, f"{member.id:x}"): 1 for member in components.machine.members.members()},
+            alarms={(f"{one.memberID:x}", m.AlarmType(one.alarm).name): 1 for one in components.machine.alarms.get()},
             features=self._features,
             check_results=self._check_results,
             check_counts=self._check_counts,
-            promotion_failures={(reason,): count for reason, count in parts.promotion.failures.items()},
+            promotion_failures={(reason,): count for reason, count in components.promotion.failures.items()},
             standby=self._standby_metrics(),
-            quota_bytes=parts.quota.limit_bytes or 0,
+            quota_bytes=components.quota.limit_bytes or 0,
         )
 
     def _standby_metrics(self) -> StandbyMetrics | None:
-        status = self._parts.machine.standby.status
+        status = self._components.machine.standby.status
         if not status.active:
             return None
         return StandbyMetrics(
             lag_seconds=max(self._wall_seconds() - status.synced_ms / 1000, 0.0) if status.synced_ms else None,
-            lag_revisions=max(status.source_revision - self._parts.machine.store.revision, 0),
+            lag_revisions=max(status.source_revision - self._components.machine.store.revision, 0),
             verified_revision=status.verified_revision,
             error=status.error,
         )
 
     def store_metrics(self) -> StoreMetrics:
-        store, counts = self._parts.machine.store, self._parts.machine.counts
-        size_bytes = self._parts.machine.size_bytes()
-        leases = self._parts.lessor.status()
-        watches = self._parts.machine.watch_hub.status()
+        store, counts = self._components.machine.store, self._components.machine.counts
+        size_bytes = self._components.machine.size_bytes()
+        leases = self._components.lessor.status()
+        watches = self._components.machine.watch_hub.status()
         return StoreMetrics(
             current_revision=store.revision,
             compact_revision=store.compact_revision,
@@ -118,7 +118,7 @@ class MemberMeasures:
             compacted_keys=counts.compacted_keys,
             events=watches.events_sent,
             pending_events=watches.events_pending,
-            auth_revision=self._parts.machine.auth.revision,
+            auth_revision=self._components.machine.auth.revision,
             watch_streams=watches.streams,
             watchers=watches.watchers,
             slow_watchers=watches.unsynced,
@@ -127,11 +127,11 @@ class MemberMeasures:
             leases_revoked=leases.revoked,
             leases_expired=leases.expired,
             size_bytes=size_bytes,
-            size_in_use_bytes=min(self._parts.machine.used_bytes, size_bytes),
-            last_compaction_unix_seconds=self._parts.compactor.last_finished_at,
-            v2_counts=self._parts.machine.v2.counts,
-            v2_watchers=self._parts.machine.v2.watchers,
-            defragmentations=min(self._parts.defragmenter.running, 1),
+            size_in_use_bytes=min(self._components.machine.used_bytes, size_bytes),
+            last_compaction_unix_seconds=self._components.compactor.last_finished_at,
+            v2_counts=self._components.machine.v2.counts,
+            v2_watchers=self._components.machine.v2.watchers,
+            defragmentations=min(self._components.defragmenter.running, 1),
         )
 
     def network_metrics(self) -> NetworkMetrics:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import Metrics
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.monitoring.audit import AuditLog
 from trioetcd.node.monitoring.calls import CallMonitor, Observer, log_calls
@@ -14,14 +14,16 @@ from trioetcd.node.monitoring.traces import Tracer
 class Observers:
     """Creates and registers the call observers. `audit` and `tracer` are None when disabled."""
 
-    def __init__(self, *, config: MemberConfig, environment: Environment, parts: Parts, metrics: Metrics) -> None:
+    def __init__(
+        self, *, config: MemberConfig, environment: Environment, components: Components, metrics: Metrics
+    ) -> None:
         log, clock = environment.log, environment.stopwatch
         write = environment.write_audit
         self.audit = write and AuditLog(
             write=write,
             wall_seconds=environment.wall_seconds,
             clock=clock,
-            is_auth_enabled=parts.authenticator.is_on,
+            is_auth_enabled=components.authenticator.is_on,
             log=log,
         )
         self.tracer = config.tracing and Tracer(
@@ -41,8 +43,8 @@ class Observers:
                 clock=clock,
                 log=log,
                 slow_seconds=config.slow_request_seconds,
-                work=parts.slow_work,
-                user_of=lambda context: parts.authenticator.identify(context).username,
+                work=components.slow_work,
+                user_of=lambda context: components.authenticator.identify(context).username,
                 observers=observers,
             )
         )

@@ -17,8 +17,8 @@ from trioetcd.api import messages as m
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics import Metrics
 from trioetcd.node.calls import CallContext
-from trioetcd.node.components import Parts
-from trioetcd.node.monitoring.metrics import MemberMeasures
+from trioetcd.node.components import Components
+from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.storage.members import Member
 
 FRESH_SECONDS: Final = 0.5
@@ -49,16 +49,16 @@ class OverviewSource(Protocol):
 class MemberOverview:
     """Builds the local member's overview."""
 
-    def __init__(self, *, parts: Parts, measures: MemberMeasures, metrics: Metrics) -> None:
-        self._parts = parts
-        self._measures = measures
+    def __init__(self, *, components: Components, metrics_source: MemberMetricsSource, metrics: Metrics) -> None:
+        self._components = components
+        self._metrics_source = metrics_source
         self._metrics = metrics
         self._started_at = trio.current_time()
 
     def get(self) -> Overview:
-        server, store = self._measures.server_metrics(), self._measures.store_metrics()
+        server, store = self._metrics_source.server_metrics(), self._metrics_source.store_metrics()
         clock = trio.current_time()
-        leadership = self._parts.leadership
+        leadership = self._components.leadership
         return {
             "id": f"{server.member_id:x}",
             "version": SERVER_VERSION,
@@ -87,7 +87,7 @@ class MemberOverview:
                 "elections": server.leader_changes_seen,
             },
             "durations": {
-                "write": self._parts.proposals.durations.totals(),
+                "write": self._components.proposals.durations.totals(),
                 "log_sync": self._metrics.durations.wal_fsync.totals(),
                 "commit": self._metrics.durations.backend_commit.totals(),
             },
@@ -97,22 +97,24 @@ class MemberOverview:
 
     def _behind(self) -> Mapping[str, int]:
         """Return each member's replication lag in entries. Empty unless this member is the leader."""
-        progress = self._parts.raw_node.status().progress
-        own = progress.get(self._parts.leadership.member_id)
+        progress = self._components.raw_node.status().progress
+        own = progress.get(self._components.leadership.member_id)
         return {} if own is None else {f"{member:x}": max(own.match - one.match, 0) for member, one in progress.items()}
 
     def _round_trips(self) -> Mapping[str, Any]:
         return {
             f"{peer.peer_id:x}": {"count": sum(peer.round_trip_counts), "sum_seconds": peer.round_trip_sum_seconds}
-            for peer in self._measures.network_metrics().peers
+            for peer in self._metrics_source.network_metrics().peers
         }
 
 
 class ClusterOverview:
     """Collects the overviews of all members on demand."""
 
-    def __init__(self, *, parts: Parts, own: Callable[[], Overview], source: OverviewSource, cluster_id: int) -> None:
-        self._parts = parts
+    def __init__(
+        self, *, components: Components, own: Callable[[], Overview], source: OverviewSource, cluster_id: int
+    ) -> None:
+        self._components = components
         self._cluster_id = cluster_id
         self._own = own
         self._source = source
@@ -125,16 +127,16 @@ class ClusterOverview:
 
         Like the Status RPC, this raises `ApiError` for an unauthenticated caller when auth is enabled.
         """
-        authenticator = self._parts.authenticator
+        authenticator = self._components.authenticator
         await authenticator.wait_known(context)
         authenticator.check_user(context)
         async with self._fetch_lock:
             if trio.current_time() - self._fetched_at >= FRESH_SECONDS:
                 self._members = await self._fetch_all()
                 self._fetched_at = trio.current_time()
-        machine = self._parts.machine
+        machine = self._components.machine
         return {
-            "id": f"{self._parts.leadership.member_id:x}",
+            "id": f"{self._components.leadership.member_id:x}",
             "cluster_id": f"{self._cluster_id:x}",
             "auth": machine.auth.enabled,
             "user": authenticator.identify(context).username,
@@ -145,7 +147,7 @@ class ClusterOverview:
         }
 
     async def _fetch_all(self) -> list[Mapping[str, Any]]:
-        members = sorted(self._parts.machine.members.members(), key=lambda one: (one.name, one.id))
+        members = sorted(self._components.machine.members.members(), key=lambda one: (one.name, one.id))
         results: dict[int, Mapping[str, Any]] = {}
 
         async def fetch(member: Member) -> None:
@@ -166,7 +168,7 @@ class ClusterOverview:
         ]
 
     async def _fetch(self, member: Member) -> Mapping[str, Any]:
-        if member.id == self._parts.leadership.member_id:
+        if member.id == self._components.leadership.member_id:
             return {"overview": self._own()}
         with trio.move_on_after(ASK_SECONDS):
             try:

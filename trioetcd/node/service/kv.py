@@ -153,10 +153,12 @@ class KvService:
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
         await self._check_quota(request)
-        return await whole(partial(self.begin_put, has_room=True), self.finish_put, request, context)
+        return await whole(partial(self.begin_put, has_capacity=True), self.finish_put, request, context)
 
-    def begin_put(self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False) -> bool:
-        if self._quota.is_tight and not has_room:
+    def begin_put(
+        self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
+    ) -> bool:
+        if self._quota.is_tight and not has_capacity:
             raise WouldBlock(_MAY_BE_FULL)
         check_put(request)
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
@@ -208,10 +210,12 @@ class KvService:
     async def txn(self, request: m.TxnRequest, context: CallContext) -> m.TxnResponse:
         """Execute a transaction atomically. Read-only transactions bypass the Raft log."""
         await self._check_quota(request)
-        return await whole(partial(self.begin_txn, has_room=True), self.finish_txn, request, context)
+        return await whole(partial(self.begin_txn, has_capacity=True), self.finish_txn, request, context)
 
-    def begin_txn(self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_room: bool = False) -> bool:
-        if self._quota.is_tight and not has_room:
+    def begin_txn(
+        self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
+    ) -> bool:
+        if self._quota.is_tight and not has_capacity:
             raise WouldBlock(_MAY_BE_FULL)
         depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):

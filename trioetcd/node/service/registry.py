@@ -12,7 +12,7 @@ from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.node.admission import Admission, Method
 from trioetcd.node.calls import TwoSteps
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.protocols import LeaseForwarder, PromotionForwarder
@@ -144,7 +144,7 @@ def make_services(
     *,
     config: MemberConfig,
     recovered: Recovered,
-    parts: Parts,
+    components: Components,
     random: Random,
     wall_clock: Callable[[], float],
     lease_forwarder: LeaseForwarder,
@@ -154,57 +154,57 @@ def make_services(
     headers = Headers(
         cluster_id=recovered.cluster_id,
         member_id=recovered.member_id,
-        machine=parts.machine,
-        leadership=parts.leadership,
+        machine=components.machine,
+        leadership=components.leadership,
     )
-    leader_calls = LeaderCalls(leadership=parts.leadership, timeout_seconds=config.request_timeout_seconds)
+    leader_calls = LeaderCalls(leadership=components.leadership, timeout_seconds=config.request_timeout_seconds)
     kv = KvService(
-        machine=parts.machine,
-        durations=parts.durations,
-        proposals=parts.proposals,
-        reads=parts.reads,
+        machine=components.machine,
+        durations=components.durations,
+        proposals=components.proposals,
+        reads=components.reads,
         headers=headers,
-        authenticator=parts.authenticator,
-        compactor=parts.compactor,
-        quota=parts.quota,
+        authenticator=components.authenticator,
+        compactor=components.compactor,
+        quota=components.quota,
         max_txn_ops=config.max_txn_ops,
     )
     watch = WatchService(
-        machine=parts.machine,
-        durations=parts.durations,
+        machine=components.machine,
+        durations=components.durations,
         headers=headers,
-        authenticator=parts.authenticator,
-        leaderless=parts.leaderless,
+        authenticator=components.authenticator,
+        leaderless=components.leaderless,
         fragment_bytes_max=config.max_request_bytes + _FRAGMENT_OVERHEAD_BYTES,
     )
     lease = LeaseService(
-        proposals=parts.proposals,
+        proposals=components.proposals,
         headers=headers,
-        authenticator=parts.authenticator,
+        authenticator=components.authenticator,
         random=random,
         ttl_seconds_min=_lease_ttl_seconds_min(config),
-        quota=parts.quota,
+        quota=components.quota,
         leader_calls=leader_calls,
-        lessor=parts.lessor,
-        primary=parts.lease_primary,
+        lessor=components.lessor,
+        primary=components.lease_primary,
         forwarder=lease_forwarder,
-        leaderless=parts.leaderless,
+        leaderless=components.leaderless,
     )
-    queues = KeyQueues(kv=kv, watch=watch, lease=lease, authenticator=parts.authenticator)
+    queues = KeyQueues(kv=kv, watch=watch, lease=lease, authenticator=components.authenticator)
     return Services(
         kv=kv,
         watch=watch,
         lease=lease,
         lock=LockService(queues=queues, kv=kv),
         election=ElectionService(queues=queues, kv=kv, headers=headers),
-        cluster=_make_cluster(config, parts, headers, leader_calls, promotion_forwarder, wall_clock),
-        maintenance=_make_maintenance(config, parts, headers),
-        auth=_make_auth(parts, headers, log),
-        standby=StandbyService(parts=parts, headers=headers),
+        cluster=_make_cluster(config, components, headers, leader_calls, promotion_forwarder, wall_clock),
+        maintenance=_make_maintenance(config, components, headers),
+        auth=_make_auth(components, headers, log),
+        standby=StandbyService(components=components, headers=headers),
         admission=Admission(
-            authenticator=parts.authenticator,
-            leadership=parts.leadership,
-            membership=parts.membership,
+            authenticator=components.authenticator,
+            leadership=components.leadership,
+            membership=components.membership,
             election_timeout_seconds=config.election_timeout_ms / 1000,
         ),
     )
@@ -212,21 +212,21 @@ def make_services(
 
 def _make_cluster(
     config: MemberConfig,
-    parts: Parts,
+    components: Components,
     headers: Headers,
     leader_calls: LeaderCalls,
     forwarder: PromotionForwarder,
     wall_clock: Callable[[], float],
 ) -> ClusterService:
     return ClusterService(
-        machine=parts.machine,
-        reads=parts.reads,
+        machine=components.machine,
+        reads=components.reads,
         headers=headers,
-        reconfiguration=parts.reconfiguration,
-        check=parts.reconfig_check,
-        promotion=parts.promotion,
-        proposals=parts.proposals,
-        known_requests=parts.known_requests,
+        reconfiguration=components.reconfiguration,
+        check=components.reconfig_check,
+        promotion=components.promotion,
+        proposals=components.proposals,
+        known_requests=components.known_requests,
         max_learners=config.max_learners,
         leader_calls=leader_calls,
         forwarder=forwarder,
@@ -234,38 +234,38 @@ def _make_cluster(
     )
 
 
-def _make_auth(parts: Parts, headers: Headers, log: Logger) -> AuthService:
+def _make_auth(components: Components, headers: Headers, log: Logger) -> AuthService:
     return AuthService(
-        machine=parts.machine,
-        proposals=parts.proposals,
-        reads=parts.reads,
+        machine=components.machine,
+        proposals=components.proposals,
+        reads=components.reads,
         headers=headers,
-        authenticator=parts.authenticator,
-        tokens=parts.tokens,
-        passwords=parts.passwords,
+        authenticator=components.authenticator,
+        tokens=components.tokens,
+        passwords=components.passwords,
         log=log,
     )
 
 
-def _make_maintenance(config: MemberConfig, parts: Parts, headers: Headers) -> MaintenanceService:
+def _make_maintenance(config: MemberConfig, components: Components, headers: Headers) -> MaintenanceService:
     return MaintenanceService(
-        machine=parts.machine,
-        durations=parts.durations,
-        driver=parts.driver,
-        leadership=parts.leadership,
-        membership=parts.membership,
-        proposals=parts.proposals,
+        machine=components.machine,
+        durations=components.durations,
+        driver=components.driver,
+        leadership=components.leadership,
+        membership=components.membership,
+        proposals=components.proposals,
         headers=headers,
-        authenticator=parts.authenticator,
-        defragmenter=parts.defragmenter,
+        authenticator=components.authenticator,
+        defragmenter=components.defragmenter,
         leader_transfer=LeaderTransfer(
-            machine=parts.machine,
-            driver=parts.driver,
-            leadership=parts.leadership,
+            machine=components.machine,
+            driver=components.driver,
+            leadership=components.leadership,
             timeout_seconds=config.request_timeout_seconds,
         ),
-        downgrades=parts.downgrades,
-        quota=parts.quota,
+        downgrades=components.downgrades,
+        quota=components.quota,
     )
 
 

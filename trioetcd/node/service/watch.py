@@ -90,7 +90,7 @@ class WatchSession:
     @property
     def takes_more(self) -> bool:
         """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
-        return self._stream.has_room
+        return self._stream.has_capacity
 
     async def receive(self) -> WatchMessage:
         """Wait for the next response. Safe to cancel. Raises `ApiError` if the server terminates the stream."""

@@ -32,7 +32,7 @@ from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import Engine, EngineDamage
-from trioetcd.storage.filesystem import NO_ROOM, DirectoryInUse, DiskFailure, how_to_make_room
+from trioetcd.storage.filesystem import NO_SPACE_ERRNOS, DirectoryInUse, DiskFailure, how_to_free_space
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (
     Member,
@@ -91,8 +91,8 @@ def recover(config: MemberConfig, environment: Environment, joining: Joining | N
             recovered = _recover(config, environment, joining, stack)
         except OSError as error:
             hint = "choose a --data-dir that this user can create and write to"
-            if error.errno in NO_ROOM:
-                hint = how_to_make_room(config.data_dir)
+            if error.errno in NO_SPACE_ERRNOS:
+                hint = how_to_free_space(config.data_dir)
             raise StartRefused(
                 f"{error.filename or config.data_dir} cannot be used to store data: {error.strerror or error}; {hint}"
             ) from error

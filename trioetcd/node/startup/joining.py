@@ -29,7 +29,7 @@ class Joining:
     members: tuple[Member, ...]
 
 
-def peer_urls_to_ask(config: MemberConfig) -> list[str]:
+def peer_urls_to_query(config: MemberConfig) -> list[str]:
     """Return the peer URLs of the other members of `--initial-cluster`."""
     return [str(url) for one in config.initial_members if one.name != config.own_initial_name for url in one.peer_urls]
 

@@ -12,7 +12,7 @@ from trioetcd.api.services import RPCS
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.node.admission import Method
-from trioetcd.node.components import Parts
+from trioetcd.node.components import Components
 from trioetcd.node.service.registry import Services
 from trioetcd.node.v2.expiry import V2Expiry
 from trioetcd.node.v2.keys import V2Keys
@@ -32,53 +32,55 @@ class V2Services:
         self,
         *,
         config: MemberConfig,
-        parts: Parts,
+        components: Components,
         services: Services,
         followers: Callable[[], Mapping[int, FollowerStats]],
         cluster_id: int,
         wall_seconds: Callable[[], float],
         log: Logger,
     ) -> None:
-        self._parts = parts
+        self._components = components
         self._services = services
         self._log = log
         self.cluster_id = cluster_id
         self.timeout_seconds = config.request_timeout_seconds
         self.keys = V2Keys(
-            machine=parts.machine,
-            proposals=parts.proposals,
-            reads=parts.reads,
-            quota=parts.quota,
-            known=parts.known_requests,
+            machine=components.machine,
+            proposals=components.proposals,
+            reads=components.reads,
+            quota=components.quota,
+            known=components.known_requests,
             wall_seconds=wall_seconds,
         )
         self.stats = V2Stats(
             name=config.name,
-            machine=parts.machine,
-            leadership=parts.leadership,
+            machine=components.machine,
+            leadership=components.leadership,
             followers=followers,
             clock=trio.current_time,
             wall_seconds=wall_seconds,
         )
-        self.expiry = V2Expiry(keys=self.keys, leadership=parts.leadership, proposals=parts.proposals, log=log)
+        self.expiry = V2Expiry(
+            keys=self.keys, leadership=components.leadership, proposals=components.proposals, log=log
+        )
 
     @cached_property
     def auth(self) -> V2Auth:
         from trioetcd.node.v2.auth import V2Auth  # noqa: PLC0415 # needed only with --enable-v2
 
-        return V2Auth(keys=self.keys, passwords=self._parts.passwords, log=self._log)
+        return V2Auth(keys=self.keys, passwords=self._components.passwords, log=self._log)
 
     @property
     def members(self) -> Membership:
-        return self._parts.machine.members
+        return self._components.machine.members
 
     def leader(self) -> int:
         """Return the leader's ID, or 0 if there is none."""
-        return self._parts.leadership.lead
+        return self._components.leadership.lead
 
     def position(self) -> tuple[int, int]:
         """Return the commit index and the term."""
-        return self._parts.driver.status().commit, self._parts.leadership.term
+        return self._components.driver.status().commit, self._components.leadership.term
 
     def cluster_method(self, name: str) -> Method:
         """Return a v3 Cluster method, wrapped in its admission checks."""

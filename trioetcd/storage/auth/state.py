@@ -96,6 +96,6 @@ class AuthState:
             self._permitted[user.name] = found
         return found
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         """Return the state that must match on all members, in a deterministic order."""
         return [self.enabled, self.revision, sorted(self.users.items()), sorted(self.roles.items())]

@@ -15,7 +15,7 @@ from trioetcd.storage.auth.access import NOBODY, Access, AuthInfo
 from trioetcd.storage.auth.changes import CHANGES, NO_PASSWORD_USER
 from trioetcd.storage.auth.records import ROOT_ROLE, Role, User
 from trioetcd.storage.auth.state import AuthState
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.leases import Leases
@@ -23,7 +23,7 @@ from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.writes import PendingWrites
 
 
-class AuthStore(Part):
+class AuthStore(Component):
     """Users, roles and permissions. Modified only by applying log entries.
 
     The `on_*` callbacks notify this member's token store. A user's tokens are invalidated when the user is deleted or
@@ -172,8 +172,8 @@ class AuthStore(Part):
         ours = self._state.users.get(user.name)
         return ours is not None and ours.password_hash == user.password_hash
 
-    def digest_parts(self) -> list[object]:
-        return self._state.digest_parts()
+    def digest_items(self) -> list[object]:
+        return self._state.digest_items()
 
 
 def _ignore(*_: object) -> None:

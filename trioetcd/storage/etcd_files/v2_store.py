@@ -71,7 +71,7 @@ def restore_v2(store: V2Store, snapshot: V2Snapshot) -> None:
             if not isinstance(child, Directory):
                 child = store.tree.add_directory(directory, name.encode(), node["CreatedIndex"], expires)
             left.append((child, node["Children"]))
-    store.go_on_from(_events(snapshot.state["WatcherHub"]["EventHistory"]["Queue"]))
+    store.resume_from(_events(snapshot.state["WatcherHub"]["EventHistory"]["Queue"]))
 
 
 def has_keys(store: V2Store) -> bool:

@@ -23,7 +23,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.mvcc.records import key_of
 from trioetcd.storage.mvcc.revision import TOMBSTONE, main_of, revision_of_record
 from trioetcd.storage.mvcc.versions import Versions
-from trioetcd.storage.slices import Steps, run_whole
+from trioetcd.storage.slices import Steps, run_to_completion
 
 _BUCKET: Final = b"key"
 _HASHES_KEPT: Final = 10
@@ -159,4 +159,4 @@ def _is_kept(store: Versions, rev: int, raw: bytes, kept_at: int | None, compact
 
 def hash_kv(store: Versions, revision: int = 0) -> HashKv:
     """Run `hash_in_slices` to completion."""
-    return run_whole(hash_in_slices(store, revision))
+    return run_to_completion(hash_in_slices(store, revision))

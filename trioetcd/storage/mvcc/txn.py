@@ -27,7 +27,7 @@ from trioetcd.storage.mvcc.checks import KeySpans
 from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
 from trioetcd.storage.mvcc.versions import Versions, end_of
-from trioetcd.storage.slices import UNLIMITED, Allowance, Steps, Unfinished, run_whole
+from trioetcd.storage.slices import UNLIMITED, Allowance, Steps, Unfinished, run_to_completion
 
 _OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(m.CompareResult.EQUAL): operator.eq,
@@ -178,7 +178,7 @@ def _decide(store: Versions, request: m.TxnRequest, decisions: list[bool], ops: 
 def _holds_now(store: Versions, compare: m.Compare) -> bool:
     if compare.range_end:
         store.keys_left -= store.index.count_live(compare.key, end_of(compare.range_end))
-        return run_whole(_holds_for_range(Reader(store, Allowance(UNLIMITED)), compare, store.position))
+        return run_to_completion(_holds_for_range(Reader(store, Allowance(UNLIMITED)), compare, store.position))
     rev = store.index.newest(compare.key)
     if not rev:
         return _holds_for_missing(compare)

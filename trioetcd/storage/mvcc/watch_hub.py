@@ -126,7 +126,7 @@ class WatchHub:
 
     def _unsync(self, watcher: Watcher) -> None:
         self._unsynced[watcher] = None
-        if watcher.stream.has_room:
+        if watcher.stream.has_capacity:
             self.wake()
 
     # -- synced watchers
@@ -168,7 +168,7 @@ class WatchHub:
 
         If all their queues are full, they become ordinary unsynced watchers that compaction may cancel.
         """
-        if any(watcher.stream.has_room for watcher in self._punctual):
+        if any(watcher.stream.has_capacity for watcher in self._punctual):
             return True
         self._punctual.clear()
         return False
@@ -243,7 +243,7 @@ class WatchHub:
 
     def _is_ready(self, watcher: Watcher) -> bool:
         """Return whether the watcher's queue has capacity and its next revision is in the engine."""
-        return watcher.stream.has_room and watcher.next_revision <= self._store.written_revision
+        return watcher.stream.has_capacity and watcher.next_revision <= self._store.written_revision
 
     def _ready(self, watchers: Iterable[Watcher]) -> list[Watcher]:
         return list(islice(filter(self._is_ready, watchers), _WATCHERS_PER_SLICE))

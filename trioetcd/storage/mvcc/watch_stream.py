@@ -10,7 +10,7 @@ from trioetcd.api import messages as m
 from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery
 from trioetcd.storage.mvcc.watch_hub import INVALID_ID, WatchHub, WatchStatus
-from trioetcd.storage.mvcc.watcher import Room, Watcher
+from trioetcd.storage.mvcc.watcher import Capacity, Watcher
 
 __all__ = ["INVALID_ID", "SharedEvent", "WatchDelivery", "WatchHub", "WatchStatus", "WatchStream", "split_delivery"]
 
@@ -29,7 +29,7 @@ class WatchStream:
 
     `wake` is called when the queue becomes nonempty, and the sender then calls `take` until it returns None. The queue
     is limited by `events_max` and `bytes_max`, which one revision may exceed. Responses to client requests bypass the
-    limits, so stop reading requests while `has_room` is false.
+    limits, so stop reading requests while `has_capacity` is false.
     """
 
     def __init__(
@@ -131,17 +131,17 @@ class WatchStream:
         """Dequeue the next response, or return None if the queue is empty."""
         if not self._queue:
             return None
-        had_room = self.has_room
+        had_capacity = self.has_capacity
         delivery, size_bytes = self._queue.popleft()
         self._queued_events -= len(delivery.events) or 1
         self._queued_bytes -= size_bytes
         self._hub.events_sent += len(delivery.events)
-        if not had_room and self.has_room and self._hub.has_unsynced:
+        if not had_capacity and self.has_capacity and self._hub.has_unsynced:
             self._hub.wake()
         return delivery
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self._queued_events < self._events_max and self._queued_bytes < self._bytes_max
 
     @property
@@ -166,11 +166,11 @@ class WatchStream:
         """Return False before a future start revision, because clients resume from the reported progress."""
         return self._hub.is_synced(watcher) and watcher.next_revision <= revision + 1
 
-    def room(self) -> Room:
-        return Room(self._events_max - self._queued_events, self._bytes_max - self._queued_bytes)
+    def room(self) -> Capacity:
+        return Capacity(self._events_max - self._queued_events, self._bytes_max - self._queued_bytes)
 
     def admits(self, events: Sequence[SharedEvent]) -> bool:
-        if not self.has_room:
+        if not self.has_capacity:
             return False
         if events[0].mod_revision == events[-1].mod_revision:
             return True

@@ -11,7 +11,7 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 
-class Room:
+class Capacity:
     """The remaining capacity of a stream's queue."""
 
     __slots__ = ("_bytes", "_events")
@@ -31,7 +31,7 @@ class Receiver(Protocol):
     """The interface that the hub requires of a watch stream."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the queue can accept more events."""
         ...
 
@@ -52,7 +52,7 @@ class Receiver(Protocol):
         """Iterate over the stream's watchers in creation order."""
         ...
 
-    def room(self) -> Room:
+    def room(self) -> Capacity:
         """Return the queue's remaining capacity."""
         ...
 

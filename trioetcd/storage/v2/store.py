@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 import msgpack
 
-from trioetcd.storage.component import Part
+from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.schema import V2_STATE
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
@@ -43,7 +43,7 @@ class NodeLocation(NamedTuple):
     node: Node
 
 
-class V2Store(Part):
+class V2Store(Component):
     """The v2 tree, its event history and its watchers.
 
     The tree and history are modified only by applying log entries. `counts` holds success and failure counts since
@@ -222,7 +222,7 @@ class V2Store(Part):
         event = Event(action, info, self._info(path, node))
         gone = [one for one in self._watchers.below(path) if self._exists(one)]
         self.tree.remove(place.parent, place.name)
-        self._watchers.tell_of_removal(event, gone)
+        self._watchers.notify_removal(event, gone)
         return self._publish(event)
 
     def _publish(self, event: Event) -> Event:
@@ -237,7 +237,7 @@ class V2Store(Part):
         self._checksum = google_crc32c.extend(self._checksum, self._history.add(event))
         self._writes.put(V2_STATE, msgpack.packb((self.index, self.tree.next_number, self._checksum)))
 
-    def go_on_from(self, events: Iterable[Event]) -> None:
+    def resume_from(self, events: Iterable[Event]) -> None:
         """Import the event history of a store whose nodes are already in the tree, and resume from its last index."""
         for event in events:
             self._record(event)
@@ -316,7 +316,7 @@ class V2Store(Part):
         self.counts = before.counts
         before._watchers.end_all()
 
-    def digest_parts(self) -> list[object]:
+    def digest_items(self) -> list[object]:
         return [self.index, self._checksum] if self.is_begun else []
 
 

@@ -70,7 +70,7 @@ class Watchers:
             end = key.find(b"/", end + 1)
         self._notify_at(key, event, removed=False)
 
-    def tell_of_removal(self, event: Event, paths: Iterable[bytes]) -> None:
+    def notify_removal(self, event: Event, paths: Iterable[bytes]) -> None:
         """Notify the watchers of removed paths."""
         for path in paths:
             self._notify_at(path, event, removed=True)

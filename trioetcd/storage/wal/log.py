@@ -29,10 +29,10 @@ from trioetcd.storage.wal.reading import WalContents, read_log
 from trioetcd.storage.wal.record import (
     SAVE,
     RecordType,
-    SegmentHead,
+    SegmentHeader,
     WalSnapshot,
     encode_record,
-    encode_segment_head,
+    encode_segment_header,
     pack,
 )
 from trioetcd.storage.wal.segment import (
@@ -303,8 +303,8 @@ class WriteAheadLog:
         return frame + bytes(self._ahead - end)
 
     def _begin_segment(self, name: SegmentName) -> None:
-        head = SegmentHead(self._segment_bytes, name.sequence, name.first_index, self._metadata, self._hard_state)
-        body = encode_segment_head(head)
+        head = SegmentHeader(self._segment_bytes, name.sequence, name.first_index, self._metadata, self._hard_state)
+        body = encode_segment_header(head)
         if len(body) > min(_MARGIN_BYTES, self._segment_bytes // 4):
             raise ValueError(f"metadata of {len(self._metadata)} bytes does not fit in a WAL segment header")
         data, crc = encode_record(RecordType.SEGMENT, body, previous=self._crc, durable=0, seed=0)

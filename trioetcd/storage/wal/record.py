@@ -110,7 +110,7 @@ class WalSnapshot(NamedTuple):
     conf_state: ConfState = ConfState()
 
 
-class SegmentHead(NamedTuple):
+class SegmentHeader(NamedTuple):
     """A segment's header record, which allows replay to start without older segments."""
 
     size_bytes: int
@@ -166,17 +166,17 @@ def pack(value: object) -> bytes:
     return packed
 
 
-def encode_segment_head(head: SegmentHead) -> bytes:
+def encode_segment_header(head: SegmentHeader) -> bytes:
     return bytes(pack((FORMAT_VERSION, *head)))
 
 
-def decode_segment_head(body: bytes) -> SegmentHead:
+def decode_segment_header(body: bytes) -> SegmentHeader:
     """Decode the body of a SEGMENT record. Raises ValueError or TypeError if it is malformed."""
     version, *rest = _unpack(body)
     if version != FORMAT_VERSION:
         raise ValueError(f"format version {version} is not supported; this release reads version {FORMAT_VERSION}")
     size_bytes, sequence, first_index, metadata, hard_state = rest
-    return SegmentHead(size_bytes, sequence, first_index, metadata, HardState(*hard_state))
+    return SegmentHeader(size_bytes, sequence, first_index, metadata, HardState(*hard_state))
 
 
 def decode_save(body: bytes) -> tuple[HardState | None, list[Entry]]:

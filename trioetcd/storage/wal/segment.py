@@ -17,7 +17,7 @@ from trioetcd.storage.wal.record import (
     RecordType,
     WalDamage,
     decode_record,
-    decode_segment_head,
+    decode_segment_header,
 )
 from trioetcd.storage.wal.tail import what_damaged, written_end
 
@@ -92,7 +92,7 @@ class SegmentReader:
             record = self._read_head()
         except RecordInvalid as fault:
             raise WalDamage(path, 0, fault.what) from fault
-        self.head = self.decode(record, decode_segment_head)
+        self.head = self.decode(record, decode_segment_header)
         if self._size_bytes < self.head.size_bytes:
             what = (
                 f"the file has {self._size_bytes} bytes but was created with {self.head.size_bytes}: it was truncated"
