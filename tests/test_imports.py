@@ -1,10 +1,12 @@
-"""Modules that a program does not wait for: they load for long, and are needed by few who start it."""
+"""Programs do not load slow modules that they rarely need, and the import graph has no cycles."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from graphlib import TopologicalSorter
 
+import grimp
 import pytest
 
 RARE = {
@@ -28,3 +30,11 @@ def test_a_program_leaves_alone_what_few_need(program: str) -> None:
     command = [sys.executable, "-c", f"{program}; import sys; print(*sys.modules)"]
     loaded = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     assert PROGRAMS[program].intersection(loaded) == set()
+
+
+def test_modules_have_no_import_cycles() -> None:
+    """The graph includes imports inside functions and `TYPE_CHECKING` blocks."""
+    graph = grimp.build_graph("trioetcd", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert "trioetcd.client.transport.secure" in imports["trioetcd.client.transport.endpoints"]  # a lazy import
+    TopologicalSorter(imports).prepare()  # raises CycleError, which lists the cycle

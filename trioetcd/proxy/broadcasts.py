@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
@@ -25,15 +25,31 @@ from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID
 
-if TYPE_CHECKING:
-    from trioetcd.proxy.watches import WatchSession
-
 _ELECTION_SECONDS: Final = 2.0
 """How long established watches look for a member with a leader. This lets them survive an ordinary election."""
 _UNREACHABLE_SECONDS: Final = 5.0
 """How long new watches, and streams that require a leader, wait while no member is reachable."""
 _PROGRESS_RETRY_SECONDS: Final = 0.5
 """etcd silently drops a progress request while any watch on the stream is catching up."""
+
+
+class Subscriber(Protocol):
+    """A client's watch stream, as seen by a `Broadcaster`. Implemented by `WatchSession`."""
+
+    @property
+    def has_pending_requests(self) -> bool: ...
+
+    def fail(self, error: ApiError) -> None: ...
+
+    def handle_created(self, watcher: Watcher, header: m.ResponseHeader) -> None: ...
+
+    def handle_canceled(self, watcher: Watcher, header: m.ResponseHeader, response: m.WatchResponse) -> None: ...
+
+    def handle_events(
+        self, watchers: Sequence[Watcher], header: m.ResponseHeader, events: Sequence[SharedEvent], size_bytes: int
+    ) -> None: ...
+
+    def maybe_report_progress(self, header: m.ResponseHeader) -> bool: ...
 
 
 class Topic(NamedTuple):
@@ -47,7 +63,7 @@ class Topic(NamedTuple):
 class Watcher:
     """One watch of one client."""
 
-    def __init__(self, session: WatchSession, request: m.WatchCreateRequest) -> None:
+    def __init__(self, session: Subscriber, request: m.WatchCreateRequest) -> None:
         self.session = session
         self.request = request
         # Members notify only idle watches of progress, so in that case they must apply the filters themselves.
@@ -67,7 +83,7 @@ class Broadcast:
         self.topic = topic
         self.next_revision = next_revision  # never above that of any of its watchers
         self.id: int | None = None  # set when the member confirms it on the current stream
-        self.by_session: dict[WatchSession, dict[Watcher, None]] = {}
+        self.by_session: dict[Subscriber, dict[Watcher, None]] = {}
 
     def add(self, watchers: Sequence[Watcher]) -> None:
         for watcher in watchers:
@@ -91,7 +107,7 @@ class Broadcaster:
         self._upstream = upstream
         self._context = context
         self.scope = trio.CancelScope()
-        self.sessions: dict[WatchSession, None] = {}
+        self.sessions: dict[Subscriber, None] = {}
         self.broadcasts: dict[Broadcast, None] = {}  # in creation order, which is the order of the responses
         self.header = m.ResponseHeader()  # of the latest response
         self.responses_coalesced = 0
@@ -100,8 +116,8 @@ class Broadcaster:
         self._unconfirmed: deque[Broadcast] = deque()
         self._confirmed: dict[int, Broadcast] = {}
         self._merge_targets: dict[Topic, Broadcast] = {}
-        self._progress_unsent: dict[WatchSession, None] = {}
-        self._progress_sent: dict[WatchSession, None] = {}
+        self._progress_unsent: dict[Subscriber, None] = {}
+        self._progress_sent: dict[Subscriber, None] = {}
         self._progress_requested = Signal()
         self._progress_received = trio.Event()
 
@@ -125,11 +141,11 @@ class Broadcaster:
         if not broadcast.by_session:
             self._close(broadcast)
 
-    def request_progress(self, session: WatchSession) -> None:
+    def request_progress(self, session: Subscriber) -> None:
         self._progress_unsent[session] = None
         self._progress_requested.set()
 
-    def remove(self, session: WatchSession) -> None:
+    def remove(self, session: Subscriber) -> None:
         for sessions in (self.sessions, self._progress_unsent, self._progress_sent):
             sessions.pop(session, None)
 

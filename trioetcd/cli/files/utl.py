@@ -14,6 +14,7 @@ from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.settings import CtlGroup, Duration
 from trioetcd.cli.files.output import FORMATS
 from trioetcd.cli.leading import FlagsAnywhere
+from trioetcd.cli.process import UMASK
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -130,7 +131,6 @@ def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compa
             "--mark-compacted required if --bump-revision > 0, and not allowed without", Exit.BAD_ARGUMENTS
         )
     from trioetcd.cli.files.snapshot_files import restore_file  # noqa: PLC0415 # see above
-    from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415 # see above
 
     os.umask(UMASK)
     flags = member_flags(settings)
@@ -221,7 +221,6 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
     and their history, leases, alarms, users and roles are imported. Create every new member from the same SOURCE.
     """
     from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # see above
-    from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415 # see above
 
     os.umask(UMASK)
     import_files(sources, wal_directory=source_wal_dir, skip_hash_check=skip_hash_check, flags=member_flags(settings))

@@ -16,6 +16,7 @@ import trio
 
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
+from trioetcd.cli.process import UMASK
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
@@ -33,9 +34,6 @@ from trioetcd.node.background.file_descriptors import (
     raise_descriptor_limit,
 )
 from trioetcd.production.clock import PlainClock
-
-UMASK: Final = 0o077
-"""Restricts a member's files to their owner. LevelDB would otherwise create world-readable files."""
 
 _START_ERRNOS: Final = frozenset(
     {

@@ -19,6 +19,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import CtlGroup, Duration, credentials_of, tls_of
 from trioetcd.cli.files.utl import member_flags, member_options
+from trioetcd.cli.process import UMASK
 from trioetcd.cli.replication.follower import PositiveDuration, explained_failures, real_runtime, until_signal
 from trioetcd.client import Client
 from trioetcd.standby import promotion, replication
@@ -72,7 +73,6 @@ def init(snapshot: Path, **settings: str) -> None:
     Create every member from the same file, then start each with `trioetcd serve`.
     """
     from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # loads the storage engine
-    from trioetcd.cli.member.serve import UMASK  # noqa: PLC0415
 
     os.umask(UMASK)
     import_files([snapshot], skip_hash_check=False, flags=member_flags(settings), finish=make_standby)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
@@ -17,7 +17,6 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
-from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Signal
 from trioetcd.node.reconfig.changes import Reconfiguration
@@ -33,6 +32,14 @@ SLOW_SECONDS: Final = 0.1
 """Threshold for a slow apply (etcd's `--experimental-warning-apply-duration`)."""
 
 _NO_OP_CHANGE: Final = ConfChange(ConfChangeType.UPDATE_NODE, NO_NODE)
+
+
+class UsageTracker(Protocol):
+    """Tracks the database size as entries and snapshots are applied. Implemented by `Quota`."""
+
+    def load(self) -> None: ...
+
+    def note_applied(self, run: Sequence[Committed]) -> None: ...
 
 
 class ApplierStatus(NamedTuple):
@@ -63,7 +70,7 @@ class Applier:
         snapshotter: Snapshotter,
         membership: MembershipView,
         wake_compactor: Callable[[], None],
-        quota: Quota,
+        quota: UsageTracker,
         write_behind: WriteBehind,
         clock: Callable[[], float],
         slow_seconds: float = SLOW_SECONDS,
