@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 
+import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from tests.node.test_cluster_snapshot import one_far_behind
 from trioetcd.node.consensus.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier
-from trioetcd.node.environment import RunBlocking
 from trioetcd.raft.types import ConfState, Entry, SnapshotMetadata
 from trioetcd.storage.machine import AppliedPosition, Committed
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -21,8 +22,8 @@ class Machine:
     def __init__(self) -> None:
         self.applied = AppliedPosition()
         self.runs: list[int] = []
-        self.is_behind = False
-        self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False), pending_deletions=())
+        self.may_install = trio.Event()
+        self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False))
 
     def cost(self, proposal: Proposal) -> float:
         return 2 if self.is_large(proposal) else 0
@@ -34,10 +35,8 @@ class Machine:
         self.runs.append(len(run))
         self.applied = AppliedPosition(run[-1].index, run[-1].term)
 
-    def scan(self, _: SnapshotMetadata) -> Iterator[None]:
-        yield
-
-    def install(self, metadata: SnapshotMetadata, _: object) -> None:
+    async def install(self, metadata: SnapshotMetadata, _: object) -> None:
+        await self.may_install.wait()
         self.applied = AppliedPosition(metadata.index, metadata.term)
 
 
@@ -45,12 +44,7 @@ def entries(count: int, size_bytes: int) -> list[Entry]:
     return [Entry(1, index, data=bytes(size_bytes)) for index in range(1, count + 1)]
 
 
-def make_applier(
-    machine: Machine,
-    engine_lock: trio.Lock | None = None,
-    clock: Callable[[], float] = lambda: 0.0,
-    run_blocking: RunBlocking | None = None,
-) -> Applier:
+def make_applier(machine: Machine, clock: Callable[[], float] = lambda: 0.0) -> Applier:
     return Applier(
         machine=machine,  # type: ignore[arg-type] # what the applier asks of it
         raw_node=SimpleNamespace(),  # type: ignore[arg-type]
@@ -60,12 +54,11 @@ def make_applier(
             resolve=lambda *_: None,
         ),  # type: ignore[arg-type]
         reconfiguration=SimpleNamespace(installed=lambda: None),  # type: ignore[arg-type]
-        snapshotter=SimpleNamespace(begin_if_due=lambda: None, scan=machine.scan, install=machine.install),  # type: ignore[arg-type]
+        snapshotter=SimpleNamespace(begin_if_due=lambda: None, install=machine.install),  # type: ignore[arg-type]
         membership=SimpleNamespace(changed=lambda: None),  # type: ignore[arg-type]
         wake_compactor=lambda: None,
-        note_applied=lambda _run, _size_bytes: None,
-        engine_lock=engine_lock or trio.Lock(),
-        run_blocking=run_blocking,  # type: ignore[arg-type] # mostly nothing is large
+        quota=SimpleNamespace(note_applied=lambda _: None),  # type: ignore[arg-type]
+        write_behind=SimpleNamespace(wait_capacity=trio.lowlevel.checkpoint, begin=lambda: None),  # type: ignore[arg-type]
         clock=clock,
     )
 
@@ -123,17 +116,16 @@ async def test_who_no_longer_waits_is_forgotten(nursery: trio.Nursery) -> None:
     nursery.cancel_scope.cancel()
 
 
-async def test_no_engine_is_replaced_while_a_thread_works_on_it(nursery: trio.Nursery) -> None:
-    engine_lock = trio.Lock()
+async def test_entries_after_a_snapshot_wait_for_its_installation(nursery: trio.Nursery) -> None:
     machine = Machine()
-    applier = make_applier(machine, engine_lock)
+    applier = make_applier(machine)
     nursery.start_soon(applier.run)
-    async with engine_lock:
-        applier.submit(entries(2, 10))
-        applier.install(SnapshotMetadata(ConfState(), 9, 1))
-        await wait_all_tasks_blocked()
-        assert applier.applied_index == 2
-        applier.submit([Entry(1, index) for index in range(10, 15)])
+    applier.submit(entries(2, 10))
+    applier.install(SnapshotMetadata(ConfState(), 9, 1))
+    applier.submit([Entry(1, index) for index in range(10, 15)])
+    await wait_all_tasks_blocked()
+    assert applier.applied_index == 2
+    machine.may_install.set()
     await wait_all_tasks_blocked()
     assert applier.applied_index == 14
     nursery.cancel_scope.cancel()
@@ -142,50 +134,34 @@ async def test_no_engine_is_replaced_while_a_thread_works_on_it(nursery: trio.Nu
 class SlicedMachine(Machine):
     """Its second entry is large."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.is_behind = False
-        self.store.pending_deletions = ()
-        self.done: list[str] = []
-
     def is_large(self, proposal: Proposal) -> bool:
         return proposal.id == 2
 
     def apply_in_slices(self, entry: Committed, *, tell: Callable[..., None]) -> Iterator[None]:
         self.applied = AppliedPosition(entry.index, entry.term)
-        self.is_behind = True
         yield
         tell(2, [None])
 
-    def write_behind(self) -> Iterator[Callable[[], None] | None]:
-        yield None
-        yield lambda: self.done.append("written")
-        self.is_behind = False
 
-    def install(self, metadata: SnapshotMetadata, scanned: object) -> None:
-        assert not self.is_behind
-        super().install(metadata, scanned)
-
-
-async def test_what_follows_a_large_entry_does_not_wait_for_the_engine(nursery: trio.Nursery) -> None:
-    machine, may_write = SlicedMachine(), trio.Event()
-
-    async def run_blocking(work: Callable[[], None]) -> None:
-        await may_write.wait()
-        work()
-
-    applier = make_applier(machine, run_blocking=run_blocking, clock=lambda: float(len(machine.runs)))
-    applier.submit([Entry(1, index, data=b"%d" % index) for index in (1, 2, 3)])
+async def test_a_large_entry_is_applied_between_batches(nursery: trio.Nursery) -> None:
+    machine = SlicedMachine()
+    applier = make_applier(machine)
+    applier.submit([Entry(1, index, data=b"%d" % index) for index in (1, 2, 3, 4)])
     nursery.start_soon(applier.run)
-    nursery.start_soon(applier.write_behind.run)
-    await applier.wait_applied(3)
-    applier.submit([Entry(1, 4, data=b"4")])
     await applier.wait_applied(4)
-    assert (applier.applied_index, machine.runs, machine.done) == (4, [1, 1, 1], [])
-    applier.install(SnapshotMetadata(ConfState(), 9, 1))
-    await wait_all_tasks_blocked()
-    assert applier.applied_index == 4, "the engine is being written"
-    may_write.set()
-    await applier.wait_applied(9)
-    assert machine.done == ["written"]
-    nursery.cancel_scope.cancel()
+    assert machine.runs == [1, 2]
+
+
+@pytest.mark.parametrize("user", ["writer", "maintenance"])
+async def test_a_snapshot_does_not_replace_an_engine_that_is_in_use(autojump_clock: object, user: str) -> None:
+    async with one_far_behind() as (cluster, behind):
+        parts, engine = behind.parts, behind.parts.machine.engine
+        last = (await cluster.wait_leader()).parts.applier.applied_index
+        await parts.write_behind.flush()
+        async with parts.write_behind.paused() if user == "writer" else parts.engine_lock:
+            cluster.heal()
+            await cluster.wait_for(lambda: parts.driver.status().commit >= last, "the snapshot")
+            await trio.sleep(1)
+            assert parts.machine.engine is engine
+        await cluster.wait_converged()
+        assert parts.machine.engine is not engine
