@@ -1,12 +1,12 @@
 """The client for asyncio programs.
 
-from trioetcd.client.aio import connect
+    from trioetcd.client.aio import connect
 
-async with connect(["http://127.0.0.1:2379"]) as client:
-    await client.put("greeting", "hello")
-    async with client.watch("greeting", start_revision=1) as watch:
-        async for event in watch:
-            print(event.value)
+    async with connect(["http://127.0.0.1:2379"]) as client:
+        await client.put("greeting", "hello")
+        async with client.watch("greeting", start_revision=1) as watch:
+            async for event in watch:
+                print(event.value)
 
 It runs `trioetcd.client` in a background thread, with the same methods, arguments and errors. Set deadlines with
 `asyncio.timeout`. A cancelled task waits until its call has been cancelled in that thread too. As in Trio, a block that

@@ -1,11 +1,11 @@
 """The client for programs without an event loop: scripts, notebooks, threads.
 
-from trioetcd.client.blocking import connect
+    from trioetcd.client.blocking import connect
 
-with connect(["http://127.0.0.1:2379"]) as client:
-    client.put("greeting", "hello")
-    with client.watch("greeting", start_revision=1) as watch:
-        print(next(watch).value)
+    with connect(["http://127.0.0.1:2379"]) as client:
+        client.put("greeting", "hello")
+        with client.watch("greeting", start_revision=1) as watch:
+            print(next(watch).value)
 
 It runs `trioetcd.client` in a background thread, with the same methods, arguments and errors. It is thread-safe, and
 reconnects after `fork`.
