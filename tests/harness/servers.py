@@ -89,7 +89,7 @@ class Server:
     @property
     def http_address(self) -> tuple[str, int]:
         """The address that serves JSON, `/health` and `/metrics`."""
-        return ("127.0.0.1", self.http_port or self.client_port)
+        return (self.address[0], self.http_port or self.client_port)
 
     @property
     def client_url(self) -> str:
