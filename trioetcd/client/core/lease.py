@@ -149,13 +149,13 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
         raise lease.lost_error()
 
 
-async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, random: Random) -> m.LeaseGrantResponse:
+async def _grant_new(channel: Caller, grant: m.LeaseGrantRequest, rng: Random) -> m.LeaseGrantResponse:
     """Grant a lease with a client-chosen ID, so that it can be retried or revoked if the response is lost."""
-    grant = replace(grant, ID=random.getrandbits(63) or 1)
+    grant = replace(grant, ID=rng.getrandbits(63) or 1)
     try:
         return await channel.call(grant, m.LeaseGrantResponse, repeatable=True)
     except trio.Cancelled:
-        await _revoke(channel, grant.ID, random, seconds_max=_CANCELLED_GRANT_REVOKE_SECONDS)
+        await _revoke(channel, grant.ID, rng, seconds_max=_CANCELLED_GRANT_REVOKE_SECONDS)
         raise
     except EtcdError as error:
         if error.message != _EXISTS:
