@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from tests.node.auth.auth_calls import set_up
+from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import Url
 from trioetcd.net.http11 import ClientConnection, ServerGone
@@ -176,8 +177,8 @@ async def test_a_put_does_not_get_the_late_result_of_the_one_before(
             first.note_slow(7.0)
             first.fail(ApiError.of(ErrorKind.TIMEOUT))
             second = await waiters.receive()
-            first.wake(100)
-            second.wake(101)
+            first.wake(m.PutResponse(header=m.ResponseHeader(revision=100)))
+            second.wake(m.PutResponse(header=m.ResponseHeader(revision=101)))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(end_calls)
