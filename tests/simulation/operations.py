@@ -64,7 +64,13 @@ class Operations(Faults):
             await self._random.choice(sequels)(member, seconds)
 
     async def _kill_leader(self, member: MemoryMember, seconds: float) -> None:
-        await self.kill(self._cluster.leader() or member, seconds)
+        """Kill the leader, and fire the lagging member's election timer before the others'."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.kill, self._cluster.leader() or member, seconds)
+            for _ in range(5):
+                await trio.sleep(0.03)
+                if member.is_running:
+                    member.parts.driver.campaign()
 
     async def _kill_on_install(self, member: MemoryMember, seconds: float) -> None:
         with trio.move_on_after(2):

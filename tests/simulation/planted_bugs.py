@@ -27,9 +27,11 @@ BUGS = [
     Bug("vote-for-stale-log", "election", "not core.log.is_up_to_date(message.index, message.log_term)", "False"),
     Bug(
         "ack-during-fsync",
-        "core",
-        "self.messages_after_save.append(response)",
-        "(self.messages if may_wait else self.messages_after_save).append(response)",
+        "driver",
+        "when_durable += message.responses",
+        "(when_durable if ready.must_sync else immediately)"
+        ".extend(r for r in message.responses if r.to != message.from_)"
+        "; when_durable.extend(r for r in message.responses if r.to == message.from_)",
     ),
     Bug(
         "single-member-replies-before-fsync",
