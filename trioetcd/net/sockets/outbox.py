@@ -85,6 +85,7 @@ class Outbox:
                 for stream in self._take():
                     if not stream.flush():
                         nursery.start_soon(stream.finish_sending)
+                    del stream  # or the last connection stays in memory while this task waits
 
     async def _wait(self) -> None:
         if self.streams or self.group:
