@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from unittest.mock import AsyncMock
 
 import pytest
 from trio.testing import MockClock
@@ -66,3 +67,13 @@ async def test_a_mirror_waits_while_it_is_refused_and_says_where_it_ended(
         await source.client.compact(4)
         with pytest.raises(Refusal, match="cannot resume at revision 2"):
             await copy.run(2)
+
+
+async def test_the_resume_revision_excludes_buffered_events(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as source:
+        for key in "abcd":  # revisions 2 to 5, which arrive in one watch response
+            await source.client.put(key, "1")
+        target = AsyncMock(Target)
+        target.write.side_effect = [None, error_of(*ErrorKind.PERMISSION_DENIED.value)]
+        with pytest.raises(Refusal, match=r"--rev=3$"):
+            await Copy(source.client, target, b"", b"").run(2)

@@ -57,7 +57,11 @@ class Watch:
 
     @property
     def next_revision(self) -> int:
-        """Every event before this revision has been received; a later watch can start here."""
+        """Every event before this revision has been received, but may still be buffered.
+
+        A later watch can start here after `next_response`, which empties the buffer. When iterating, resume from the
+        revision of the last processed event instead.
+        """
         return self._next_revision
 
     def __aiter__(self) -> Watch:
