@@ -42,7 +42,16 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     client, tell = call.client, _Progress()
     members = tuple((await client.member_list()).members)
     leaving = _find(members, old, peer_urls)
-    if leaving is not None and (reason := await _reason_to_go_first(call, leaving, peer_urls)):
+    started = next((one for one in members if one.name and one != leaving and _is_at(one, peer_urls)), None)
+    if started is not None and not started.isLearner and leaving is not None:
+        # A promoted replacement looks the same as a mistyped URL, which must not shrink the cluster.
+        raise Refusal(
+            f"{started.name} ({started.ID:x}) is already a voter at {','.join(started.peerURLs)}. Choose another URL "
+            f"or, if that member is the replacement, finish with: trioetcd member remove {leaving.ID:x}"
+        )
+    if leaving is None:
+        tell(f"{old} is not a member, so there is nothing to remove")
+    elif reason := await _reason_to_go_first(call, leaving, peer_urls):
         if len([one for one in members if not one.isLearner]) == 1:
             raise Refusal(
                 f"{old} is the only voter, and {reason}: it must be running until the new member has copied its data"
@@ -50,7 +59,21 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
         await remove(client, leaving.ID, tell)
         tell(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
         leaving = None
-    added = await add_learner(client, peer_urls, tell)
+    new = started or await _add_and_wait(call, peer_urls, leaving, tell)
+    await promote(client, new.ID, tell)
+    tell(f"{new.ID:x} is a voter")
+    if leaving is not None:
+        await remove(client, leaving.ID, tell)
+        tell(f"removed {leaving.ID:x} ({leaving.name})")
+
+
+def _is_at(member: m.Member, peer_urls: list[str]) -> bool:
+    return not set(member.peerURLs).isdisjoint(peer_urls)
+
+
+async def _add_and_wait(call: Invocation, peer_urls: list[str], leaving: m.Member | None, tell: _Progress) -> m.Member:
+    """Add the learner, print its start command and wait until it has started."""
+    added = await add_learner(call.client, peer_urls, tell)
     tell(f"added {added.member.ID:x} as a learner")
     endpoints = ",".join(url for one in added.members for url in one.clientURLs if leaving is None or one != leaving)
     tell(
@@ -61,21 +84,16 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     )
     await _wait_started(call, added.member.ID)
     tell("the new member has started")
-    await promote(client, added.member.ID, tell)
-    tell(f"{added.member.ID:x} is a voter")
-    if leaving is not None:
-        await remove(client, leaving.ID, tell)
-        tell(f"removed {leaving.ID:x} ({leaving.name})")
+    return added.member
 
 
 async def _reason_to_go_first(call: Invocation, leaving: m.Member, peer_urls: list[str]) -> str:
     """Return the reason to remove the old member before the new one is added; empty if there is none."""
-    is_same_place = bool(set(leaving.peerURLs).intersection(peer_urls))
     if not leaving.clientURLs:
         return "it has never started"
     if not await _is_reachable(call, leaving):
         return f"it does not respond at {','.join(leaving.clientURLs)}"
-    if is_same_place:
+    if _is_at(leaving, peer_urls):
         raise Refusal(
             f"{leaving.name} ({leaving.ID:x}) is still running at {','.join(leaving.peerURLs)}: give the new member "
             "another URL, "
@@ -102,7 +120,7 @@ def _find(members: tuple[m.Member, ...], old: str, peer_urls: list[str]) -> m.Me
         return found[0]
     if found:
         raise bad_arguments(f"{len(found)} members are named {old}: use an ID from `trioetcd member list`")
-    if any(set(one.peerURLs).intersection(peer_urls) for one in members):
+    if any(_is_at(one, peer_urls) for one in members):
         return None
     names = ", ".join(f"{one.ID:x} ({one.name or 'not started'})" for one in members)
     raise bad_arguments(f"member {old} not found; the members are {names}. To add a member, use trioetcd join")
