@@ -58,7 +58,7 @@ class Invocation:
 
 
 @asynccontextmanager
-async def open_client(settings: Settings, endpoints: Sequence[str]) -> AsyncIterator[Client]:
+async def open_client(settings: Settings, endpoints: Sequence[str], *, retries: bool = True) -> AsyncIterator[Client]:
     """Open a client for `endpoints` with the global connection options."""
     random = Random()  # noqa: S311 # not used for security
     async with open_channel(
@@ -66,13 +66,13 @@ async def open_client(settings: Settings, endpoints: Sequence[str]) -> AsyncIter
         credentials=settings.credentials,
         tls=settings.tls,
         dial_seconds=settings.dial_seconds,
-        retry_seconds=settings.command_seconds or Settings.COMMAND_SECONDS,
+        retry_seconds=(settings.command_seconds or Settings.COMMAND_SECONDS) if retries else 0,
         random=random,
     ) as channel:
         yield Client(channel=channel.with_token(settings.token) if settings.token else channel, random=random)
 
 
-async def _with_discovered(settings: Settings) -> Settings:
+async def with_discovered(settings: Settings) -> Settings:
     """Replace the endpoints with those in SRV records. Certificates are verified later, when the client connects."""
     from trioetcd.cli.discovery import endpoints as discovery  # noqa: PLC0415 # rarely needed
     from trioetcd.config import StartRefused  # noqa: PLC0415
@@ -138,7 +138,7 @@ async def _run(settings: Settings, seconds: float | None, function: Callable[[In
     columns = shutil.get_terminal_size().columns if settings.is_write_out_default and sys.stdout.isatty() else 0
     display = Display(settings.write_out, is_hex=settings.is_hex, terminal_columns=columns)
     if settings.srv is not None:
-        settings = await _with_discovered(settings)
+        settings = await with_discovered(settings)
     async with open_client(settings, settings.endpoints) as client:
         call = Invocation(settings=settings, client=client, display=display)
         if seconds is None:

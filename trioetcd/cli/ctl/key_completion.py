@@ -10,8 +10,11 @@ import trio
 from click.shell_completion import CompletionItem
 
 from trioetcd.api import messages as m
+from trioetcd.cli.ctl.command import open_client, with_discovered
 from trioetcd.cli.ctl.du import up_to_slash
-from trioetcd.client import FROM_KEY, EtcdError, connect, prefix_end
+from trioetcd.cli.ctl.exits import Refusal
+from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
+from trioetcd.client import FROM_KEY, EtcdError, prefix_end
 
 _SECONDS_MAX = 0.7
 _KEYS_MAX = 1000
@@ -45,17 +48,24 @@ def _candidates(words: Iterable[str]) -> list[CompletionItem]:
 
 def _fetch(context: click.Context, request: m.RangeRequest) -> list[m.KeyValue]:
     """Return the matching keys, or none after an error or timeout, because completion cannot display errors."""
-    given = context.params.get("global_endpoints") or os.environ.get("ETCDCTL_ENDPOINTS") or "127.0.0.1:2379"
-    endpoints = [part.strip() for part in str(given).split(",") if part.strip()]
-
-    async def ask() -> list[m.KeyValue]:
-        with trio.move_on_after(_SECONDS_MAX):
-            async with connect(endpoints, retry_seconds=0) as client:
-                found: list[m.KeyValue] = (await client.call(request)).kvs
-                return found
+    given = dict(context.params)
+    if any(given.get(str(option.name)) is None for option in OPTIONS):  # Click stores None for an invalid value
         return []
-
+    if given["global_user"] and ":" not in given["global_user"] and not given["global_password"]:
+        return []  # completion must never prompt
     try:
-        return trio.run(ask)
-    except (EtcdError, ValueError):
+        with context.scope(cleanup=False):
+            settings = take_settings(given)
+        return trio.run(_read, settings, request)
+    except (EtcdError, Refusal, OSError, ValueError):
         return []
+
+
+async def _read(settings: Settings, request: m.RangeRequest) -> list[m.KeyValue]:
+    with trio.move_on_after(_SECONDS_MAX):
+        if settings.srv is not None:
+            settings = await with_discovered(settings)
+        async with open_client(settings, settings.endpoints, retries=False) as client:
+            found: list[m.KeyValue] = (await client.call(request)).kvs
+            return found
+    return []
