@@ -88,6 +88,10 @@ def test_a_file_is_named_by_who_gave_it() -> None:
         ),
         ({"auto-tls": "true", "self-signed-cert-validity": "0"}, "--self-signed-cert-validity=0 is invalid"),
         ({"peer-cert-allowed-cn": "a", "peer-cert-allowed-hostname": "b"}, "mutually exclusive (cn=a, hostname=b)"),
+        (
+            {"client-cert-allowed-cn": "a", "client-cert-allowed-hostname": "b"},
+            "--client-cert-allowed-cn and --client-",
+        ),
     ],
 )
 def test_what_contradicts_itself_is_refused_with_its_names(flags: dict[str, str], message: str) -> None:

@@ -72,8 +72,10 @@ def _key_discovery(settings: Settings) -> KeyDiscovery:
         problems.found.append("both --discovery-token and --discovery-endpoints must be set; add the other one")
     if bool(text("discovery-cert")) != bool(text("discovery-key")):
         problems.found.append("--discovery-cert and --discovery-key must be used together")
-    user, colon, password = text("discovery-user").partition(":")
-    if user and not colon and not text("discovery-password"):
+    user, password = text("discovery-user"), text("discovery-password")
+    if not password and ":" in user:  # as with --user, a name may contain colons if the password is given separately
+        user, password = user.split(":", 1)
+    elif user and not password:
         problems.found.append(f"--discovery-user={user} has no password; add --discovery-password")
     problems.raise_all()
     if not boolean(text("discovery-insecure-transport")):
@@ -83,7 +85,7 @@ def _key_discovery(settings: Settings) -> KeyDiscovery:
         token=text("discovery-token"),
         dial_seconds=duration_seconds(text("discovery-dial-timeout")),
         request_seconds=duration_seconds(text("discovery-request-timeout")),
-        credentials=(user, password or text("discovery-password")) if user else None,
+        credentials=(user, password) if user else None,
         authorities=_path(text("discovery-cacert")),
         certificate=_path(text("discovery-cert")),
         key=_path(text("discovery-key")),

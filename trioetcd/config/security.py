@@ -32,6 +32,7 @@ def peer_tls(settings: Settings) -> TlsConfig:
     """Build the TLS configuration for peer connections. Raises `ConfigError` if invalid."""
     skips_address = settings.text("experimental-peer-skip-client-san-verification")
     return TlsConfig(
+        side="peer",
         own=_pair(settings, "peer-cert-file", "peer-key-file"),
         dialling=_pair(settings, "peer-client-cert-file", "peer-client-key-file"),
         trusted_ca=_file(settings, "peer-trusted-ca-file"),

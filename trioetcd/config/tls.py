@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -89,6 +89,8 @@ class TlsConfig:
     """The cipher suites by their Go names; empty uses OpenSSL's defaults."""
     min_version: TlsVersion = "TLS1.2"
     max_version: TlsVersion | None = None
+    side: Literal["client", "peer"] = field(default="client", compare=False)
+    """Selects the flag names used in error messages."""
 
     def __post_init__(self) -> None:
         Problems((*self._check(), *self._check_cipher_suites())).raise_all()
@@ -96,7 +98,7 @@ class TlsConfig:
     def _check(self) -> Iterator[str]:
         if self.allowed_names and self.allowed_hostnames:
             yield (
-                "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive "
+                f"--{self.side}-cert-allowed-cn and --{self.side}-cert-allowed-hostname are mutually exclusive "
                 f"(cn={','.join(self.allowed_names)}, hostname={','.join(self.allowed_hostnames)}); use only one"
             )
         if self.max_version is not None and self.min_version > self.max_version:
