@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import patch
 
+import bcrypt
 import trio
 from trio.testing import MockClock
 
@@ -169,6 +172,17 @@ async def test_a_certificate_names_a_user(autojump_clock: MockClock) -> None:
         assert [await auth.may_access(one, b"/x", **access) for one in (ann, root, nobody)] == [False, True, False]
         assert [await auth.is_root(one) for one in (ann, root, nobody)] == [False, True, False]
         assert not await auth.is_root(Caller(b"Basic x", certificate_user="root")), "what is said comes first"
+
+
+async def test_an_unknown_user_costs_a_password_hash(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
+        (member,) = cluster.members
+        await ask(cluster, member, "PUT", "auth/users/root", json.dumps({"user": "root", "password": "p"}))
+        auth = V2Auth(keys=_keys_of(member), passwords=member.parts.passwords, log=null_logger())
+        await auth.enable()
+        with patch.object(bcrypt, "hashpw", wraps=bcrypt.hashpw) as hashpw:
+            assert not await auth.is_root(Caller(b"Basic " + b64encode(b"nobody:p")))
+        assert hashpw.call_count == 1
 
 
 def _keys_of(member: MemoryMember) -> V2Keys:

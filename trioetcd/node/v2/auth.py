@@ -107,8 +107,11 @@ class V2Auth:
         if not caller.authorization:
             return self._user(caller.certificate_user) if caller.certificate_user else None
         given = basic_credentials(caller.authorization)
-        user = None if given is None else self._user(given.name)
-        if given is None or user is None:
+        if given is None:
+            return None
+        user = self._user(given.name)
+        if user is None:
+            await self._passwords.matches(given.password, b"")  # the response time must not reveal which users exist
             return None
         digest = sha256(f"{user.password} {given.password}".encode()).digest()
         if self._checked.get(user.name) != digest:
