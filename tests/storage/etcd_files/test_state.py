@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,7 +12,8 @@ from trioetcd.api import messages as m
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
-from trioetcd.storage.etcd_files.state import engine_pairs
+from trioetcd.storage.etcd_files.source import SourceRefused, open_source
+from trioetcd.storage.etcd_files.state import StateDamage, engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.etcd_files.summary import summarise_database
 from trioetcd.storage.machine import Committed, StateMachine
@@ -82,3 +84,23 @@ def test_the_summary_counts_keys_that_live(engine: MemoryEngine, tmp_path: Path)
     summary = summarise_database(tmp_path / "db")
     store = StateMachine.open(engine=engine).store
     assert summary[1:] == (store.revision, store.index.live_count, (tmp_path / "db").stat().st_size, "3.6.0")
+
+
+@pytest.mark.parametrize(
+    ("bucket", "key"),
+    [(b"key", b"short"), (b"meta", b"finishedCompactRev"), (b"meta", b"term"), (b"auth", b"authRevision")],
+)
+def test_a_truncated_number_is_reported_as_damage(bucket: bytes, key: bytes) -> None:
+    database = SimpleNamespace(items=lambda name: [(key, b"short")] if name == bucket else [])
+    with pytest.raises(StateDamage, match="truncated"):
+        list(engine_pairs(database))
+
+
+def test_v2_keys_in_a_damaged_snapshot_are_not_dropped_silently(engine: MemoryEngine, tmp_path: Path) -> None:
+    for name in ("snap", "wal"):
+        (tmp_path / "member" / name).mkdir(parents=True)
+    write(engine, tmp_path / "member/snap/db")
+    (tmp_path / "member/snap/1.snap").write_bytes(b"?")
+    (tmp_path / f"member/wal/{1:016x}-{100:016x}.wal").touch()
+    with pytest.raises(SourceRefused, match="without the v2 keys"), open_source(tmp_path):
+        pass

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from trioetcd.api import messages as m
@@ -38,7 +39,15 @@ def state_with(keys: dict[str, object]) -> dict[str, object]:
 
 def write(path: Path, index: int) -> None:
     data = json.dumps(state_with({"a": node(index)})).encode()
-    path.write_bytes(encode(SnapshotFile(1, encode(RaftSnapshot(data, RaftSnapshotMetadata(index, 2))))))
+    snapshot = encode(RaftSnapshot(data, RaftSnapshotMetadata(index, 2)))
+    path.write_bytes(encode(SnapshotFile(google_crc32c.value(snapshot), snapshot)))
+
+
+def test_a_snapshot_with_a_wrong_checksum_is_skipped(tmp_path: Path) -> None:
+    write(tmp_path / "1.snap", 10)
+    write(damaged := tmp_path / "2.snap", 20)
+    damaged.write_bytes(damaged.read_bytes().replace(b'"a"', b'"c"'))
+    assert newest_snapshot(tmp_path).index == 10
 
 
 def test_the_newest_snapshot_that_can_be_read_counts(tmp_path: Path) -> None:

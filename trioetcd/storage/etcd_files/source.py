@@ -64,6 +64,11 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
             if v2.index > applied and (received := file.with_name(f"{v2.index:016x}.snap.db")).exists():
                 raise SourceRefused(f"etcd stopped while installing {received}: start it once, or use another member")
             has_later = v2.index > 0 or begins_with_first_entry(wal_directory)  # a copy may lack the snapshot file
+            if not has_later and any(file.parent.glob("*.snap")):
+                raise SourceRefused(
+                    f"every .snap file in {file.parent} is damaged: use another member, or remove those files to "
+                    "continue without the v2 keys"
+                )
             log = read_log(wal_directory, min(v2.index, applied) if has_later else applied)
             if not log.member_id:
                 raise SourceRefused(f"the WAL in {wal_directory} is empty or was not written by etcd")

@@ -55,7 +55,7 @@ class Position(NamedTuple):
 
 def main_revision(key: bytes) -> int:
     """Return the main revision from an etcd revision key."""
-    return int(RECORD_KEY.unpack_from(key)[0])
+    return int(_unpack(RECORD_KEY, key, "revision")[0])
 
 
 def position(database: BoltReader) -> Position:
@@ -78,10 +78,9 @@ def engine_pairs(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _versions(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
-    unpack = RECORD_KEY.unpack_from
     for key, raw in database.items(b"key"):
+        main, _, sub = _unpack(RECORD_KEY, key, "revision")
         try:
-            main, _, sub = unpack(key)
             kv = decode(m.KeyValue, raw)
         except (ValueError, ProtoError, LookupError) as error:
             raise StateDamage(f"the version of a key at revision {key.hex()} cannot be read: {error}") from error
@@ -95,11 +94,11 @@ def _versions(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
 def _meta(database: BoltReader) -> Iterator[tuple[bytes, bytes]]:
     meta = dict(database.items(b"meta"))
     scheduled, finished = (meta.get(name) for name in (b"scheduledCompactRev", b"finishedCompactRev"))
-    begun = [RECORD_KEY.unpack_from(raw)[0] for raw in (scheduled, finished) if raw]
+    begun = [main_revision(raw) for raw in (scheduled, finished) if raw]
     if begun:
         yield META_COMPACT_SCHEDULED, max(begun).to_bytes(8, "big", signed=True)
     if finished:
-        yield META_COMPACT_FINISHED, RECORD_KEY.unpack_from(finished)[0].to_bytes(8, "big", signed=True)
+        yield META_COMPACT_FINISHED, main_revision(finished).to_bytes(8, "big", signed=True)
     index, term = position(database)
     yield POSITION, msgpack.packb((index, term)) + msgpack.packb(ConfState())
 
@@ -141,7 +140,13 @@ def _name(kind: str, raw: bytes) -> str:
 
 def _number(bucket: dict[bytes, bytes], name: bytes) -> int:
     raw = bucket.get(name)
-    return 0 if raw is None else int(_NUMBER.unpack_from(raw)[0])
+    return 0 if raw is None else int(_unpack(_NUMBER, raw, name.decode())[0])
+
+
+def _unpack(layout: Struct, raw: bytes, name: str) -> tuple[Any, ...]:
+    if len(raw) < layout.size:
+        raise StateDamage(f"{name} {raw.hex()} is truncated: expected {layout.size} bytes, found {len(raw)}")
+    return layout.unpack_from(raw)
 
 
 def _decode(cls: type, raw: bytes, name: str) -> Any:

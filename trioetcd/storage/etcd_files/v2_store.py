@@ -13,6 +13,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import google_crc32c
+
 from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.storage.etcd_files.raft_messages import RaftSnapshot, SnapshotFile
 from trioetcd.storage.v2.events import Event, NodeInfo
@@ -36,11 +38,12 @@ class V2Snapshot(NamedTuple):
 
 
 def newest_snapshot(directory: Path) -> V2Snapshot:
-    """Return the newest readable snapshot, skipping unreadable files as etcd does."""
+    """Return the newest intact snapshot, skipping damaged files as etcd does."""
     for path in sorted(directory.glob("*.snap"), reverse=True):
         try:
-            snapshot = decode(RaftSnapshot, decode(SnapshotFile, path.read_bytes()).data)
-            if snapshot.metadata is not None:
+            file = decode(SnapshotFile, path.read_bytes())
+            snapshot = decode(RaftSnapshot, file.data)
+            if google_crc32c.value(file.data) == file.crc and snapshot.metadata is not None:
                 return V2Snapshot(snapshot.metadata.index, json.loads(snapshot.data or b"{}"))
         except (ProtoError, ValueError):
             continue
