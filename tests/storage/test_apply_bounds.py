@@ -161,3 +161,49 @@ def test_large_values_of_other_keys_do_not_split_a_replay(machine: StateMachine)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(PUT.key, start_revision=start))
     assert [len(one.events) for one in deliveries(machine, stream)] == [2]
+
+
+def admit(machine: StateMachine, request: m.TxnRequest) -> None:
+    if checks.check_txn(request, max_txn_ops=10_000):
+        checks.check_work(machine.store, request)
+
+
+ONE_KEY = m.Compare(key=KEYS[0], version=1)
+ALL_KEYS = m.Compare(key=b"k", range_end=b"l", version=1)
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda count: txn(PUT, compare=(ALL_KEYS,) * count),
+        lambda count: txn(PUT, compare=(ONE_KEY,) * 100 * count),
+        lambda count: txn(*[txn(compare=(ONE_KEY,) * 100)] * count),
+    ],
+    ids=["ranges", "flat", "nested"],
+)
+def test_a_transaction_that_compares_too_many_bytes_is_refused(machine: StateMachine, build) -> None:
+    admit(machine, build(26))
+    with pytest.raises(ApiError, match="compare at most 268435456 bytes"):
+        admit(machine, build(27))
+
+
+def test_comparing_mod_revisions_does_not_count_the_values(machine: StateMachine) -> None:
+    request = txn(PUT, compare=(m.Compare(target=m.CompareTarget.MOD, key=KEYS[0], mod_revision=2),) * 3000)
+    admit(machine, request)
+    assert machine.cost(entry(machine, request).proposal) == 0
+
+
+@pytest.mark.parametrize("compares", [(ONE_KEY,) * 100, (ALL_KEYS,)], ids=["keys", "range"])
+def test_an_entry_yields_between_transactions_that_compare_large_values(machine: StateMachine, compares) -> None:
+    committed = entry(machine, *[txn(PUT, compare=compares)] * 11)
+    assert machine.is_large(committed.proposal)
+    assert len(list(machine.apply_in_slices(committed))) == 11
+
+
+def test_a_transaction_with_too_many_range_deletions_is_refused(machine: StateMachine) -> None:
+    large, small = m.DeleteRangeRequest(b"k", b"l"), m.DeleteRangeRequest(b"k", KEYS[31])
+    for count in range(0, 257, 8):  # every mix that fits into two branches with the default --max-txn-ops
+        admit(machine, txn(*[large] * count, *[small] * (256 - count)))
+    for ops in ([large] * 1000, [small] * 5000, [large] * 128 + [m.DeleteRangeRequest(b"a")] * 5000):
+        with pytest.raises(ApiError, match="too many range deletions"):
+            admit(machine, txn(txn(*ops)))

@@ -211,6 +211,8 @@ class StateMachine:
             for compare in op.compare:
                 if compare.range_end:
                     keys += self.store.index.count_live(compare.key, end_of(compare.range_end))
+                elif compare.target != m.CompareTarget.MOD:  # reads a record
+                    keys += 1
             for one in op.success + op.failure:
                 if (inner := one.request_delete_range or one.request_txn) is not None:
                     keys += self._count_keys(inner)

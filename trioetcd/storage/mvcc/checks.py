@@ -7,14 +7,14 @@ the same outcome for a committed entry.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
-from itertools import zip_longest
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, zip_longest
 from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.storage.mvcc.reader import has_filters
-from trioetcd.storage.mvcc.versions import Versions, end_of
+from trioetcd.storage.mvcc.versions import SMALL_DELETION_KEYS, Versions, end_of
 
 MAX_TXN_OPS: Final = 128
 """etcd's default for `--max-txn-ops`."""
@@ -30,6 +30,14 @@ read the ranges in that step."""
 COPIED_BYTES_MAX: Final = 64 << 20
 """Limit on the stored values that one transaction rewrites with `ignore_value`."""
 
+COMPARED_BYTES_MAX: Final = 256 << 20
+"""Limit on the records that the compares of a writing transaction read. 128 values of 1.5 MiB fit."""
+
+DELETION_WORK_MAX: Final = 600_000
+"""Limit on `_Work.deletion_work`. Every unnested transaction within the default `--max-txn-ops` fits."""
+_OPERATION_COST: Final = 5  # relative to one lookup in a pending deletion
+
+_MOD: Final = int(m.CompareTarget.MOD)
 _SORT_TARGETS: Final = frozenset(int(target) for target in m.SortTarget)
 _SORT_ORDERS: Final = frozenset(int(order) for order in m.SortOrder)
 
@@ -113,7 +121,7 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
     ops = max(len(request.compare), len(request.success), len(request.failure))
     if ops > max_ops or not nesting_left:
         raise ApiError.of(ErrorKind.TOO_MANY_OPS)
-    writes_twice = depends_on_data = False
+    writes_twice, depends_on_data = False, len(request.compare) > MAX_TXN_OPS
     for guard in request.compare:
         if not guard.key:
             raise ApiError.of(ErrorKind.EMPTY_KEY)
@@ -137,7 +145,7 @@ def _check_ops(request: m.TxnRequest, max_ops: int, nesting_left: int) -> tuple[
             elif op.request_txn is not None:
                 inner = _check_ops(op.request_txn, max_ops - ops, nesting_left - 1)
                 writes_twice |= inner[0]
-                depends_on_data |= inner[1]
+                depends_on_data |= inner[1] or bool(op.request_txn.compare)
             else:
                 raise ApiError.of(ErrorKind.KEY_NOT_FOUND)  # etcd's error for an empty operation
             if has_written:
@@ -201,15 +209,29 @@ def check_work(store: Versions, request: m.TxnRequest) -> None:
             f"etcdserver: a transaction that writes may return {KEYS_RETURNED_MAX} keys at most, "
             f"not {work.keys_returned}: read them in a separate request",
         )
-    copied_bytes = 0
-    for rev in filter(None, map(store.index.newest, work.copied_keys)):
-        copied_bytes += len(store.record(rev))
-        if copied_bytes > COPIED_BYTES_MAX:
-            raise ApiError(
-                Code.INVALID_ARGUMENT,
-                f"etcdserver: a transaction may rewrite at most {COPIED_BYTES_MAX} bytes with ignore_value: "
-                "split it into smaller transactions",
-            )
+    if work.deletion_work > DELETION_WORK_MAX:
+        raise ApiError(
+            Code.INVALID_ARGUMENT,
+            f"etcdserver: too many range deletions for a transaction of {work.operations} operations: "
+            "split it into smaller transactions",
+        )
+    if _records_exceed(store, work.copied_keys, COPIED_BYTES_MAX):
+        raise ApiError(
+            Code.INVALID_ARGUMENT,
+            f"etcdserver: a transaction may rewrite at most {COPIED_BYTES_MAX} bytes with ignore_value: "
+            "split it into smaller transactions",
+        )
+    if _records_exceed(store, work.compared_keys(), COMPARED_BYTES_MAX):
+        raise ApiError(
+            Code.INVALID_ARGUMENT,
+            f"etcdserver: a transaction that writes may compare at most {COMPARED_BYTES_MAX} bytes of stored data: "
+            "compare the mod revisions of single keys instead",
+        )
+
+
+def _records_exceed(store: Versions, keys: Iterable[bytes], bytes_max: int) -> bool:
+    records = map(store.record, filter(None, map(store.index.newest, keys)))
+    return any(total > bytes_max for total in accumulate(map(len, records)))
 
 
 class _Work:
@@ -220,18 +242,48 @@ class _Work:
         self.keys_read = 0
         self.keys_returned = 0
         self.copied_keys: set[bytes] = set()
+        self.operations = 0
+        self._compares: list[m.Compare] = []
+        self._large_deletions = 0
+        self._keys_deleted_inline = 0
+
+    @property
+    def deletion_work(self) -> int:
+        """Large deletions stay pending during apply, and every later operation on a key has to search each of them."""
+        if not (self._large_deletions or self._keys_deleted_inline):
+            return 0
+        return (_OPERATION_COST + self._large_deletions) * (self.operations + self._keys_deleted_inline)
+
+    def compared_keys(self) -> Iterator[bytes]:
+        """Yield a key for every record that the compares read."""
+        for compare in self._compares:
+            if compare.range_end:
+                yield from self._index.live(compare.key, end_of(compare.range_end))
+            elif compare.target != _MOD:
+                yield compare.key
 
     def add_txn(self, request: m.TxnRequest) -> None:
+        self.operations += len(request.success) + len(request.failure)
+        self._compares += request.compare
         self.keys_read += sum(map(self._count, request.compare))
         for op in (*request.success, *request.failure):
             if op.request_range is not None:
                 self._add_range(op.request_range)
             elif op.request_put is not None and op.request_put.ignore_value:
                 self.copied_keys.add(op.request_put.key)
-            elif op.request_delete_range is not None and op.request_delete_range.prev_kv:
-                self.keys_returned += self._count(op.request_delete_range)
+            elif op.request_delete_range is not None:
+                self._add_deletion(op.request_delete_range)
             elif op.request_txn is not None:
                 self.add_txn(op.request_txn)
+
+    def _add_deletion(self, request: m.DeleteRangeRequest) -> None:
+        count = self._count(request)
+        if count > SMALL_DELETION_KEYS:
+            self._large_deletions += 1
+        else:
+            self._keys_deleted_inline += count
+        if request.prev_kv:
+            self.keys_returned += count
 
     def _add_range(self, request: m.RangeRequest) -> None:
         count = self._count(request)

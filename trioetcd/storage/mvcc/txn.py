@@ -48,6 +48,8 @@ _FIELDS: Final = {
 _VALUE: Final = int(m.CompareTarget.VALUE)
 _MOD: Final = int(m.CompareTarget.MOD)
 _ZERO: Final = m.KeyValue()
+_BYTES_PER_KEY: Final = 4096
+"""Reading this many bytes of a compared record counts as one more key against `Versions.keys_left`."""
 
 
 def apply_txn(
@@ -178,13 +180,18 @@ def _decide(store: Versions, request: m.TxnRequest, decisions: list[bool], ops: 
 def _holds_now(store: Versions, compare: m.Compare) -> bool:
     if compare.range_end:
         store.keys_left -= store.index.count_live(compare.key, end_of(compare.range_end))
-        return run_to_completion(_holds_for_range(Reader(store, Allowance(UNLIMITED)), compare, store.position))
+        allowance = Allowance(UNLIMITED)
+        result = run_to_completion(_holds_for_range(Reader(store, allowance), compare, store.position))
+        store.keys_left -= (UNLIMITED.size_bytes - allowance.size_bytes) // _BYTES_PER_KEY
+        return result
     rev = store.index.newest(compare.key)
     if not rev:
         return _holds_for_missing(compare)
     if compare.target == _MOD and (holds := _OPERATORS.get(compare.result)):  # the index has it: no record is read
         return holds(rev >> MAIN_SHIFT, compare.mod_revision or 0)
-    return _holds(compare, store.load(rev))
+    kv = store.load(rev)
+    store.keys_left -= 1 + len(kv.value) // _BYTES_PER_KEY
+    return _holds(compare, kv)
 
 
 def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Steps[bool]:

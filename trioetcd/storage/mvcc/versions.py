@@ -41,11 +41,12 @@ from trioetcd.storage.mvcc.revision import (
     sub_of,
 )
 from trioetcd.storage.mvcc.scan import Scanned
-from trioetcd.storage.slices import SliceSize
+from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.writes import PendingWrites
 
 _PENDING_COST: Final = 32
 """Deletions up to 1/32 of a slice are never deferred, because each pending deletion slows down every lookup."""
+SMALL_DELETION_KEYS: Final = SLICE_SIZE.deletions // _PENDING_COST
 
 
 Change = tuple[m.KeyValue, int]
