@@ -27,7 +27,7 @@ from tests.harness.certificates import Certificates
 from tests.harness.programs import program
 from tests.harness.servers import REPOSITORY, Server, cluster_of, running
 from trioetcd.api.standby import StandbyRequest
-from trioetcd.client import EtcdError, blocking
+from trioetcd.client import EtcdError, Tls, blocking
 
 DATA_BYTES = 1_000_000_000
 VALUE_BYTES = 4608  # the mean size in the `update` workload
@@ -55,8 +55,9 @@ def measure(options: Options) -> dict[str, Any]:
             flags = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
             run([*TRIOETCD, "standby", "init", folder / "snapshot", *flags])
         stack.enter_context(running(*standby))
+        client_tls = Tls(ca=certificates.ca, cert=certificates.certificate, key=certificates.key)
         old, new = (
-            stack.enter_context(blocking.connect(urls(servers).split(","), tls=certificates.context))
+            stack.enter_context(blocking.connect(urls(servers).split(","), tls=client_tls))
             for servers in (source, standby)
         )
         both = [f"--endpoints={urls(standby)}", f"--source-endpoints={urls(source)}", *tls]

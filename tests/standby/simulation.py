@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import tempfile
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -43,6 +44,7 @@ class Simulation:
         self._numbers = count()
         self._acknowledged: dict[bytes, int] = {}  # revisions by key, from both clusters
         self._leases: list[int] = []
+        self._faults = {cluster: Faults(cluster, random) for cluster in (pair.source, pair.standby)}
         self.failures: list[str] = []
 
     async def run(self) -> None:
@@ -57,7 +59,7 @@ class Simulation:
                     faults.start_soon(self._inject_faults, cluster)
                 await trio.sleep(self._random.uniform(5, 20))
                 for _ in range(2):
-                    faults.start_soon(self._operate)
+                    faults.start_soon(self._operate, faults)
                 await trio.sleep(25)
             for cluster in (pair.source, pair.standby):
                 await mend(cluster, DISK_SECONDS)
@@ -78,7 +80,7 @@ class Simulation:
         assert [one for one in self._leases if getattr(standby.leases.find(one), "ttl_seconds", 0) != 9999] == []
 
     async def _inject_faults(self, cluster: MemoryCluster) -> None:
-        faults, random = Faults(cluster, self._random), self._random
+        faults, random = self._faults[cluster], self._random
 
         async def cut_off_clients(member: MemoryMember) -> None:
             """Delay either requests or responses, so that callers cannot know their outcome."""
@@ -123,18 +125,29 @@ class Simulation:
                 await self._pair.follow()
                 return
 
-    async def _operate(self) -> None:
+    async def _operate(self, faults: trio.Nursery) -> None:
         """Start promotions, interrupt some of them, and lift fences without regard for the other operator."""
         while True:
             await trio.sleep(self._random.uniform(0, 5))
-            with trio.move_on_after(self._random.choice([0.5, 1, 2, 60])):
-                await self._promote()
+            with trio.move_on_after(self._random.choice([0.5, 1, 2, 60, 60])):
+                await self._promote(partial(self._switch, faults))
             with suppress(EtcdError, NotStandby):
                 await unfence(**self._pair.arguments)
 
-    async def _promote(self) -> None:
+    async def _switch(self, faults: trio.Nursery) -> None:
+        """Aim a fault at the short window between fencing and opening."""
+        random, standby = self._random, self._pair.standby
+        if random.random() < 0.3:
+            raise PromotionFailed("the switch failed")
+        if random.random() < 0.7:
+            direction = random.choice([1, -1])
+            links = [("client", member.name)[::direction] for member in standby.members]
+            faults.start_soon(self._faults[standby].cut, links, random.choice([1, 6, 30]))
+        await trio.sleep(random.choice([0.01, 2]))
+
+    async def _promote(self, switch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
         try:
-            await self._pair.promote(switch=partial(trio.sleep, self._random.choice([0, 0, 2])))
+            await self._pair.promote(switch=switch, pause_seconds_max=4)
         except PromotionFailed as error:
             if not isinstance(error.__cause__, EtcdError | NotStandby | PromotionFailed):
                 raise

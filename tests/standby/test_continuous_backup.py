@@ -17,7 +17,7 @@ from tests.standby.rig import Pair, enable_auth, machine_of, random_write, repli
 from trioetcd.api import messages as m
 from trioetcd.cli.replication.backup import backup
 from trioetcd.client.blocks import background
-from trioetcd.standby.archive import Generation, format_time, generation_paths
+from trioetcd.standby.archive import Generation, format_time, generation_paths, staging_path
 from trioetcd.standby.backup import Backup
 from trioetcd.standby.restore import inspect
 from trioetcd.storage.engine.memory import MemoryEngine
@@ -206,3 +206,18 @@ async def test_a_directory_has_one_writer(autojump_clock: MockClock, archive: Ar
         with pytest.raises(DirectoryInUse):
             async with archive.recording():
                 pass
+
+
+async def test_writes_during_the_last_snapshot_are_restored(
+    autojump_clock: MockClock, archive: Archive, pair: Pair
+) -> None:
+    """The source is lost before the new generation catches up, so only the previous one has the newest writes."""
+    async with archive.recording():
+        await archive.write(3)
+    staged = staging_path(archive.path)
+    staged.mkdir()
+    shutil.copy(archive.first / "snapshot.db", staged)
+    now_ms = pair.runtime.now_ms()
+    Generation.publish(staged, source_id=1, history=1, created_ms=now_ms)
+    assert "revision 5 from generation-000001" in archive.restore()
+    assert "revision 5 from generation-000001" in archive.restore(f"--time={format_time(now_ms)}")

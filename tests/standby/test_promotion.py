@@ -186,3 +186,21 @@ async def test_force_cancels_watches_and_needs_only_a_quorum(autojump_clock: Moc
         assert last.header.revision == 3
         await pair.standby.start_all()
         await pair.standby.wait_converged()
+
+
+async def test_a_failing_attempt_cannot_unfence_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+    async def force_then_fail() -> None:
+        await force_promotion(bump=1000, **pair.arguments)
+        raise PromotionFailed("the switch failed")
+
+    with pytest.raises(PromotionFailed):
+        await pair.promote(switch=force_then_fail)
+    assert await writable(pair) == ["standby"]
+
+
+async def test_a_gateway_switched_to_the_standby_is_not_taken_for_the_source(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    gateway = Intercepted(pair.source_client, m.AlarmAction.DEACTIVATE, pair.standby_client.call)
+    with pytest.raises(PromotionFailed, match="could not be lifted"):
+        await pair.promote(source=gateway, switch=trio.sleep_forever, pause_seconds_max=1)

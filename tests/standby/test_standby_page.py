@@ -21,6 +21,7 @@ from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
+from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, blocking
 
@@ -195,3 +196,19 @@ def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> No
         after = client.call(m.HashKVRequest())
         assert (after.hash, after.hash_revision) == (before.hash, 52)
         assert len(client.leases().leases) == 50
+
+
+async def test_the_dashboard_shows_a_standbys_lag_and_keys(page: Page) -> None:
+    executable = chromium()
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1, extra=["--enable-ui"])
+    with running(*source):
+        page.run(f"trioetcd put k v --endpoints {urls(source)}")
+        create_standby(page, source, standby)
+        with running(*standby):
+            async with browsing(executable, page.folder) as browser:
+                await browser.open(f"{urls(standby)}/ui")
+                await browser.wait("document.querySelector('#notices').textContent.includes('is a standby')")
+                await browser.wait("/Standby lag[0-9.]+ s/.test(document.body.textContent)")
+                await browser.click("document.querySelector('nav a[href$=keys]')")
+                await browser.wait("document.querySelector('.found')?.textContent === '1 key'")

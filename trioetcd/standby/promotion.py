@@ -23,7 +23,7 @@ from trioetcd.client.blocks import background
 from trioetcd.standby.follower import Follower
 from trioetcd.standby.replication import compare_hashes, verify
 from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
-from trioetcd.standby.source import Runtime, Source, call, is_permanent
+from trioetcd.standby.source import Runtime, Source, WrongCluster, call, is_permanent
 from trioetcd.storage.changes import Diverged
 
 _LIFT_SECONDS: Final = 30.0
@@ -62,7 +62,7 @@ class Promotion:
         pause_seconds_max: float = 30.0,
         fenced_hash_seconds_max: float = 0.5,
     ) -> None:
-        self._source = source
+        self._source = Source(source, runtime)
         self._standby = standby
         self._runtime = runtime
         self._switch = switch
@@ -90,7 +90,8 @@ class Promotion:
     async def _promote(self) -> Promoted:
         with self._timeout:
             session = await StandbySession.claim(self._standby)
-            follower = await session.follower(self._source, self._runtime)
+            follower = await session.follower(self._source.client, self._runtime)
+            self._source = follower.source  # checks the cluster ID, in case `switch` redirects this client too
             async with background() as nursery:
                 nursery.start_soon(_keep_claim, session)
                 async with follower.running():
@@ -118,7 +119,7 @@ class Promotion:
         self._runtime.log.info("fencing the source", verified_revision=verified)
         self._fenced_at = trio.current_time()
         self._timeout.deadline = self._fenced_at + self._pause_seconds_max
-        self._fence_id = tag << 32 | self._runtime.random.getrandbits(32) | 1
+        self._fence_id = _new_fence_id(session, self._runtime)
         await source.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, self._fence_id, m.AlarmType.CORRUPT))
         revision = (await source.head()).revision
         if not await _drain(follower):
@@ -143,18 +144,16 @@ class Promotion:
             except EtcdError:
                 return f"the standby may have opened, so the source stays fenced: {_RECOVERY}"
         try:
-            await _lift(Source(self._source, self._runtime), self._fence_id)
-        except EtcdError as error:
+            await _lift(self._source, self._fence_id)
+        except (EtcdError, Diverged) as error:
             return f"the fence could not be lifted ({error}): {_RECOVERY}"
         return "this attempt's fence was lifted, and it did not open the standby"
 
     async def _verify_late(self, promoted: Promoted) -> Promoted:
         try:
-            verified = await compare_hashes(
-                Source(self._source, self._runtime), self._standby, trio.lowlevel.checkpoint
-            )
-        except EtcdError as error:
-            self._runtime.log.warning("the final revision was not hashed", error=error.message)
+            verified = await compare_hashes(self._source, self._standby, trio.lowlevel.checkpoint)
+        except (EtcdError, WrongCluster) as error:
+            self._runtime.log.warning("the final revision was not hashed", error=str(error))
             return promoted
         except Diverged as error:
             raise PromotionFailed(f"the standby is open and the source stays fenced, but {error}") from error
@@ -170,10 +169,13 @@ async def force_promotion(*, source: Client | None, standby: Client, bump: int, 
             if is_permanent(error):
                 raise
             runtime.log.info("the source is unavailable", error=error.message)
+            source = None
         else:
             if not alarms:
                 raise PromotionFailed("the source is running and not fenced: stop it, or use --fence-source instead")
     session = await StandbySession.claim(standby)
+    if source is not None:  # the existing alarm may belong to an attempt that is about to lift it
+        await call(source, m.AlarmRequest(m.AlarmAction.ACTIVATE, _new_fence_id(session, runtime), m.AlarmType.CORRUPT))
     status, revision = session.status, header_of(session.status).revision
     await session.open(revision, bump=bump + max(status.source_revision - revision, 0))
     return status
@@ -211,6 +213,10 @@ async def _check_writable(standby: Client) -> None:
         raise PromotionFailed(f"the standby is unhealthy: {', '.join(status.errors)}")
     if 0 < status.dbSizeQuota <= status.dbSizeInUse:
         raise PromotionFailed("the standby's data exceeds its --quota-backend-bytes, so it would reject writes")
+
+
+def _new_fence_id(session: StandbySession, runtime: Runtime) -> int:
+    return _tag_of(session.status) << 32 | runtime.random.getrandbits(32) | 1
 
 
 def _tag_of(status: StandbyResponse) -> int:

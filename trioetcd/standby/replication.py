@@ -19,7 +19,12 @@ from trioetcd.storage.changes import Diverged
 TAKEOVER_SECONDS: Final = 5.0
 """How long another session must be idle before a follower takes over. This affects only progress, not safety."""
 _RETRY_SECONDS: Final = 1.0
+_REHASH_SECONDS: Final = 60.0
 _HASH_ATTEMPTS: Final = 5
+
+
+class _Inconclusive(Unavailable):
+    """Compactions prevented a hash comparison. Replication can continue."""
 
 
 async def follow(*, source: Client, standby: Client, hash_seconds: float, runtime: Runtime) -> None:
@@ -43,9 +48,10 @@ async def follow(*, source: Client, standby: Client, hash_seconds: float, runtim
                 runtime.log.info("following the source", revision=follower.position.revision)
                 while True:
                     await trio.sleep_until(hash_due)
-                    revision = await verify(follower, session)
-                    runtime.log.info("the hashes of the source and the standby match", revision=revision)
-                    hash_due = trio.current_time() + hash_seconds
+                    is_verified = await _try_verify(follower, session, runtime)
+                    hash_due = trio.current_time() + (
+                        hash_seconds if is_verified else min(hash_seconds, _REHASH_SECONDS)
+                    )
         except NotStandby:
             if not was_standby:
                 raise
@@ -59,6 +65,16 @@ async def follow(*, source: Client, standby: Client, hash_seconds: float, runtim
                 raise
             runtime.log.warning("replication was interrupted", error=error.message)
             await trio.sleep(_RETRY_SECONDS)
+
+
+async def _try_verify(follower: Follower, session: StandbySession, runtime: Runtime) -> bool:
+    try:
+        revision = await verify(follower, session)
+    except _Inconclusive as error:
+        runtime.log.warning(error.message)
+        return False
+    runtime.log.info("the hashes of the source and the standby match", revision=revision)
+    return True
 
 
 async def _record(divergence: Diverged, standby: Client, runtime: Runtime) -> None:
@@ -107,7 +123,7 @@ async def compare_hashes(source: Source, standby: Client, align: Callable[[], Aw
             raise Diverged(f"at revision {revision}, the source has hash {theirs.hash} and the standby has {ours.hash}")
         has_differed = True
         await trio.sleep(_RETRY_SECONDS)
-    raise Unavailable(
+    raise _Inconclusive(
         Code.UNAVAILABLE, "the hashes could not be compared, because the compact revisions kept differing"
     )
 

@@ -85,9 +85,25 @@ def inspect(path: Path) -> Coverage:
 
 
 def choose(paths: list[Path], target: Target) -> Path:
-    """Return the newest generation that reaches the target. Never settles for an earlier point."""
-    if target == Target():
-        return paths[-1]
+    """Return the generation to restore from. Raises `BackupError` rather than settling for an earlier point."""
+    path = paths[-1] if target == Target() else _newest_reaching(paths, target)
+    if target.revision is not None or path == paths[0]:
+        return path
+    # Until a generation has caught up, only its predecessor has the writes made during the snapshot download.
+    generation = Generation(path)
+    revision = generation.manifest.position.revision
+    for changes in generation.changes():
+        if _is_after(target, revision, changes.observed_ms):
+            break
+        if changes.synced_ms:
+            return path
+        revision += len(changes.revisions)
+    previous = inspect(paths[paths.index(path) - 1])
+    is_ahead = previous.history == generation.manifest.history and previous.last_revision > revision
+    return previous.path if is_ahead else path
+
+
+def _newest_reaching(paths: list[Path], target: Target) -> Path:
     matches: dict[int, Path] = {}  # by history
     problems: list[str] = []
     successor: Generation | None = None

@@ -35,6 +35,10 @@ SCAN_SECONDS: Final = 600.0
 _LEASE_LOOKUPS_MAX: Final = 64
 
 
+class WrongCluster(Diverged):
+    """A cluster with a different ID responded."""
+
+
 class Runtime(NamedTuple):
     """The clock, threads and randomness, which a simulation replaces."""
 
@@ -59,7 +63,7 @@ async def call(client: Client, request: object, seconds: float = CALL_SECONDS) -
 
 
 class Source:
-    """A source cluster. Methods raise `EtcdError`, or `Diverged` if a different cluster responds.
+    """A source cluster. Methods raise `EtcdError`, or `WrongCluster`.
 
     A `cluster_id` of 0 accepts the first cluster that responds.
     """
@@ -74,7 +78,7 @@ class Source:
             return
         self.cluster_id = self.cluster_id or header.cluster_id
         if header.cluster_id != self.cluster_id:
-            raise Diverged(
+            raise WrongCluster(
                 f"the source is cluster {header.cluster_id:x}, not {self.cluster_id:x}: "
                 "it was restored or replaced, or the endpoints are wrong"
             )
