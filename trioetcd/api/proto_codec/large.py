@@ -20,6 +20,7 @@ SHORT_BYTES: Final = 4096
 """Within a large message, fields up to this size are decoded in one piece."""
 _STEP: Final = 8192
 """The work of one step, in bytes of short fields."""
+_FIELD_COST: Final = 8  # charged in addition to the size, because tiny fields cost the most per byte
 _LONG_FIELD_COST: Final = 32
 _VARINT_BYTES_MAX: Final = 10
 _START_GROUP: Final = 3
@@ -62,7 +63,7 @@ class _StepwiseDecoder:
                     yield from self._merge_long_field(message, start, position, depth)
                     self._budget -= _LONG_FIELD_COST
                 else:
-                    self._budget -= position - start
+                    self._budget -= _FIELD_COST + position - start
                 if self._budget <= 0:
                     _merge(message, data[pending:position], depth)
                     pending, self._budget = position, _STEP
