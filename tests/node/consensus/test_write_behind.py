@@ -10,9 +10,12 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.test_cluster_snapshot import one_far_behind, put_many
+from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.node.background import purge
 from trioetcd.node.consensus import write_behind
+from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.engines import MemoryEngineFolder, StoredEngine, StoreReceiver
@@ -117,3 +120,22 @@ async def test_many_entries_share_one_write_and_a_stop_flushes_the_rest(autojump
         await put_many(cluster, 5)
         await member.stop()
         assert len(list(member.engines.open(create=False).range(b"r", b"s"))) == 15
+
+
+async def test_each_engine_write_is_timed(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    observed: list[float] = []
+    delays = iter((0.5, 2.0))
+
+    async def run_blocking(work: Callable[[], None]) -> None:
+        await trio.sleep(next(delays))
+        work()
+
+    machine = StateMachine.open(engine=MemoryEngine())
+    writer = write_behind.WriteBehind(
+        machine=machine, run_blocking=run_blocking, clock=trio.current_time, observe=observed.append
+    )
+    await nursery.start(writer.run)
+    for _ in range(2):
+        do(machine, m.PutRequest(b"a"), m.PutRequest(b"b"))
+        await writer.flush()
+    assert observed == [0.5, 2.0]

@@ -91,12 +91,3 @@ def test_removals_of_a_compaction_are_counted(machine: StateMachine) -> None:
     while machine.store.compaction.step():
         pass
     assert machine.counts.compacted_keys == 2
-
-
-def test_each_write_of_a_batch_is_timed(machine: StateMachine) -> None:
-    observed: list[float] = []
-    times = iter((1.0, 1.5, 7.0, 9.0))
-    machine.time_writes(clock=lambda: next(times), observe=observed.append)
-    do(machine, m.PutRequest(b"a"), m.PutRequest(b"b"))
-    do(machine, m.PutRequest(b"a"))
-    assert observed == [0.5, 2.0]
