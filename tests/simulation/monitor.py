@@ -74,6 +74,7 @@ class Monitor:
     def __init__(self, model: Model) -> None:
         self.reached: Counter[str] = Counter()
         self._model = model
+        self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
         self._committed: list[Entry] = []
         self._commit_index = 0
@@ -105,10 +106,29 @@ class Monitor:
                 (bootstrap, "_recover", self._on_recovered),
                 (KvService, "begin_put", self._on_put),
             ):
-                stack.enter_context(_observed(owner, name, observer))
+                stack.enter_context(self._observed(owner, name, observer))
             for state, method in _COUNTED.items():
-                stack.enter_context(_observed(*method, lambda *_, state=state, **__: self.note(state)))
-            yield
+                stack.enter_context(self._observed(*method, lambda *_, state=state, **__: self.note(state)))
+            try:
+                yield
+            finally:
+                if self._violations:  # a cancellation can replace the error while it unwinds the member
+                    raise self._violations[0]
+
+    def _observed(self, owner: object, name: str, observer: Callable[..., None]) -> Any:
+        """Return a patch that calls `observer` with the result and the arguments of each successful call."""
+        original = getattr(owner, name)
+
+        def wrapper(*arguments: object, **keywords: object) -> object:
+            result = original(*arguments, **keywords)
+            try:
+                observer(result, *arguments, **keywords)
+            except AssertionError as violation:
+                self._violations.append(violation)
+                raise
+            return result
+
+        return patch.object(owner, name, wrapper)
 
     def _on_put(self, *_: object, has_capacity: bool = False) -> None:
         self.note("put served by a task" if has_capacity else "put served inline")
@@ -192,15 +212,3 @@ class Monitor:
 
 def _owner(wal: WriteAheadLog) -> int:
     return msgpack.unpackb(wal._metadata)[0]
-
-
-def _observed(owner: object, name: str, observer: Callable[..., None]) -> Any:
-    """Return a patch that calls `observer` with the result and the arguments of each successful call."""
-    original = getattr(owner, name)
-
-    def wrapper(*arguments: object, **keywords: object) -> object:
-        result = original(*arguments, **keywords)
-        observer(result, *arguments, **keywords)
-        return result
-
-    return patch.object(owner, name, wrapper)

@@ -75,7 +75,8 @@ class Operations(Faults):
     async def _kill_on_install(self, member: MemoryMember, seconds: float) -> None:
         with trio.move_on_after(2):
             await self._monitor.wait_for("snapshot received")
-        await self.kill_during_io(member, seconds)
+        await trio.sleep(self._random.uniform(0, 6) * member.disk_seconds)
+        await (self.kill if member.disk_seconds else self.kill_during_io)(member, seconds)
 
     async def freeze(self, member: MemoryMember, seconds: float) -> None:
         """Partition a member and stop its Raft clock, so that a leader does not notice that it was deposed."""
@@ -84,12 +85,16 @@ class Operations(Faults):
         node = member.parts.raw_node
         node.tick = lambda: None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.split if len(self._cluster.members) > 3 else self.isolate, member, seconds + 3)
+            nursery.start_soon(self.split if len(self._cluster.members) > 3 else self.isolate, member, 3)
+            nursery.start_soon(self._write_steadily, member, 25, 0.08)
             await trio.sleep(2.5)
             for reader in (member, *self._cluster.members):
                 nursery.start_soon(self._workload.write_then_read, self._clients.route(reader))
-            await trio.sleep(seconds + 0.5)
+            await trio.sleep(0.5)
             vars(node).pop("tick", None)
+            with trio.move_on_after(1):
+                await self._monitor.wait_for("log truncated")
+            await self.kill(member, seconds / 10)  # the overwritten entries are still in the WAL file
 
     async def slow_link(self, member: MemoryMember, seconds: float) -> None:
         links = Counter(frozenset((member.name, other.name)) for other in self._cluster.others(member))

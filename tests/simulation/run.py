@@ -56,7 +56,7 @@ class Report:
 
 
 def run_world(world: World, *, log: Logger | None = None, instrument: trio.abc.Instrument | None = None) -> Report:
-    """Run a simulation. A failed check or a crashed member raises an exception group."""
+    """Run a simulation. A failed check or a crashed member raises, usually within an exception group."""
     simulation = _Simulation(world, log)
     with ExitStack() as stack:
         stack.enter_context(simulated_system())
@@ -105,6 +105,21 @@ class _Simulation:
         await trio.sleep(_SECONDS_MAX)
         raise AssertionError(f"the run is stuck: {self._cluster.describe()}")
 
+    async def _fail_if_a_watcher_is_forgotten(self) -> None:
+        """A lagging watcher with room in its queue must be served. Clients would hide this bug by reconnecting."""
+        previous: set[object] = set()
+        while True:
+            await trio.sleep(0.3)
+            machines = [member.parts.machine for member in self._cluster.running]
+            hubs = [(one, one.written, one.watch_hub.status()) for one in machines if not one.is_behind]
+            waiting = {
+                (machine, written, status)
+                for machine, written, status in hubs
+                if any(map(machine.watch_hub._is_ready, machine.watch_hub._unsynced))
+            }
+            assert not waiting & previous, f"a lagging watcher is not being served: {waiting}"
+            previous = waiting
+
     async def _set_up(self) -> None:
         cluster = self._cluster
         for member in cluster.members:
@@ -128,6 +143,7 @@ class _Simulation:
         watchers = [Watcher(self._clients, self._model, Random(f"{world.seed} watcher {n}")) for n in range(3)]
         async with trio.open_nursery() as watching:
             watching.start_soon(watchers[0].run_resuming, [member.client_url for member in cluster.members])
+            watching.start_soon(self._fail_if_a_watcher_is_forgotten)
             for watcher in watchers[1:]:
                 watching.start_soon(watcher.run)
             async with trio.open_nursery() as traffic:

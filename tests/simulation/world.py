@@ -91,9 +91,9 @@ def _draw_schedule(random: Random) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 4), *random.sample(HARMLESS, 2), "fall_behind"]
     # The first fault is alone, so that the latency bound applies.
-    opening = random.choice([random.choice(OUTAGES), "flood", "slow_link", "stall_watchers"])
-    at = 8.0 if opening in OUTAGES else 3.0
-    schedule = [Fault(0.0, opening, random.choice(["leader", 0]), at)]
+    openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
+    opening, at = random.choice(list(openings.items()))
+    schedule = [Fault(0.0, opening, random.choice(["leader", "leader", 0]), at)]
     for _ in range(random.randint(6, 12)):
         at += random.choice([0.01, 0.1, 1, 3]) * random.random()
         target = random.choice(["leader", random.randrange(5), random.choice(TRIGGERS)])
