@@ -144,6 +144,8 @@ class GrpcConnection:
                 yield messages
 
     def _watches_of(self, method: Method, token: str | None) -> SharedWatches:
+        if self._tasks.cancel_scope.cancel_called:  # `usable` changes only after the nursery has closed
+            raise Untouched(self._failure)
         watches = self._watches.get(token)
         if watches is None or watches.is_over:
             watches = SharedWatches(lambda first: self._own_stream(method, first, token))
