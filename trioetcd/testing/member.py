@@ -175,7 +175,7 @@ class MemoryMember:
     @property
     def is_running(self) -> bool:
         """True if the member has started and has not exited or been killed."""
-        return self._run is not None and self._run.view is not None and not self._run.killed
+        return self._run is not None and self._run.view is not None and not (self._run.killed or self._run.exited)
 
     @property
     def is_down(self) -> bool:
@@ -241,6 +241,7 @@ class MemoryMember:
                 run.client = await stack.enter_async_context(
                     open_client(self._network, [self.client_url], self._random)
                 )
+                stack.callback(setattr, run, "exited", True)
                 with run.scope:
                     await run_member(self.config, environment=self._environment(), stop=run.stop, task_status=started)
         except (*_DEATH, ExceptionGroup) as error:
@@ -328,6 +329,7 @@ class _Run:
         self.stop = trio.Event()
         self.ended = trio.Event()
         self.killed = False
+        self.exited = False  # set before `client` is closed, which takes a few scheduler turns
         self.view: MemberView | None = None
         self.client: Client | None = None
 
