@@ -1,4 +1,4 @@
-"""Properties over every message of the table, in JSON and in protobuf, beside Google's protobuf."""
+"""Property tests of the JSON and protobuf codecs for every message, with Google's protobuf as the reference."""
 
 from __future__ import annotations
 
@@ -79,12 +79,12 @@ _TYPES = {
 
 
 def _flat(full_name: str) -> str:
-    """Everything in one package: only the wire counts here, and nested names would need nested descriptors."""
+    """Flatten a name. Only the wire format matters here, and nested names would need nested descriptors."""
     return full_name.replace(".", "_")
 
 
 def _google_classes() -> dict[type, Any]:
-    """Google's classes for our table."""
+    """Build a Google protobuf class for each of our messages."""
     file = descriptor_pb2.FileDescriptorProto(name="table.proto", package="table", syntax="proto3")
     enums = {spec.enum for cls in MESSAGES for spec in fields_of(cls) if spec.enum is not None}
     for enum in sorted(enums, key=enum_name):
@@ -124,7 +124,7 @@ GOOGLE = _google_classes()
 
 
 def _decode_in_steps(cls: type, text: bytes) -> object:
-    """The message as large ones are decoded, with every value of four bytes taken for a long one."""
+    """Decode JSON with the incremental decoder, lowering its threshold for long values to four bytes."""
     with (
         patch.object(json_large, "LONG_BYTES", 4),
         patch.object(go_scanner, "LONG_BYTES", 4),
@@ -136,7 +136,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
 
 
 def _from_protobuf_in_steps(cls: type, data: bytes) -> object:
-    """Likewise."""
+    """Decode protobuf with the incremental decoder, using tiny steps."""
     with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_STEP", 16):
         return run_to_completion(proto_codec.decode_in_steps(cls, data))
 
@@ -162,7 +162,7 @@ def test_round_trips(cls: type, data: st.DataObject) -> None:
 
     google = GOOGLE[cls].FromString(encoded)
     assert google.SerializeToString(deterministic=True) == encoded
-    # Both spellings of names, integers as strings and as numbers: what another implementation writes, we read.
+    # Another implementation may use either spelling of a name, and write integers as strings or numbers.
     assert json_codec.decode(cls, _google_json(google).encode()) == message
 
 
@@ -175,7 +175,7 @@ _WRONG = [m.TxnRequest, m.RangeRequest, m.WatchCreateRequest, m.AlarmRequest, m.
 
 
 def _with_strangers(value: Any, draw: st.DrawFn) -> Any:
-    """The same JSON with unknown members here and there."""
+    """Add unknown fields to a JSON value at random positions."""
     if isinstance(value, list):
         return [_with_strangers(element, draw) for element in value]
     if not isinstance(value, dict):
@@ -247,7 +247,7 @@ def test_damaged_protobuf_is_refused_in_words_or_read_as_others_read_it(cls: typ
     try:
         theirs = GOOGLE[cls].FromString(bytes(encoded))
     except DecodeError:
-        return  # it is stricter in places: group end tags, field numbers
+        return  # Google's decoder is stricter about group end tags and field numbers
     theirs.DiscardUnknownFields()
     assert proto_codec.encode(ours) == theirs.SerializeToString(deterministic=True)
 
@@ -258,7 +258,7 @@ def test_the_table_is_etcds() -> None:
 
 
 def _grouped(lines: list[str]) -> list[str]:
-    """One line a message or enumeration."""
+    """Join the lines of each message or enum into one."""
     groups: list[str] = []
     for line in lines:
         if line.startswith(" "):

@@ -1,4 +1,4 @@
-"""Peer URLs as a real etcd 3.5.1 stored them, or refused them."""
+"""Peer URL parsing, checked against the URLs that etcd 3.5.1 stored or rejected."""
 
 from __future__ import annotations
 

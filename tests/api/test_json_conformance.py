@@ -1,4 +1,4 @@
-"""The decoder beside the gateway of a real etcd 3.5.1: the same bodies, the same words."""
+"""The JSON decoder rejects the same bodies as etcd 3.5.1's gateway, with the same error messages."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateway]:
 
 
 class Gateway:
-    """One kept connection to the gateway."""
+    """A persistent connection to the gateway."""
 
     def __init__(self, port: int) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
@@ -61,7 +61,7 @@ class Gateway:
 
 
 def _ours(cls: type, body: bytes) -> str | None:
-    """The text of our refusal, or None."""
+    """Return our decoder's error message, or None if it accepts the body."""
     try:
         json_codec.decode(cls, body)
     except json_codec.JsonError as error:
@@ -70,10 +70,9 @@ def _ours(cls: type, body: bytes) -> str | None:
 
 
 def _is_taken_since_3_6(refusal: str, body: bytes) -> bool:
-    """True if 3.5 refuses what later releases take.
+    """Return whether etcd 3.5 rejected input that later releases accept.
 
-    That is a whole number with a fraction of zeros or an exponent, an unknown name of an enumeration, and base64
-    without padding or in the alphabet of URLs.
+    They accept integers with a zero fraction or an exponent, unknown enum names, and unpadded or URL-safe base64.
     """
     if refusal.startswith("unknown value "):
         return True

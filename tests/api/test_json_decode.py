@@ -1,4 +1,4 @@
-"""The rules of decoding, each by an example; the compiled path and the exact one must agree everywhere."""
+"""An example of each JSON decoding rule. The compiled and exact decoders must always agree."""
 
 from __future__ import annotations
 

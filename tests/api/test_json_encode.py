@@ -1,4 +1,4 @@
-"""Responses as JSON, byte for byte."""
+"""The exact bytes of JSON-encoded responses."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_text_is_escaped_as_go_escapes_it() -> None:
 def test_a_header_alone_is_what_stands_in_responses() -> None:
     assert json_codec.encode(HEADER) == HEADER_JSON
     assert json_codec.encode(m.ResponseHeader()) == b"{}"
-    for member_id in range(200):  # more origins than are remembered
+    for member_id in range(200):  # more members than the header cache holds
         expected = b'{"member_id":"%d","raft_term":"1"}' % member_id if member_id else b'{"raft_term":"1"}'
         assert json_codec.encode(m.ResponseHeader(member_id=member_id, raft_term=1)) == expected
 

@@ -1,4 +1,4 @@
-"""Sequences of values in pieces."""
+"""Parsing a stream of JSON values that arrives in chunks."""
 
 from __future__ import annotations
 

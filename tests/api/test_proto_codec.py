@@ -1,4 +1,4 @@
-"""The wire rules by example."""
+"""An example of each rule of the protobuf wire format."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ def test_messages(message: object, encoded: str) -> None:
     ("cls", "encoded", "message"),
     [
         (m.WatchCreateRequest, "28012800", m.WatchCreateRequest(filters=[1, 0])),  # not packed
-        (m.PutRequest, "0a01610a0162", m.PutRequest(key=b"b")),  # the last one counts
+        (m.PutRequest, "0a01610a0162", m.PutRequest(key=b"b")),  # the last value wins
         (m.PutResponse, "0a0208010a021002", m.PutResponse(header=m.ResponseHeader(cluster_id=1, member_id=2))),
-        (m.RequestOp, "0a0012030a0161", m.RequestOp(request_put=m.PutRequest(key=b"a"))),  # the last member counts
+        (m.RequestOp, "0a0012030a0161", m.RequestOp(request_put=m.PutRequest(key=b"a"))),  # the last oneof field wins
         (m.PutRequest, "980601 9906" + "00" * 8 + "9a060100 9d0600000000 9b0608019c06", m.PutRequest()),
         (m.DefragmentRequest, "0801", m.DefragmentRequest()),
-        (m.PutRequest, "0801 1a00 120161", m.PutRequest(value=b"a")),  # known numbers with other wire types
+        (m.PutRequest, "0801 1a00 120161", m.PutRequest(value=b"a")),  # known fields, wrong wire types
     ],
 )  # fmt: skip
 def test_other_spellings_are_read(cls: type, encoded: str, message: object) -> None:
@@ -82,7 +82,7 @@ def test_text_must_be_utf8() -> None:
 
 
 def test_headers_are_the_same_for_every_revision() -> None:
-    """They are put together from parts that are kept."""
+    """Headers are assembled from cached parts."""
     for revision in (0, -1, 1, 127, 128, 129, 255, 256, 16_383, 16_384, 1 << 40, (1 << 63) - 1):
         for term in (0, 7):
             header = m.ResponseHeader(1 << 63, 300, revision, term)
@@ -105,7 +105,7 @@ def _delimited(data: bytes) -> bytes:
 
 @pytest.mark.parametrize("cluster_id", [1, 0x18, 0x18 << 56, 0x18 << 49, (1 << 64) - 1, 0x1818181818181818])
 def test_headers_are_decoded_as_they_were_encoded(cluster_id: int) -> None:
-    """Their common bytes are remembered: none may be taken for another's."""
+    """The decoder caches the bytes that headers share, and must not confuse two headers."""
     for member_id in (2, 0x18 << 56, 0x98 << 49, (1 << 64) - 2):
         for revision in (*range(120, 300), 0x18, 0x1898, 1 << 40, (1 << 40) + 1):
             header = m.ResponseHeader(cluster_id, member_id, revision, raft_term=revision % 3)
@@ -144,7 +144,7 @@ def test_responses_to_puts_come_back() -> None:
 
 
 class _Counted(bytes):
-    """Counts the bytes that are copied to join it with others."""
+    """Counts the bytes copied by concatenation."""
 
     copied = 0
 

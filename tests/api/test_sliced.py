@@ -1,4 +1,4 @@
-"""Responses in pieces: joined, they are what one encoding would be."""
+"""Encoding a response in slices produces the same bytes as encoding it in one step."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trioetcd.storage.slices import run_to_completion
 
 
 class Stored:
-    """Versions of keys that are given three at a time."""
+    """Yields key-value pairs three at a time."""
 
     def __init__(self, kvs: list[m.KeyValue]) -> None:
         self._kvs = kvs
@@ -41,7 +41,7 @@ def some(random: Random) -> list[m.KeyValue]:
 
 
 def response(random: Random, depth: int, kvs: Any) -> Any:
-    """A response; `kvs` makes what stands for its versions."""
+    """Generate a random response, using `kvs` to build its collections of key-value pairs."""
     kind = random.choice(["range", "delete", "put", "txn"] if depth else ["range", "delete"])
     header = random.choice([None, HEADER])
     if kind == "range":

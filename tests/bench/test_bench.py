@@ -1,4 +1,4 @@
-"""The bench's own arithmetic, and that wrong answers fail a run. The servers are played by threads on sockets."""
+"""The benchmark's arithmetic and its detection of wrong responses, tested against fake servers in threads."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BAD = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n{}"
 
 @contextlib.contextmanager
 def answering(answer: bytes) -> Iterator[tuple[str, int]]:
-    """A server that answers every request of a known size alike."""
+    """Run a server that sends the same response to every request. Requests must have a known size."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def serve(connection: socket.socket) -> None:

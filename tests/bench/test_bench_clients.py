@@ -1,4 +1,4 @@
-"""The piece `clients`: a client in a process of its own is measured, and stands on the page beside the others."""
+"""The `clients` benchmark measures a client in a subprocess and adds it to the report."""
 
 from __future__ import annotations
 

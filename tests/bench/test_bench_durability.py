@@ -1,6 +1,6 @@
-"""Every write that the bench's clients saw acknowledged survives `kill -9` and a lost page cache.
+"""Every write acknowledged to the benchmark's clients survives `kill -9` and the loss of the page cache.
 
-In memory, over every way in which a disk may lose what was not synced; and once with a real process.
+The in-memory tests cover every way in which a disk can lose unsynced data. One test uses a real process.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ WRITERS = 16
 
 
 async def write(cluster: MemoryCluster, member: MemoryMember, numbers: itertools.count[int], done: set[int]) -> None:
-    """One connection of the bench: write, wait for the answer, note it; until the member is gone."""
+    """Write over one connection and record each acknowledgement, until the member goes down."""
     stream = await cluster.network.host("client").dial(member.client_url)
     async with stream:
         for number in numbers:
@@ -43,7 +43,7 @@ async def write(cluster: MemoryCluster, member: MemoryMember, numbers: itertools
 
 
 async def write_until(cluster: MemoryCluster, count: int, mode: CrashMode, numbers: itertools.count[int]) -> set[int]:
-    """Write through the leader until so many writes are acknowledged, then take the power from all members."""
+    """Write through the leader until `count` writes are acknowledged, then cut the power to all members."""
     done: set[int] = set()
     leader = await cluster.wait_leader()
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Reads the output of etcd's benchmark tool."""
+"""Parsing the output of etcd's benchmark tool."""
 
 from __future__ import annotations
 

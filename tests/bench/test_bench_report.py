@@ -1,4 +1,4 @@
-"""The page, its pictures, the floors, and how samples of a profiler are folded."""
+"""The benchmark report, its charts, the performance floors, and the folding of profiler samples."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from bench.scale import ROWS
 
 
 def line(workload: str, connections: int | None, etcd: float, trioetcd: float, p99: float = 2000) -> dict[str, Any]:
-    """A line of so many operations a second; trioetcd's latencies are half of etcd's."""
+    """Build a result row from throughputs in operations per second. trioetcd's latencies are half of etcd's."""
     latency = {"p50": 500.0, "p90": 600.0, "p99": p99, "worst": 9000.0}
     half = {name: value / 2 for name, value in latency.items()}
     made = Line(workload, "what it is", connections)
@@ -34,7 +34,7 @@ def line(workload: str, connections: int | None, etcd: float, trioetcd: float, p
 
 @pytest.fixture
 def told() -> dict[str, dict[str, Any]]:
-    """Figures of a run."""
+    """Return sample results of a benchmark run."""
     common = {"machine": "a machine", "took_seconds": 1.0}
     load = [line("put", 256, 1000, 1400), line("put", 64, 9000, 27000), line("range", 64, 10, 30)]
     kills = {"etcd": [{"leader": 1.0, "put": 1.1}], "trioetcd": [{"leader": 1.5, "put": 1.6}]}

@@ -1,4 +1,4 @@
-"""The command on a real member, for a moment: figures come out, and stand on the page."""
+"""A short benchmark run against a real member produces results and a report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fixtures of the tests of the command line."""
+"""Fixtures for the CLI tests."""
 
 from __future__ import annotations
 

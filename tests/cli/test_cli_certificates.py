@@ -1,4 +1,4 @@
-"""Certificates that a member makes for itself: kept over restarts, renewed when they have expired."""
+"""Self-signed certificates are reused across restarts and renewed after they expire."""
 
 from __future__ import annotations
 

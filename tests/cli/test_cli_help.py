@@ -1,4 +1,4 @@
-"""The help of every command, as a person reads it."""
+"""The help output of every command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trioetcd.cli import main
 
 
 def commands(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
-    """The words of every command, groups first."""
+    """Yield the path of every command, each group before its subcommands."""
     yield path
     context = click.Context(group)
     for name in group.list_commands(context):

@@ -1,4 +1,4 @@
-"""A quota is found in both versions of cgroups, on this group or one around it."""
+"""CPU quotas are detected in cgroup v1 and v2, on the process's own group or an ancestor."""
 
 from __future__ import annotations
 

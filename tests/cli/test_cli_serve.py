@@ -37,7 +37,7 @@ def keep_garbage_collector() -> Iterator[None]:
 
 
 class FakeMember:
-    """Stands for the member: remembers its configuration, raises what it is told to, before or after it is up."""
+    """Records its configuration, and optionally raises an exception before or after startup."""
 
     def __init__(self, *, before: BaseException | None = None, after: BaseException | None = None) -> None:
         self.before, self.after = before, after
@@ -57,7 +57,7 @@ class FakeMember:
 
 
 def test_what_is_there_when_the_member_is_up_is_no_garbage_to_look_for() -> None:
-    gc.unfreeze()  # some is frozen from the start by Python 3.12, or by other tests
+    gc.unfreeze()  # Python 3.12 and other tests may already have frozen objects
     assert serve_member({}, {}, run=FakeMember()) == 0
     assert gc.get_freeze_count() > 10_000
     assert gc.get_threshold() == THRESHOLDS
@@ -145,19 +145,19 @@ def test_too_few_descriptors_end_the_start(monkeypatch: pytest.MonkeyPatch, capf
 
 @pytest.fixture
 def invoke(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Run the command with a member that ends at once; what it was configured as is in `.config`."""
+    """Run the command with a member that exits immediately. The result's `.config` is the member's configuration."""
     member = FakeMember()
-    monkeypatch.setattr("trioetcd.cli.member.serve.run_production_member", member)  # its only seam below the command
+    monkeypatch.setattr("trioetcd.cli.member.serve.run_production_member", member)  # the command's only seam
     runner = CliRunner()
     for variable in [name for name in os.environ if name.startswith(("ETCD_", "TRIOETCD_"))]:
         monkeypatch.delenv(variable)
 
     def run(*arguments: str) -> Any:
         result = runner.invoke(main, ["serve", *arguments])
-        result.config = member.config  # type: ignore[attr-defined] # for the test's eyes
+        result.config = member.config  # type: ignore[attr-defined] # inspected by tests
         return result
 
-    run.member = member  # type: ignore[attr-defined] # as above
+    run.member = member  # type: ignore[attr-defined] # inspected by tests
     return run
 
 
@@ -217,7 +217,7 @@ def test_what_cannot_start_is_1_with_one_line(invoke: Any, arguments: tuple[str,
 
 
 def test_flags_alone_are_those_of_a_member(invoke: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A unit file for etcd needs another program's name, and nothing else."""
+    """Only the program name has to change in a unit file written for etcd."""
     assert invoke("--max-wals=7").config.max_wals == 7
     for arguments in (["--max-wals=8"], ["-max-wals", "8", "--debug=false"]):
         assert CliRunner().invoke(main, arguments).exit_code == 0

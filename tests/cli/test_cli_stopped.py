@@ -1,4 +1,4 @@
-"""`trioetcd check DIRECTORY`, `recover` and `utl wal dump`: the files of members that do not run."""
+"""Commands that work on a stopped member's files: `check DIRECTORY`, `recover` and `utl wal dump`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def run(*args: object) -> Result:
 
 @pytest.fixture
 def members(file: Path, tmp_path: Path) -> list[Path]:
-    """The directories of three members; the log of the second is longer by an entry that is not committed yet."""
+    """Three data directories. The second has one extra, uncommitted WAL entry."""
     cluster = ",".join(f"{name}=http://127.0.0.1:{port}" for port, name in enumerate(NAMES, 1))
     directories = [tmp_path / name for name in NAMES]
     for port, directory in enumerate(directories, 1):

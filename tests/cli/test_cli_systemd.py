@@ -1,4 +1,4 @@
-"""Notifications to the service manager, received at a socket of the test's own."""
+"""systemd notifications, received on a socket that the test creates."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_systemd_accepts_the_unit_file(tmp_path: Path) -> None:
     if verifier is None:
         pytest.skip("no systemd-analyze: Debian's package systemd brings it")
     unit = tmp_path / "trioetcd.service"
-    unit.write_text(UNIT.read_text().replace("/usr/local/bin/trioetcd", sys.executable))  # it looks for the program
+    unit.write_text(UNIT.read_text().replace("/usr/local/bin/trioetcd", sys.executable))  # the program must exist
     result = subprocess.run([verifier, "verify", str(unit)], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
 
@@ -88,16 +88,16 @@ systemctl --user show trioetcd -p StateDirectory,Result,ExecMainStatus
 kill $manager
 wait $manager  # it takes its groups of processes away
 """
-"""A systemd of its own, for units of a user, in namespaces that end with it."""
+"""Runs a private systemd user instance in temporary namespaces."""
 
 
 @pytest.mark.process
 def test_a_real_systemd_starts_and_stops_the_unit() -> None:
-    """It is told when the member serves, and the data is in the unit's state directory."""
+    """systemd is notified when the member is ready, and the data is in the unit's state directory."""
     if os.geteuid() or not all(map(shutil.which, ("systemctl", "unshare", "curl", "ip"))):
         pytest.skip("needs root for namespaces, and systemd, unshare, curl and ip")
     unit = UNIT.read_text().replace("/usr/local/bin/trioetcd", f"{sys.executable} -m trioetcd")
-    unit = unit.replace("DynamicUser=yes", "DynamicUser=no")  # which could not reach the socket of a user's systemd
+    unit = unit.replace("DynamicUser=yes", "DynamicUser=no")  # a dynamic user cannot reach the user instance's socket
     namespaces = ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--cgroup"]
     done = subprocess.run(
         ["unshare", *namespaces, "bash", "-c", IN_A_NAMESPACE],

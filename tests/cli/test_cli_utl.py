@@ -1,4 +1,4 @@
-"""`trioetcd utl`: etcdutl's outputs and exit codes."""
+"""`trioetcd utl` matches etcdutl's output and exit codes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from trioetcd.storage.schema import MEMBER_PREFIX, META_CLUSTER_VERSION, POSITIO
 
 HASH = 3658645045
 BUMPED_HASH = 2037457409
-"""Those that etcdutl 3.7.4 prints of the same files."""
+"""The hashes that etcdutl 3.7.4 prints for the same files."""
 
 
 def write_database(path: Path, buckets: dict[bytes, list[tuple[bytes, bytes]]]) -> None:

@@ -1,4 +1,4 @@
-"""`trioetcd config show`: what it prints is a file that gives the same configuration."""
+"""The output of `trioetcd config show` is a file that reproduces the configuration."""
 
 from __future__ import annotations
 

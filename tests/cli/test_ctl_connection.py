@@ -1,4 +1,4 @@
-"""How commands find a cluster, and who they are there."""
+"""How commands discover a cluster and authenticate to it."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_the_ends_of_lines_are_those_of_etcdctl(server: MemoryServer, tmp_path: 
             client.call(m.AuthUserAddRequest(name=name, password="p"))
         client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
         client.call(m.AuthEnableRequest())
-    as_root = ("--user=root:p", f"--endpoints=:{port}")  # no host is this one, to Go
+    as_root = ("--user=root:p", f"--endpoints=:{port}")  # Go treats an empty host as localhost
     assert run("get", "k", *as_root).stdout == "k\nv\n"
     assert json.loads(run("get", "k", "-w=json", *as_root).stdout)["count"] == 1
     assert run("get", "k", "--user=root:wrong", as_root[1]).exit_code == 2

@@ -1,4 +1,4 @@
-"""Commands that last: watches, locks, elections, mirrors and snapshots, as processes that a signal ends."""
+"""Long-running commands (watch, lock, elect, mirror, snapshot), run as processes and stopped by a signal."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_snapshots_are_saved_again_and_again_and_the_oldest_removed(server: Serv
     (tmp_path / "a-note.snap").touch()
     process = start(server, "snapshot", "save", str(tmp_path / "a.snap"), "--every", "1s", "--keep", "2")
     saved = [line.removeprefix("Snapshot saved at ") for line in lines(process, 6)[::2]]
-    lines(process, 1)  # of the fourth, before which the first was removed
+    lines(process, 1)  # the fourth snapshot has started, so the first has been removed
     end(process)
     left = {str(path) for path in tmp_path.iterdir()}
     assert saved[0] not in left
@@ -150,7 +150,7 @@ def test_keys_and_leases_go_through_a_file(server: Server, tmp_path: Path) -> No
     ]
     run(server, "del", "move/", "--prefix")
     run(server, "lease", "revoke", lease)
-    path.write_bytes(b"\xef\xbb\xbf" + "\r\n".join([*lines, "", lines[-1]]).encode())  # as an editor saves it
+    path.write_bytes(b"\xef\xbb\xbf" + "\r\n".join([*lines, "", lines[-1]]).encode())  # with a BOM and CRLF
     run(server, "import", str(path))
     assert run(server, "export", "--prefix", "move/").splitlines() == lines
     assert lease in run(server, "lease", "timetolive", lease, "--keys")

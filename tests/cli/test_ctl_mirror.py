@@ -1,4 +1,4 @@
-"""`make-mirror` against a destination that refuses."""
+"""`make-mirror` against a destination that rejects writes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 class Refusing:
-    """A cluster that refuses as the test says, and then does what it is asked for."""
+    """A client that raises the queued errors first, and then forwards requests normally."""
 
     def __init__(self, client: Client) -> None:
         self.refusals: list[ErrorKind] = []

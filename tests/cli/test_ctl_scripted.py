@@ -1,4 +1,4 @@
-"""Commands on a client whose answers are scripted, and their deadlines."""
+"""Commands and their deadlines, tested with a client that returns scripted responses."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_an_observer_prints_what_was_proclaimed(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
-    """The clock of commands, which stands still but for jumps."""
+    """Run commands on a clock that advances only when the test moves it."""
     clock = MockClock()
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock))
     return clock

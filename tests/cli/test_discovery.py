@@ -1,4 +1,4 @@
-"""New members find each other: by SRV records of a DNS server that the test runs, and by another cluster's keys."""
+"""Cluster discovery through SRV records on a local DNS server, and through keys in another cluster."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ async def test_records_that_are_not_there(
     nameserver.records.update(records)
     config = config_of(discovery_srv=DOMAIN, discovery_srv_nameserver=nameserver.address)
     with pytest.raises(StartRefused, match=reason):
-        await find_members(config, config.discovery, log=null_logger())  # type: ignore[arg-type] # it is one by SRV
+        await find_members(config, config.discovery, log=null_logger())  # type: ignore[arg-type] # SRV discovery
 
 
 async def test_search_domains_apply_unless_the_domain_ends_in_a_dot(system_dns: Nameserver) -> None:
@@ -240,7 +240,7 @@ def test_a_cluster_starts_by_srv_records(nameserver: Nameserver, tmp_path: Path)
 
 @pytest.fixture(params=["trioetcd", "etcd"], scope="module")
 def registry(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """The cluster under whose keys others meet."""
+    """The cluster that acts as the discovery service."""
     server = lone_member(request.param, tmp_path_factory.mktemp("registry"))
     with running(server):
         yield server

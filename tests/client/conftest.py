@@ -1,4 +1,4 @@
-"""The library's tests run over both transports."""
+"""Runs the client library's tests over both transports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trioetcd.testing import member
 
 @pytest.fixture(params=["json", "grpc"])
 def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The transport between clients and scripted servers, or clusters in memory."""
+    """Select the transport used with scripted servers and in-memory clusters."""
     monkeypatch.setattr(fake_cluster, "TRANSPORT", request.param)
     monkeypatch.setattr(member, "connect", partial(connect, transport=request.param))
     chosen: str = request.param

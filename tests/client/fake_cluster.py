@@ -1,6 +1,6 @@
-"""A cluster of scripts: members behind in-memory streams, each call answered by a function of the test.
+"""A scripted cluster on in-memory streams. A handler supplied by the test responds to each call.
 
-`TRANSPORT` says how the client and its members talk; the fixture `transport` sets it.
+`TRANSPORT` selects the protocol, and is set by the `transport` fixture.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ENDPOINTS = ["http://one:2379", "http://two:2379", "three:2379"]
 
 
 class Call:
-    """One request at one member."""
+    """A request received by a fake member."""
 
     def __init__(self, member: str, connection: ServerConnection, request: Request) -> None:
         self.member = member
@@ -45,7 +45,7 @@ class Call:
         await self._connection.respond(HTTP_STATUS[error.code], JSON, json_codec.encode_unary_error(error))
 
     async def begin(self) -> m.WatchCreateRequest:
-        """Read what a watch asks for, and begin the answer."""
+        """Read the watch's create request and start the response stream."""
         request = await self.read(m.WatchRequest)
         await self._connection.start_stream(200, JSON)
         assert request.create_request is not None
@@ -64,7 +64,7 @@ class Call:
         await self.send(json_codec.encode_stream_error(error) + b"\n")
 
     async def respond(self, status: int, body: bytes) -> None:
-        """Answer as a proxy does that knows no etcd."""
+        """Send a plain HTTP response, like a proxy that is unaware of etcd."""
         await self._connection.respond(status, [], body)
 
     async def send(self, data: bytes) -> None:
@@ -79,7 +79,7 @@ class Call:
 
     async def hang_up(self) -> None:
         await self._connection.aclose()
-        raise trio.ClosedResourceError  # nothing of this request is left to handle
+        raise trio.ClosedResourceError  # stop handling this request
 
 
 Handler = Callable[[Call], Awaitable[None]]
@@ -88,8 +88,8 @@ Handler = Callable[[Call], Awaitable[None]]
 class FakeCluster:
     """Serves every connection with one handler.
 
-    Members in `down` refuse connections, those in `mute` never answer a dial, those in `silent` take connections and
-    requests and say nothing.
+    Members in `down` refuse connections. Connection attempts to members in `mute` hang. Members in `silent` accept
+    connections and requests but never respond.
     """
 
     def __init__(self, handler: Handler, nursery: trio.Nursery) -> None:
@@ -129,7 +129,7 @@ class FakeCluster:
                 else:
                     await self._handler(Call(member, connection, request))
         except (trio.BrokenResourceError, trio.ClosedResourceError, ClientGone):
-            pass  # the client went away, or the test hung up
+            pass  # the client or the test closed the connection
         except NotHttp:
             await stream.send_all(b"HTTP/1.1 505 HTTP Version Not Supported\r\nConnection: close\r\n\r\n")
         self.closed += 1
@@ -137,10 +137,10 @@ class FakeCluster:
 
 @asynccontextmanager
 async def cluster_of(handler: Handler, **options: object) -> AsyncIterator[tuple[Client, FakeCluster]]:
-    """A client of three members that answer by `handler`."""
+    """Connect a client to three fake members that respond with `handler`."""
     options.setdefault("transport", TRANSPORT)
     async with trio.open_nursery() as nursery:
         cluster = FakeCluster(handler, nursery)
-        async with connect(ENDPOINTS, open_stream=cluster.open_stream, random=Random(1), **options) as client:  # type: ignore[arg-type] # what tests pass on
+        async with connect(ENDPOINTS, open_stream=cluster.open_stream, random=Random(1), **options) as client:  # type: ignore[arg-type] # untyped options
             yield client, cluster
         nursery.cancel_scope.cancel()

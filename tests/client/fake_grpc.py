@@ -1,4 +1,4 @@
-"""The same scripts over gRPC: a member behind an in-memory stream, each call answered by a function of the test."""
+"""The gRPC transport for the scripted cluster in `fake_cluster`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NAMES = {b"token": b"authorization", b"hasleader": b"grpc-metadata-hasleader"}
 
 
 class GrpcCall:
-    """One request at one member, with the face of `fake_cluster.Call`. Paths and names are those of JSON."""
+    """A gRPC request with the interface of `fake_cluster.Call`. It uses the JSON gateway's paths and names."""
 
     def __init__(self, member: str, server: GrpcServer, stream: Stream) -> None:
         self.member = member
@@ -78,14 +78,14 @@ class GrpcCall:
         await self._server.flush()
 
     async def respond(self, status: int, body: bytes) -> None:
-        """Answer as a proxy does that knows no gRPC."""
+        """Send a plain HTTP response, like a proxy that is unaware of gRPC."""
         self._server.http.start(self._stream, encode_block([(b"content-type", b"text/plain")], status=status))
         self._server.http.send(self._stream, body)
         self._server.http.end(self._stream, encode_block([]))
         await self._server.flush()
 
     async def turn_away(self) -> None:
-        """Refuse to look at the call."""
+        """Reset the stream with REFUSED_STREAM."""
         self._server.http.reset(self._stream, ErrorCode.REFUSED_STREAM)
         await self._server.flush()
 
@@ -94,11 +94,11 @@ class GrpcCall:
 
     async def hang_up(self) -> None:
         await self._server.stream.aclose()
-        await trio.sleep_forever()  # nothing of this request is left to handle
+        await trio.sleep_forever()  # stop handling this request
 
 
 class GrpcServer:
-    """Serves one connection: a task for each call."""
+    """Serves one connection, with a task for each call."""
 
     def __init__(self, member: str, stream: trio.abc.Stream, handler: Callable[[GrpcCall], Awaitable[None]]) -> None:
         self.http = ServerConnection(heads=HeaderBlockCache(), clock=trio.current_time)
@@ -117,7 +117,7 @@ class GrpcServer:
         try:
             await self._run()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client went away, or the test hung up
+            pass  # the client or the test closed the connection
 
     async def _run(self) -> None:
         async with trio.open_nursery() as nursery:

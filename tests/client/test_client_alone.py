@@ -1,4 +1,4 @@
-"""The client can be had without the server's packages: it imports what docs/INSTALLATION.md names, and nothing else."""
+"""The client works without the server's dependencies. It imports only the packages in docs/INSTALLATION.md."""
 
 from __future__ import annotations
 

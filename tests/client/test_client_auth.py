@@ -1,4 +1,4 @@
-"""Users of the library: who logs in by itself, stays logged in, and takes locks with a user's permissions."""
+"""Client authentication: automatic login, token renewal, and locks with a user's permissions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TOKEN_SECONDS = 20
 
 @asynccontextmanager
 async def guarded_cluster(**options: Any) -> AsyncIterator[MemoryCluster]:
-    """Three members with auth on. Alice may read and write `a` to `b`."""
+    """Run three members with auth enabled. Alice can read and write the range from `a` to `b`."""
     async with MemoryCluster(3, auth_token_ttl_seconds=TOKEN_SECONDS, bcrypt_cost=4, **options) as cluster:
         await set_up(cluster.members[0])
         yield cluster

@@ -1,6 +1,6 @@
 """One behavioral suite for the Trio, asyncio and blocking clients."""
 
-# ruff: noqa: PT012 # what raises is the end of a whole block
+# ruff: noqa: PT012 # the exception is raised on leaving a block
 
 from __future__ import annotations
 

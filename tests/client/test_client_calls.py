@@ -1,4 +1,4 @@
-"""Unary calls: what is sent, what comes back, and what happens when members are away."""
+"""Unary calls: requests, responses, and behavior when members are down."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Particulars of gRPC: many calls on one connection, windows, servers that turn calls away or know no gRPC."""
+"""gRPC-specific client behavior: multiplexing, flow control, refused streams and non-gRPC servers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_many_calls_share_a_connection_and_a_cancelled_one_gives_up_its_ow
             await call.wait_departure()
             departed.append(put.key)
         else:
-            await trio.sleep(5 - int(put.value))  # the last one first
+            await trio.sleep(5 - int(put.value))  # respond in reverse order
             await call.answer(m.PutResponse(header=m.ResponseHeader(revision=int(put.value))))
 
     async def put(client: etcd.Client, number: int) -> None:
@@ -165,7 +165,7 @@ async def test_a_call_that_waits_for_room_goes_on_when_others_are_given_up(
         for _ in range(4):
             nursery.start_soon(get, client, "slow", 1)
         await trio.sleep(0.5)
-        nursery.start_soon(get, client, "slow", 0.5)  # it is given up in the moment in which there is room for it
+        nursery.start_soon(get, client, "slow", 0.5)  # times out just as a stream becomes available
         for _ in range(9):
             nursery.start_soon(get, client, "quick", 30)
     assert answered == pytest.approx([1] * 9)

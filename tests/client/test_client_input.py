@@ -1,4 +1,4 @@
-"""Arguments as people give them: the obvious object is taken, and what cannot be meant is refused before it is sent."""
+"""The client accepts the argument types that users expect, and rejects invalid arguments before sending."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ async def test_a_lease_is_given_as_it_came(autojump_clock: MockClock) -> None:
 
 def test_guards_compare_like_with_like() -> None:
     with pytest.raises(TypeError, match="expected a lease or its ID, not '1'"):
-        etcd.lease_of("a") == "1"  # noqa: B015 # the comparison makes the guard
+        etcd.lease_of("a") == "1"  # noqa: B015 # the comparison builds the guard
     for guard in (etcd.version_of, etcd.mod_revision_of, etcd.create_revision_of):
         with pytest.raises(TypeError, match="must be compared with an int, not '1'"):
-            guard("a") == "1"  # noqa: B015 # the comparison makes the guard
+            guard("a") == "1"  # noqa: B015 # the comparison builds the guard
     with pytest.raises(TypeError, match="expected bytes or str"):
         etcd.value_of("a") == 1  # noqa: B015
 

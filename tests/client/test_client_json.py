@@ -1,4 +1,4 @@
-"""Particulars of JSON over HTTP/1.1: connections for one call at a time, and answers in lines."""
+"""Client behavior specific to JSON over HTTP/1.1: one call per connection at a time, and line-delimited streams."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 
 async def test_an_answer_that_is_not_etcds_is_said_to_be_so() -> None:
     async def handle(call: Call) -> None:
-        await call.respond(404, b"Not Found\n")  # what a proxy says in etcd's stead
+        await call.respond(404, b"Not Found\n")  # a proxy's response, not etcd's
 
     async with cluster_of(handle) as (client, _):
         with pytest.raises(etcd.ProtocolError, match="HTTP 404 with b'Not Found"):
@@ -63,7 +63,7 @@ async def test_a_server_that_falls_silent_is_left_and_one_that_is_slow_is_not(
         cluster.silent.add("one")
         with trio.fail_after(15), pytest.raises(etcd.Unavailable, match="may or may not have taken effect"):
             await client.put("k", "v")
-        with trio.fail_after(3):  # it has to speak before it is asked again
+        with trio.fail_after(3):  # the member is skipped until it responds again
             await client.put("k", "v")
 
 
@@ -121,7 +121,7 @@ def sockets() -> tuple[trio.abc.Stream, trio.abc.Stream]:
 
 
 async def answer_once(call: Call) -> None:
-    """A member that closes each connection after its first answer, without having said so."""
+    """Respond once, then close the connection without sending `Connection: close`."""
     await call.answer(m.PutResponse())
     await call.hang_up()
 
@@ -136,7 +136,7 @@ async def test_a_kept_connection_that_the_server_closed_is_not_used_again() -> N
 
 
 async def test_a_read_on_a_kept_connection_that_breaks_is_sent_again_to_the_same_member() -> None:
-    async with cluster_of(answer_once) as (client, cluster):  # of these streams nobody can see that they ended
+    async with cluster_of(answer_once) as (client, cluster):  # these streams cannot be polled for EOF
         cluster.down.update({"two", "three"})
         for _ in range(3):
             await client.call(m.RangeRequest(key=b"k"))

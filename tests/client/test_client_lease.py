@@ -1,4 +1,4 @@
-"""Leases that live as long as a block, over members in memory."""
+"""Leases as context managers, tested against in-memory members."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_a_block_ends_before_its_lease_may_when_nobody_answers(autojump_cl
     async def block(cluster: MemoryCluster) -> None:
         async with cluster.client.lease(9) as lease:
             await cluster.client.put("k", "v", lease=lease.id)
-            await trio.sleep(4)  # a keep-alive has been answered
+            await trio.sleep(4)  # a keep-alive has been acknowledged
             for member in cluster.members:
                 cluster.network.partition("client", member.name)
             cut_at.append(trio.current_time())
@@ -149,7 +149,7 @@ async def test_a_grant_whose_answer_was_lost_is_the_same_lease_when_it_is_repeat
 
 
 async def test_the_time_of_a_lease_begins_when_somebody_grants_it(autojump_clock: MockClock, transport: str) -> None:
-    """A grant goes on while no member is there, for longer than the lease lives."""
+    """The grant is retried for longer than the lease's TTL while the member is down."""
     async with (
         MemoryCluster(1) as cluster,
         open_client(

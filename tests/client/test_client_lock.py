@@ -1,4 +1,4 @@
-"""Locks and elections of the library, over members in memory: one at a time, in order, beside etcd's own services."""
+"""Client locks and elections: mutual exclusion, ordering, and interoperation with etcd's server-side services."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def has_told(told: list[bytes], count: int) -> bool:
 async def note_leaders(client: etcd.Client, told: list[bytes]) -> None:
     async with client.election("e").observe() as leaders:
         async for leader in leaders:
-            told.append(leader.value)  # noqa: PERF401 # it never ends, and is looked at meanwhile
+            told.append(leader.value)  # noqa: PERF401 # the list is read while this endless loop runs
 
 
 async def test_one_at_a_time_in_the_order_of_coming(autojump_clock: MockClock) -> None:
@@ -206,7 +206,7 @@ async def test_observing_goes_on_over_members_that_fail_and_compactions(autojump
 
 
 async def test_an_attempt_to_enter_that_arrives_late_takes_nothing_back(autojump_clock: MockClock) -> None:
-    """The first attempt is applied, but not answered; the second comes in; then the first comes once more."""
+    """The first attempt is applied but gets no response. A duplicate of it arrives after the retry."""
     sent: list[m.TxnRequest] = []
 
     async def handle(call: Call) -> None:
@@ -232,7 +232,7 @@ async def test_an_attempt_to_enter_that_arrives_late_takes_nothing_back(autojump
 
 
 async def test_keys_that_no_candidate_made_take_no_turn(autojump_clock: MockClock) -> None:
-    """Programs write under the name of their lock, with a lease of theirs or without."""
+    """Applications write keys under their lock's prefix, with or without a lease."""
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         async with client.lease(60) as other:

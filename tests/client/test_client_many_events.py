@@ -1,4 +1,4 @@
-"""Ten thousand events over everything that goes wrong between a client and its servers: none missing, none twice."""
+"""A watch delivers 10,000 events exactly once despite server and network faults."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KEYS = [b"k/%02d" % number for number in range(50)]
 
 
 class Follower:
-    """Reads a watch, and checks that the revisions follow each other: nobody but the test writes."""
+    """Reads a watch and checks that revisions are consecutive. The test is the only writer."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -39,7 +39,7 @@ class Follower:
 
 
 async def write(client: etcd.Client, value: str) -> int:
-    """Write all keys at one revision, until a server has answered; an attempt that was not may have been one too."""
+    """Write all keys in one revision, retrying until acknowledged. Failed attempts may also have been applied."""
     puts = [etcd.put_op(key, value) for key in KEYS]
     while True:
         try:
@@ -52,7 +52,7 @@ async def write(client: etcd.Client, value: str) -> int:
 
 
 async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Random) -> None:
-    """Kill members and leaders, cut connections and networks, and compact what everybody has seen."""
+    """Kill members and leaders, drop connections, partition the network, and compact delivered revisions."""
     while True:
         await trio.sleep(random.uniform(0.1, 2))
         match random.choice(("kill", "lead", "cut", "partition", "compact")):
@@ -73,7 +73,7 @@ async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Ran
                 try:
                     await cluster.client.compact(seen)
                 except etcd.EtcdError:
-                    continue  # there is no leader, or it has been done
+                    continue  # no leader, or already compacted
 
 
 async def test_ten_thousand_events(autojump_clock: MockClock) -> None:

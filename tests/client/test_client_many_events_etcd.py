@@ -1,4 +1,4 @@
-"""Ten thousand events of a real etcd cluster, over everything that goes wrong: none missing, none twice."""
+"""A watch on a real etcd cluster delivers 10,000 events exactly once despite server and network faults."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from trioetcd.client.transport.link import Transport
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process]
 
-TRANSACTIONS = 200  # of 50 keys
+TRANSACTIONS = 200  # 50 keys each
 BETWEEN_FAULTS = 33
 
 
 async def write(client: etcd.Client, value: str) -> int:
-    """Write all keys at one revision, however long etcd lets a write wait that was sent to a leader that is dead."""
+    """Write all keys in one revision. Retry every second, because etcd holds writes forwarded to a dead leader."""
     while True:
         with trio.move_on_after(1):
             return await in_memory.write(client, value)
 
 
 class Proxy:
-    """Passes connections on to a member, until it cuts them. One that is shut takes none."""
+    """Forwards connections to a member and can drop them. Rejects new connections while `is_shut` is set."""
 
     def __init__(self, port: int) -> None:
         self.url = ""
@@ -69,12 +69,12 @@ class Proxy:
             async for data in source:
                 await sink.send_all(data)
         except trio.BrokenResourceError:
-            pass  # one side is gone: so is the other
+            pass  # one side closed, so close the other
         scope.cancel()
 
 
 class Faults:
-    """Faults of servers and of connections, one after the other."""
+    """Injects server and connection faults, one at a time."""
 
     def __init__(self, servers: list[Server], proxies: list[Proxy], followers: list[Follower]) -> None:
         self._servers = servers
@@ -98,7 +98,7 @@ class Faults:
         await trio.to_thread.run_sync(self._killed.wait_ready)
 
     async def compact_while_away(self) -> None:
-        """The history that nobody needs any more goes while no watch can be reached."""
+        """Compact the delivered revisions while every watch is disconnected."""
         for proxy in self._proxies:
             proxy.is_shut = True
             proxy.cut()
@@ -112,12 +112,12 @@ class Faults:
         while True:
             leader, members = await self._leader()
             async with etcd.connect([self._urls[leader]]) as client:
-                with suppress(etcd.EtcdError):  # it no longer leads
+                with suppress(etcd.EtcdError):  # the member is no longer the leader
                     await client.call(m.MoveLeaderRequest(targetID=members[leader - 1]))
                     return
 
     async def _leader(self) -> tuple[int, list[int]]:
-        """The leader's place, and the IDs of all members, once these agree on it."""
+        """Wait until the members agree on a leader, then return its index and all member IDs."""
         async with etcd.connect(self._urls) as client:
             while True:
                 found = [await client.at(url).status() for url in self._urls]
@@ -155,5 +155,5 @@ async def test_ten_thousand_events_of_etcd(kind: str, transport: Transport, tmp_
                         await end.wait()
                 assert all(follower.revision >= start + TRANSACTIONS for follower in followers)
             for server in servers:
-                server.kill()  # an orderly end takes longer
+                server.kill()  # faster than a graceful shutdown
             tasks.cancel_scope.cancel()

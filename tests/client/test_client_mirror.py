@@ -1,4 +1,4 @@
-"""Paging, conditional writes, events by revision, and mappings that follow a range."""
+"""Pagination, conditional writes, events grouped by revision, and mirrors of a key range."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def test_a_scan_reads_all_pages_at_one_revision(autojump_clock: MockClock)
         keys = []
         async for pair in scan:
             keys.append(pair.key)
-            await client.delete("k6")  # behind the first page, and after its revision
+            await client.delete("k6")  # the key is on a later page, which is read at the first page's revision
             await client.put("k65", "")
         assert keys == [b"k%d" % number for number in range(7)]
         assert [pair.key async for pair in client.scan("none")] == []
@@ -71,7 +71,7 @@ async def test_a_mirror_follows_over_failures_and_compactions(autojump_clock: Mo
             assert await mirror.wait_changed(since=seen) == seen + 1
             assert dict(mirror) == {b"c/b": b"2"}
 
-            for member in cluster.members:  # the watch loses its connection, and the history is gone when it is back
+            for member in cluster.members:  # history is compacted while the watch is disconnected
                 await member.kill()
             for member in cluster.members:
                 await member.start()
@@ -124,8 +124,8 @@ async def test_what_a_block_raises_comes_out_of_a_mirror_as_it_is(autojump_clock
 
 
 async def test_a_change_in_the_turn_of_the_call_is_not_missed(autojump_clock: MockClock) -> None:
-    """`while key not in mirror: await mirror.wait_changed()` waited for ever when the key came right after the look."""
-    for _ in range(30):  # Trio runs the tasks of a turn in an order by chance
+    """`wait_changed()` must not hang if the key arrives just after the caller checked `key not in mirror`."""
+    for _ in range(30):  # Trio runs ready tasks in random order
         mirror = Mirror()
         with trio.fail_after(1):
             async with trio.open_nursery() as nursery:

@@ -53,7 +53,7 @@ def test_a_forked_child_reconnects_and_leaves_the_parents_lock_alone() -> None:
 
 
 def get_interrupted(queue: blocking.Queue, step: int) -> tuple[bytes | None, bool]:
-    """Raise KeyboardInterrupt at the given one of the points where CPython runs signal handlers."""
+    """Raise KeyboardInterrupt at a chosen point among those where CPython runs signal handlers."""
     steps, fired = itertools.count(), []
 
     def interrupt(frame: FrameType, event: str, _: object) -> None:

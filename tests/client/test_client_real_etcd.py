@@ -1,4 +1,4 @@
-"""The library against real members of etcd and of trioetcd, over JSON and over gRPC."""
+"""The client library against real etcd and trioetcd members, over JSON and gRPC."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def members(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture(params=["json", "grpc"])
 def client_of(request: pytest.FixtureRequest) -> Connect:
-    """Connects over one transport."""
+    """A function that connects with the parametrized transport."""
 
     def connect(members: list[Server]) -> AbstractAsyncContextManager[etcd.Client]:
         return etcd.connect([f"http://127.0.0.1:{member.client_port}" for member in members], transport=request.param)
@@ -142,7 +142,7 @@ async def test_calls_and_watches_go_on_when_the_member_they_talk_to_is_killed(
             for number in range(2, 6):
                 await until_it_is_done(partial(client.put, f"failover/{number}"))
             keys = []
-            while len(set(keys)) < 5:  # a write that seemed to fail was repeated, and may have been done twice
+            while len(set(keys)) < 5:  # a retried write may have been applied twice
                 event = await watch.__anext__()
                 assert event.kv is not None
                 keys.append(event.kv.key)
@@ -153,7 +153,7 @@ async def test_calls_and_watches_go_on_when_the_member_they_talk_to_is_killed(
 
 
 async def until_it_is_done(write: Callable[[], Awaitable[object]]) -> None:
-    """While a new leader is elected writes fail; only their caller can know that repeating them does no harm."""
+    """Retry a write that fails during an election. Only the caller can know that retrying is safe."""
     while True:
         try:
             await write()
@@ -169,7 +169,7 @@ async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
 
 
 async def serve_for_a_moment(random: Random, ports: list[int], stream: trio.SocketStream) -> None:
-    """Hand a connection on to some member, and cut it after a while."""
+    """Forward a connection to a random member, and drop it after a short time."""
     try:
         async with await trio.open_tcp_stream("127.0.0.1", random.choice(ports)) as server, trio.open_nursery() as both:
             both.start_soon(carry, stream, server)
@@ -179,11 +179,11 @@ async def serve_for_a_moment(random: Random, ports: list[int], stream: trio.Sock
     except* OSError:
         pass  # the member is down
     except* (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # one side has ended it
+        pass  # one side closed the connection
 
 
 async def read_until(last: bytes, watch: etcd.Watch) -> list[list[m.Event]]:
-    """The events of each revision, up to a key."""
+    """Collect events, grouped by revision, until the key `last` appears."""
     told: list[list[m.Event]] = []
     while not told or told[-1][0].key != last:
         told.append(await anext(watch.revisions()))

@@ -115,7 +115,7 @@ async def test_an_item_that_was_not_worked_off_is_left_for_others(autojump_clock
 
 
 class Interposed:
-    """A client before whose first transaction something else happens."""
+    """A client that calls `happen` before its first transaction."""
 
     def __init__(self, client: etcd.Client, happen: Callable[[], Awaitable[object]]) -> None:
         self._client = client
@@ -150,7 +150,7 @@ async def test_an_item_that_somebody_works_on_is_not_taken_out(autojump_clock: M
 
 
 async def test_a_deadline_loses_no_item_of_a_queue(autojump_clock: MockClock) -> None:
-    """It may pass after the item was taken out and before the answer has come."""
+    """The deadline can expire after the item is removed but before the response arrives."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.queue("q").put("item")
         with trio.CancelScope() as scope:

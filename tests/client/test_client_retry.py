@@ -1,4 +1,4 @@
-"""Members that are away for a while, and servers without auth: programs go on."""
+"""The client keeps working through temporary outages, and with servers that have auth disabled."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_a_write_that_a_member_refused_is_not_sent_again(autojump_clock: M
 
 
 class Guard:
-    """Members that take only the newest token, and a moment for each call; a login takes longer."""
+    """Fake members that accept only the newest token. Calls have a short latency, and logins a longer one."""
 
     def __init__(self) -> None:
         self.logins = 0
@@ -107,7 +107,7 @@ class Guard:
 async def test_one_login_serves_all_calls_that_need_it(autojump_clock: MockClock) -> None:
     guard = Guard()
     async with cluster_of(guard.answer, credentials=CREDENTIALS) as (client, _):
-        for logins in (1, 2):  # the first calls, and those after the token has expired
+        for logins in (1, 2):  # the initial login, then another after the token expires
             async with trio.open_nursery() as nursery:
                 for number in range(10):
                     nursery.start_soon(client.put, f"k{number}")

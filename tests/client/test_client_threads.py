@@ -1,4 +1,4 @@
-"""The client for programs without a loop and for those of asyncio, on members in memory behind real ports."""
+"""The blocking and asyncio clients, tested against in-memory members that listen on real ports."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_deadline_leaves_nothing_behind(client: blocking.Client) -> None:
 
 
 async def answer_when_cancelled() -> str:
-    """A result that comes at the same moment as the caller's deadline."""
+    """Return a result just as the caller's deadline expires."""
     try:
         await trio.sleep_forever()
     except trio.Cancelled:
@@ -145,7 +145,7 @@ def test_an_item_that_was_taken_out_of_a_queue_comes_before_the_interrupt(
 ) -> None:
     queue = client.queue("q")
     with interrupted(), pytest.raises(KeyboardInterrupt):
-        queue.get()  # there is none: nothing to be returned first
+        queue.get()  # the queue is empty, so there is no item to return first
     client.get("k")
     monkeypatch.setattr(core.Queue, "get", lambda _: answer_when_cancelled())
     with interrupted():
@@ -185,7 +185,7 @@ def test_a_result_that_comes_with_a_cancellation_is_returned_before_it(thread: T
     async def main() -> None:
         async with asyncio.timeout(0.001):
             got.append(await runner.run(answer_when_cancelled))
-        await asyncio.sleep(0.001)  # nothing is left of the deadline
+        await asyncio.sleep(0.001)  # no cancellation is still pending
 
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.001):
@@ -245,7 +245,7 @@ def test_a_closed_client_says_so(etcd: MemoryServer) -> None:
 
 
 def run(test: Callable[[aio.Client], Awaitable[None]], etcd: MemoryServer) -> None:
-    """Run a function with a client on asyncio's loop; pytest-trio has taken the tests that are coroutines."""
+    """Run `test` with a client under asyncio. An async test function would be run by pytest-trio instead."""
 
     async def main() -> None:
         async with aio.connect(etcd.endpoints) as client:
@@ -314,6 +314,6 @@ def test_a_lost_lease_ends_its_block_on_asyncio_too(etcd: MemoryServer) -> None:
         with pytest.raises(KeyError):
             async with client.lease(2):
                 raise KeyError
-        await asyncio.sleep(0)  # it is not cancelled any more
+        await asyncio.sleep(0)  # the task is no longer cancelled
 
     run(test, etcd)

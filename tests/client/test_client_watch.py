@@ -1,4 +1,4 @@
-"""Watches: what is asked, what is told, and how they go on."""
+"""Client watches: requests, delivered events, and resumption after a disconnect."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_a_watch_asks_for_what_its_caller_wants_and_tells_events_in_order(
 
 
 def breaks_after(responses: list[list[m.WatchResponse]], asked: list[int]) -> Callable[[Call], object]:
-    """A handler that tells one list of responses a connection, and hangs up behind each but the last."""
+    """Return a handler that sends one list of responses per connection, and closes all but the last connection."""
 
     async def handle(call: Call) -> None:
         asked.append((await call.begin()).start_revision)

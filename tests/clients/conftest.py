@@ -1,4 +1,4 @@
-"""A member for clients that others wrote; a real etcd beside it shows what of theirs works there."""
+"""Fixtures for third-party clients. Each test also runs against etcd, to show that it is valid there."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def go() -> None:
 
 
 class SecuredServer(NamedTuple):
-    """A member that speaks nothing but TLS, with what its clients need."""
+    """A TLS-only member and the certificates for its clients."""
 
     server: Server
     certificates: Certificates
@@ -48,7 +48,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredServer]
 
 
 def wait_version(member: Server) -> None:
-    """Return when the cluster has decided on its version, which etcd3-py asks for and wants to be a number."""
+    """Wait until the cluster version is decided, because etcd3-py requires a numeric version."""
     with Connection(member.address) as connection:
         while b"not_decided" in connection.request("GET", "/version").body:
             time.sleep(0.05)

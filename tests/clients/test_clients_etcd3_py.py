@@ -1,7 +1,7 @@
-"""etcd3-py (module `etcd3`) against a member and against a real etcd: the same tests pass on both.
+"""etcd3-py (module `etcd3`) passes the same tests against trioetcd and etcd.
 
-Its last release is of 2018 and knows the API of etcd 3.3. On a Python of today it works, but warns, and its thread that
-keeps a lease alive ends with "release unlocked lock" when it is told to stop.
+Its last release dates from 2018 and targets etcd 3.3. It works on current Python versions, but emits warnings, and its
+lease keep-alive thread fails with "release unlocked lock" when stopped.
 """
 
 from __future__ import annotations
@@ -103,14 +103,13 @@ def test_leases(etcd: etcd3.Client) -> None:
 
 
 def wait_for_watchers(server: Server, count: int) -> None:
-    """Return once the member has so many watchers."""
     with Connection(server.address) as connection:
         while b"\netcd_debugging_mvcc_watcher_total %d\n" % count not in connection.request("GET", "/metrics").body:
             time.sleep(0.01)
 
 
 def test_its_own_locks(etcd: etcd3.Client, server: Server) -> None:
-    """It writes a key of its own and waits for its deletion."""
+    """etcd3-py implements locks itself, by writing a key and waiting for its deletion."""
     with etcd.Lock("py-lock", lock_ttl=60) as lock:
         assert lock.is_acquired
         other = etcd.Lock("py-lock", lock_ttl=60)
@@ -119,7 +118,7 @@ def test_its_own_locks(etcd: etcd3.Client, server: Server) -> None:
         wait_for_watchers(server, 0)
         waiter = threading.Thread(target=other.acquire)
         waiter.start()
-        wait_for_watchers(server, 1)  # it looks first and watches then, and would miss a release between
+        wait_for_watchers(server, 1)  # etcd3-py reads before it watches, and would miss a release in between
     waiter.join()
     assert other.is_acquired
     other.release()

@@ -1,4 +1,4 @@
-"""etcd3gw, the client of OpenStack, against a member and against a real etcd: the same tests pass on both."""
+"""etcd3gw, OpenStack's client, passes the same tests against trioetcd and etcd."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.harness.servers import Server
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),  # it leaves sockets of watches to the collector
+    pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),  # etcd3gw never closes its watch sockets
 ]
 
 
@@ -126,7 +126,7 @@ def test_a_watch_for_one_event(etcd: Etcd3Client) -> None:
     told: queue.Queue[object] = queue.Queue()
     waiter = threading.Thread(target=lambda: told.put(etcd.watch_once("gw-once", timeout=60)))
     waiter.start()
-    while told.empty():  # it cannot be asked whether its watch has begun
+    while told.empty():  # etcd3gw does not report when its watch has started
         etcd.put("gw-once", "1")
         waiter.join(0.05)
     event = told.get()
@@ -136,7 +136,7 @@ def test_a_watch_for_one_event(etcd: Etcd3Client) -> None:
 
 
 def test_auth(etcd: Etcd3Client, server: Server) -> None:
-    """It knows no users; who has a token gives it a session with that field."""
+    """etcd3gw has no auth support, so users set the token header on its session."""
     post = etcd.post
     post(etcd.get_url("/auth/user/add"), json={"name": "root", "password": "secret"})
     post(etcd.get_url("/auth/role/add"), json={"name": "root"})

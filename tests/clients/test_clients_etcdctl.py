@@ -1,4 +1,4 @@
-"""Every command of etcdctl 3.5.1 and of the newest, on trioetcd and on an etcd of its version: both print the same."""
+"""Every command of etcdctl (3.5.1 and the newest) prints the same output for trioetcd as for the matching etcd."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ LEASES = (
     "lease revoke $LEASE",
     "lease revoke $LEASE",
     "get leased",
-    "lease grant 0",  # the last: it ends after 2 s, and a list would have it or not
+    "lease grant 0",  # last, because it expires after 2 s and would make a later listing unpredictable
 )
 CONCURRENCY = (
     Run("lock l", lines=1),
@@ -128,7 +128,7 @@ MEMBERS = (
     Run("member list", unordered=True),
     "member update $MEMBER --peer-urls=http://$NOBODY,http://$NOBODY",
     "member update $MEMBER --peer-urls=http://$NOBODY",
-    "member promote $MEMBER --endpoints=$LEADER",  # with auth on, etcd's followers do not get an answer from it
+    "member promote $MEMBER --endpoints=$LEADER",  # with auth enabled, etcd's followers fail to forward this
     "member remove $MEMBER",
     "member remove $MEMBER",
     "member remove bad",
@@ -184,7 +184,7 @@ AUTH = (
 )
 AUTH_ON = ("user add root:pw", "role add root", "user grant-role root root", "auth enable")
 NEWER = (
-    Run("auth status -w json", hides=(r'"revision":\d+',)),  # interrupted commands before may have written once more
+    Run("auth status -w json", hides=(r'"revision":\d+',)),  # interrupted commands may have added a revision
     "get a --min-mod-rev=2",
     "downgrade validate 1.0",
     Run("member list --consistency=s", unordered=True),
@@ -194,7 +194,7 @@ NEWER = (
     "downgrade cancel",
     "downgrade validate 3.6",
     "downgrade enable 3.6",
-    Run("downgrade cancel", hides=(r"cluster version .*",)),  # which etcd lowers within 5 s
+    Run("downgrade cancel", hides=(r"cluster version .*",)),  # etcd lowers the version within 5 s
 )
 GROUPS = {
     "keys": KEYS,
@@ -202,7 +202,7 @@ GROUPS = {
     "leases": LEASES,
     "members": MEMBERS,
     "auth": AUTH,
-    "concurrency": CONCURRENCY,  # the last, as what an interrupted command still does is chance
+    "concurrency": CONCURRENCY,  # last, because interrupted commands have unpredictable effects
 }
 
 APART = {
@@ -239,7 +239,7 @@ def terminals(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
         for name, each in (("reference", kind), ("subject", subject_kind()))
     ]
     environment = {}
-    if secured:  # root comes with a certificate, and where 3.5.1 sends a token with a password
+    if secured:  # root uses a certificate, and a password where 3.5.1 sends a token
         certificates = Certificates(folder, user="root")
         names = ("cacert", "cert", "key")
         files = (certificates.ca, certificates.certificate, certificates.key)
@@ -251,7 +251,7 @@ def terminals(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
         made = []
         for cluster in clusters:
             nobody = stack.enter_context(socket.socket())
-            nobody.bind(("127.0.0.1", 0))  # and does not listen: an address that is ours, where nobody answers
+            nobody.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
             terminal = Terminal(binary, cluster, cluster[0].directory, **environment)
             assert terminal.observe(Run("endpoint health --cluster", patient=True))[0] == "exit code 0"
             terminal.saved["LEADER"] = terminal.leader()

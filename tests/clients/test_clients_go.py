@@ -1,6 +1,6 @@
-"""etcd's own Go client, and that of the Kubernetes API server, on one and on three members.
+"""etcd's Go client and the Kubernetes API server's storage client, against one and three members.
 
-`CONFORMANCE_SUBJECT=newest-etcd` runs them on a real etcd, which shows that they are right.
+Set `CONFORMANCE_SUBJECT=newest-etcd` to validate the tests themselves against etcd.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ LEADERS_DEATH = "TestWatchOverTheLeadersDeath"
 
 
 def names_of(folder: Path) -> list[str]:
-    """The names of the Go tests of a package."""
+    """List the Go tests in a package."""
     sources = (source.read_text() for source in sorted(folder.glob("*_test.go")))
     return [name for source in sources for name in re.findall(r"^func (Test\w+)", source, re.MULTILINE)]
 
 
 def run_go_test(binary: str, name: str, servers: Sequence[Server], **variables: str) -> None:
-    """Run one test of a binary of Go tests; fail with what it prints."""
+    """Run one test from a Go test binary, and report its output on failure."""
     __tracebackhide__ = True
     endpoints = ",".join(server.client_url for server in servers)
     environment = os.environ | variables | {"ENDPOINTS": endpoints}
@@ -58,8 +58,8 @@ def test_clientv3(servers: list[Server], name: str) -> None:
 
 @pytest.mark.parametrize("name", names_of(GO_MODULES / "kubernetes"))
 def test_kubernetes(servers: list[Server], name: str) -> None:
-    for lease in call(servers[0], "/v3/lease/leases", {}).get("leases", ()):  # its end would be a revision more
-        with contextlib.suppress(ServerError):  # it has just ended
+    for lease in call(servers[0], "/v3/lease/leases", {}).get("leases", ()):  # an expiry would add a revision
+        with contextlib.suppress(ServerError):  # the lease has just expired
             call(servers[0], "/v3/lease/revoke", lease)
     run_go_test("kubernetes", name, servers)
 

@@ -1,4 +1,4 @@
-"""Clients in Python and JavaScript that speak gRPC, on a member and on a real etcd: the same tests pass on both."""
+"""Python and JavaScript gRPC clients pass the same tests against trioetcd and etcd."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run_script(*command: str, **variables: str) -> None:
 
 
 def run_python_etcd3(server: Server, **variables: str) -> None:
-    generated_code = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}  # its own is older than protobuf 4
+    generated_code = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}  # etcd3's stubs predate protobuf 4
     script = str(SCRIPTS / "etcd3_client.py")
     run_script(
         sys.executable, script, str(server.client_port), PYTHONPATH=str(python_etcd3()), **generated_code, **variables

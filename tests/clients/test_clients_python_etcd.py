@@ -1,4 +1,4 @@
-"""python-etcd, the client of the v2 API, against a member and against a real etcd: the same tests pass on both."""
+"""python-etcd, a v2 API client, passes the same tests against trioetcd and etcd."""
 
 from __future__ import annotations
 

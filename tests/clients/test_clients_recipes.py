@@ -1,4 +1,4 @@
-"""Locks, elections, barriers and queues of the library beside those of etcd's Go client: both see the same ones."""
+"""The library's locks, elections, barriers and queues interoperate with those of etcd's Go client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MOMENT = 0.3
 
 
 class Go:
-    """The program `recipes`, which does one command after the other."""
+    """Drives the Go program `recipes`, which runs one command at a time."""
 
     def __init__(self, process: trio.Process) -> None:
         self._process = process
@@ -57,7 +57,7 @@ async def hold(block: AbstractAsyncContextManager[object]) -> None:
 
 
 async def keeps_out(block: AbstractAsyncContextManager[object], go: Go, command: str) -> bool:
-    """True if Go's client waits for the end of our block, and goes on then."""
+    """Return whether the Go command blocks while we are inside `block`, and completes after we leave it."""
     done = trio.Event()
 
     async def do() -> None:

@@ -1,4 +1,4 @@
-"""The tables of docs/CONFIGURATION.md, made of the flags: `python -m tests.config.flag_tables` writes them anew."""
+"""Generates the flag tables in docs/CONFIGURATION.md. Run `python -m tests.config.flag_tables` to update them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEADING = "## All flags\n"
 
 
 def tables() -> str:
-    """The page from its heading on."""
+    """Return the generated part of the page, starting at `HEADING`."""
     return "\n".join((HEADING, *_lines()))
 
 

@@ -23,7 +23,7 @@ from trioetcd.config.sources import gather
         ("periodic", "5m", PeriodicCompaction(300.0)),
         ("periodic", "1h30m", PeriodicCompaction(5400.0)),
         ("revision", "1000", RevisionCompaction(1000)),
-        ("revision", "1us", RevisionCompaction(1000)),  # as etcd reads it: nanoseconds
+        ("revision", "1us", RevisionCompaction(1000)),  # etcd parses this as nanoseconds
     ],
 )
 def test_what_is_asked_for(mode: str, retention: str, what: AutoCompaction | None) -> None:

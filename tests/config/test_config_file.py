@@ -1,4 +1,4 @@
-"""One YAML file in place of flags and variables, as etcd has it."""
+"""The YAML configuration file, which replaces flags and environment variables as it does in etcd."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def test_what_is_refused(content: bytes, reason: str) -> None:
         ("0200", 128),
         ("0o17", 15),
         ("0B11", 3),
-        ("0900", 900),  # no octal number, so a decimal one
+        ("0900", 900),  # not valid octal, so parsed as decimal
         ("1e9", 10**9),
         ("8.0", 8),
         ("+5", 5),
@@ -177,7 +177,7 @@ def test_what_is_refused(content: bytes, reason: str) -> None:
     ],
 )
 def test_whole_numbers_are_those_of_yaml(text: str, number: int) -> None:
-    """As sigs.k8s.io/yaml reads them for etcd."""
+    """The expected values match sigs.k8s.io/yaml, the parser that etcd uses."""
     assert read(f"quota-backend-bytes: {text}".encode()).text("quota-backend-bytes") == str(number)
 
 
@@ -219,7 +219,7 @@ def test_keys_are_merged_at_the_top_and_in_feature_gates() -> None:
 
 
 def test_a_merge_behind_a_key_replaces_it_with_a_warning() -> None:
-    """As with etcd; by YAML's own rule the key would stay."""
+    """This matches etcd. The YAML specification would keep the explicit key."""
     settings = read(b"pre-vote: true\n<<: {pre-vote: false}")
     assert settings.text("pre-vote") == "false"
     assert settings.warnings == (
@@ -290,7 +290,7 @@ cipher-suites: [TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_RSA_WITH_AES_25
 tls-min-version: 'TLS1.2'
 tls-max-version: 'TLS1.3'
 """
-"""The keys and values of the sample that etcd's repository has."""
+"""The keys and values of the sample configuration in etcd's repository."""
 
 
 def test_the_file_that_etcd_comes_with() -> None:

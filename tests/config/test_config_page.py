@@ -1,4 +1,4 @@
-"""docs/CONFIGURATION.md says of every flag what the table of flags says."""
+"""docs/CONFIGURATION.md matches the flag definitions."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def test_a_variable_with_a_bad_value_is_refused_by_name() -> None:
 
 
 def asking(flag: Flag) -> str:
-    """A value that asks for something."""
+    """Return a non-default value for the flag."""
     return {Kind.BOOLEAN: "false" if flag.default == "true" else "true", Kind.DURATION: "7s"}.get(flag.kind, "some")
 
 

@@ -1,4 +1,4 @@
-"""The flags of TLS: what they give, from each of their sources, and what contradicts itself."""
+"""TLS flags: the resulting configuration from each source, and conflicting combinations."""
 
 from __future__ import annotations
 

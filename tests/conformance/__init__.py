@@ -1,1 +1,1 @@
-"""The same requests to a real etcd and to trioetcd, and their answers compared: status, headers, body, chunks."""
+"""Sends the same requests to etcd and trioetcd, and compares the status, headers, body and chunks."""

@@ -1,7 +1,7 @@
-"""The vocabulary of the tables: a case is a list of steps, each sent to both servers before the next one.
+"""Building blocks for conformance cases. A case is a list of steps, run on both servers in lockstep.
 
-Keys and values are written as text and leave as base64. `$REV` in a body is the revision that this server told last,
-with an offset if one follows (`$REV-2`); `$NAME` is what a step saved.
+Keys and values are written as text and sent as base64. In a body, `$REV` expands to the last revision that the server
+reported, with an optional offset (`$REV-2`). `$NAME` expands to a value saved by an earlier step.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from tests.harness.wire import (
 NO_BODY = object()
 QUIET_SECONDS = 0.15
 EVENT_SECONDS_MAX = 30.0
-"""What is to come is here long before, on a busy machine too."""
+"""The timeout for an expected event, generous enough for a busy machine."""
 NAMED = re.compile(rb"\$([A-Z]+)([+-][0-9]+)?")
-"""A saved value's name in a body."""
+"""Matches a reference to a saved value."""
 GO_BUFFER_BYTES = 2048
 Stream = BodyStream | WebSocketStream | GrpcStream
 Transport = type[Stream]
@@ -45,18 +45,17 @@ Transport = type[Stream]
 
 
 def b64(text: str | bytes) -> str:
-    """Text or bytes as the JSON gateway wants them."""
     return base64.b64encode(text.encode() if isinstance(text, str) else text).decode()
 
 
 def as_bytes(value: Any) -> bytes:
-    """A body as it is, or as JSON."""
+    """Return bytes unchanged, and encode any other value as JSON."""
     return value if isinstance(value, bytes) else json.dumps(value, separators=(",", ":")).encode()
 
 
 @dataclass(frozen=True)
 class Call:
-    """One unary request. `body`: None for the empty body, NO_BODY for none, bytes as they are, else JSON."""
+    """A unary request. `body` is None (empty), NO_BODY (absent), raw bytes, or a value to encode as JSON."""
 
     path: str
     body: Any = None
@@ -77,7 +76,7 @@ class Call:
 
 @dataclass(frozen=True)
 class Raw:
-    """Bytes on a connection of their own, then so many answers. `closes`: then the server must end the connection."""
+    """Send raw bytes on a new connection and read `answers` responses. With `closes`, expect the server to close."""
 
     data: bytes
     answers: int = 1
@@ -103,7 +102,7 @@ class Raw:
 
 @dataclass(frozen=True)
 class Open:
-    """Open a streaming call under a name, over the transport of the run, with its first messages."""
+    """Open a named stream over the session's transport and send its initial messages."""
 
     messages: tuple[Any, ...] = ()
     path: str = "/v3/watch"
@@ -122,7 +121,7 @@ class Open:
 
 @dataclass(frozen=True)
 class Send:
-    """One more message on an open stream."""
+    """Send a message on an open stream."""
 
     message: Any
     stream: str = "stream"
@@ -134,7 +133,7 @@ class Send:
 
 @dataclass(frozen=True)
 class Finish:
-    """End the request's side of a stream."""
+    """Close the request side of a stream."""
 
     stream: str = "stream"
 
@@ -145,7 +144,7 @@ class Finish:
 
 @dataclass(frozen=True)
 class Take:
-    """The next messages of a stream, each a chunk; "end" when it ended, "nothing" when none came in time."""
+    """Read `count` messages, one per chunk. Records "end" if the stream closed and "nothing" on a timeout."""
 
     count: int = 1
     stream: str = "stream"
@@ -165,7 +164,7 @@ class Take:
 
 @dataclass(frozen=True)
 class TakeFirst:
-    """The first message of a stream with a text; how many come before it depends on the server's speed."""
+    """Read up to the first message that contains a string. The number of earlier messages depends on timing."""
 
     contains: str
     stream: str = "stream"
@@ -180,7 +179,7 @@ class TakeFirst:
 
 @dataclass(frozen=True)
 class Quiet:
-    """Nothing may come on a stream now. The short wait catches what should not be sent, on both servers alike."""
+    """Wait briefly to check that a stream delivers no unexpected message."""
 
     stream: str = "stream"
     seconds: float = QUIET_SECONDS
@@ -191,7 +190,7 @@ class Quiet:
 
 @dataclass(frozen=True)
 class Ask:
-    """Send a unary request whose answer may be long in coming, under a name."""
+    """Send a named unary request without waiting for its response."""
 
     name: str
     call: Call
@@ -203,7 +202,7 @@ class Ask:
 
 @dataclass(frozen=True)
 class Answered:
-    """The answer to what was asked; "no answer in time" when there is none."""
+    """Read the response to an `Ask` step. Records "no answer in time" on a timeout."""
 
     name: str
     hide: tuple[str, ...] = ()
@@ -218,7 +217,7 @@ class Answered:
 
 @dataclass(frozen=True)
 class HangUp:
-    """Close the connection on which something was asked, without waiting for the answer."""
+    """Close the connection of an `Ask` step without waiting for the response."""
 
     name: str
 
@@ -229,7 +228,7 @@ class HangUp:
 
 @dataclass(frozen=True)
 class Until:
-    """Repeat a call until its body contains a text: for what a server does in its own time."""
+    """Repeat a call until the response contains a string, to wait for background work."""
 
     call: Call
     contains: str
@@ -245,7 +244,7 @@ class Until:
 
 @dataclass(frozen=True)
 class NextSecond:
-    """Wait for the next second of the clock: the ID of a new member is made of its URLs and the time in seconds."""
+    """Wait for the next wall-clock second. A new member's ID is derived from its URLs and the time in seconds."""
 
     def run(self, _: Session) -> list[str]:
         time.sleep(1 - time.time() % 1)
@@ -254,10 +253,10 @@ class NextSecond:
 
 @runtime_checkable
 class Lasting(Protocol):
-    """A step that looks for a moment only, so that what is late on a busy machine may be missing."""
+    """A step that waits only briefly, and so may miss late messages on a busy machine."""
 
     def later(self, session: Session, seen: list[str]) -> list[str]:
-        """What was seen, and what has come since."""
+        """Return `seen` plus any messages that have arrived since."""
 
 
 Step = Call | Raw | Open | Send | Finish | Take | TakeFirst | Quiet | Ask | Answered | HangUp | Until | NextSecond
@@ -265,14 +264,12 @@ Step = Call | Raw | Open | Send | Finish | Take | TakeFirst | Quiet | Ask | Answ
 
 @dataclass(frozen=True)
 class Case:
-    """A name and its steps."""
-
     name: str
     steps: tuple[Step, ...]
 
 
 class Session:
-    """Values from one server's answers so far, and the streams that are open to it."""
+    """The values saved from one server's responses, and the streams open to that server."""
 
     def __init__(self, server: Server, *, transport: Transport = ChunkedStream) -> None:
         self.server = server
@@ -283,13 +280,13 @@ class Session:
         self._channel: Channel | None = None
 
     def encode(self, value: Any) -> bytes:
-        """A body or message as bytes, with `$NAME` replaced."""
+        """Encode a body or message, expanding `$NAME`."""
         if value is None:
             return b""
         return NAMED.sub(self._replace, as_bytes(value))
 
     def fill(self, headers: Mapping[str, str]) -> dict[str, str]:
-        """Header lines with `$NAME` replaced: a token that was saved."""
+        """Expand `$NAME` in header values, typically to a saved token."""
         return {name: NAMED.sub(self._replace, value.encode()).decode() for name, value in headers.items()}
 
     def _replace(self, match: re.Match[bytes]) -> bytes:
@@ -299,7 +296,7 @@ class Session:
         return saved.encode() if match[2] is None else b"%d" % (int(saved) + int(match[2]))
 
     def start(self, call: Call) -> Connection | Pending:
-        """Send a request whose answer is read later."""
+        """Send a request without reading its response."""
         body, headers = self.encode(call.body), self.fill(call.headers)
         if issubclass(self.transport, GrpcStream):
             self._channel = self._channel or Channel(self.server.address)
@@ -309,7 +306,7 @@ class Session:
         return connection
 
     def observe(self, answer: Answer, step: Call | Raw | Answered) -> list[str]:
-        """Note what later steps need; the answer as comparable lines."""
+        """Save the values that later steps need, and return the response as comparable lines."""
         self.note(answer.body)
         for name, path in step.save.items():
             value: Any = json.loads(answer.body)
@@ -319,16 +316,16 @@ class Session:
         return normalise_answer(replace(answer, body=self._known(answer.body)), self.server, step.hide, step.unordered)
 
     def _known(self, body: bytes) -> bytes:
-        """The body with the fields that the reference has."""
+        """Remove the fields that the reference version lacks."""
         return body if self.transport is NewerGrpcStream else without_later_fields(body)
 
     def note(self, body: bytes) -> None:
-        """Remember the revision of an answer's header."""
+        """Save the revision from a response header."""
         if match := re.search(rb'"member_id":"[0-9]+","revision":"([0-9]+)"', body):
             self.saved["REV"] = match[1].decode()
 
     def take(self, name: str, seconds: float, hide: tuple[str, ...]) -> str:
-        """The next message of a stream as comparable text. Of etcd it may come in two chunks (see normalise)."""
+        """Return a stream's next message as comparable text. etcd may split it into two chunks (see `normalise`)."""
         chunks: list[bytes] = []
         try:
             while not chunks or not chunks[-1].endswith((b"\n", b"}")) or self._is_cut(chunks):
@@ -344,11 +341,10 @@ class Session:
         return normalise_body(self._known(b"".join(chunks)), self.server, hide) if chunks[0] else "end"
 
     def _is_cut(self, chunks: list[bytes]) -> bool:
-        """True if Go's buffer has cut the line before its end."""
+        """Return whether Go's write buffer split the line."""
         return self.server.kind == "etcd" and len(chunks[-1]) > GO_BUFFER_BYTES and not chunks[-1].endswith(b"\n")
 
     def close(self) -> None:
-        """Close what is open."""
         for stream in (*self.streams.values(), *self.asked.values()):
             stream.close()
         self.streams.clear()
@@ -357,7 +353,7 @@ class Session:
             self._channel.close()
 
 
-# ---- short forms for the tables
+# ---- shorthand for the case tables
 
 
 def case(name: str, *steps: Step) -> Case:
@@ -365,7 +361,7 @@ def case(name: str, *steps: Step) -> Case:
 
 
 def _keys(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Options as JSON, their keys and values in base64."""
+    """Base64-encode the options that hold keys or values."""
     encoded = ("key", "range_end", "value")
     return {name: b64(value) if name in encoded else value for name, value in options.items()}
 
@@ -426,5 +422,5 @@ def watch(key: str | bytes = "", range_end: str | bytes | None = None, **options
 
 
 def pipelined(*requests: tuple[str, str, bytes]) -> bytes:
-    """Several requests in one piece: (method, path, body) each."""
+    """Concatenate requests, each given as (method, path, body)."""
     return b"".join(encode_request(method, path, body) for method, path, body in requests)

@@ -1,4 +1,4 @@
-"""A pair of fresh servers a module, replaced when a case has driven them apart."""
+"""Provides one pair of servers per module, and replaces it when their states diverge."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.harness.tiers import require
 
 
 class PairKeeper:
-    """Hands out the module's pair; starts a new one, with the module's SETUP, after a difference."""
+    """Owns the module's server pair. After a divergence, starts a new pair and reruns the module's SETUP."""
 
     def __init__(self, factory: pytest.TempPathFactory, wire: Wire, setup: Case | None, extra: tuple[str, ...]) -> None:
         self._factory = factory
@@ -42,7 +42,7 @@ class PairKeeper:
         return self._pair
 
     def close(self) -> None:
-        """Stop the pair. Its data goes, as a module can need a hundred pairs of 120 MB; its logs stay."""
+        """Stop the pair and delete its data, but keep its logs. A module can use a hundred pairs of 120 MB each."""
         self._stack.close()
         if self._pair is not None:
             for server in (self._pair.reference, self._pair.subject):
@@ -51,7 +51,7 @@ class PairKeeper:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Send what is not about JSON over gRPC too, beside either etcd."""
+    """Also run tests that are not JSON-specific over gRPC, against both etcd versions."""
     if "wire" in metafunc.fixturenames:
         marker = metafunc.definition.get_closest_marker("wires")
         wires = [wire for wire in (JSON, GRPC, NEWEST) if marker is None or wire.name in marker.args]
@@ -59,12 +59,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave out the cases that gRPC has no messages for."""
+    """Drop the gRPC variants of cases that gRPC cannot express."""
     items[:] = [item for item in items if _can_be_sent(getattr(item, "callspec", None))]
 
 
 def _can_be_sent(callspec: Any) -> bool:
-    """Of a test's parameters."""
     given = callspec.params if callspec is not None else {}
     return given.get("wire", JSON) is JSON or not isinstance(given.get("case"), Case) or bool(over_grpc(given["case"]))
 

@@ -1,7 +1,7 @@
-"""Deliberate differences from etcd, each with its reason. Nothing else may differ.
+"""Intentional differences from etcd, each with its reason. Any other difference is a failure.
 
-`ON_PURPOSE` names cases of the tables that come out otherwise; each is run, and has to differ still. `DELIBERATE` is
-what etcd 3.5.1 cannot be asked, with the answer that trioetcd is held to.
+`ON_PURPOSE` lists the conformance cases whose results differ. They are still run, and must still differ. `DELIBERATE`
+lists requests that cannot be sent to etcd 3.5.1, with the response expected from trioetcd.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from tests.conformance.cases import Call, b64, get, op_delete, put, txn
 
 @dataclass(frozen=True)
 class Deliberate:
-    """A request, trioetcd's last answer (status, and a part of its body), and the reason to differ from etcd 3.5.1."""
+    """Requests, the expected status and body fragment of the last response, and why etcd 3.5.1 differs."""
 
     name: str
     calls: tuple[Call, ...]
@@ -130,13 +130,13 @@ ON_PURPOSE_WITH: dict[str, dict[str, str]] = {
         "chunked, bare line feeds": "h11 takes a lone LF in the framing of chunks too",
     },
 }
-"""By a flag of trioetcd's (see CONFORMANCE_FLAGS): what differs then, beside the above."""
+"""Additional differences, keyed by the trioetcd flag that causes them (see CONFORMANCE_FLAGS)."""
 
 OVER_GRPC: dict[str, str] = {
     **ON_PURPOSE,
     "a token in other fields": "blanks around a token do not count, as over HTTP/1.1",
 }
-"""As `ON_PURPOSE`, where the cases are sent over gRPC."""
+"""The equivalent of `ON_PURPOSE` for cases sent over gRPC."""
 
 BESIDE_NEWEST: dict[str, str] = {
     **{name: ON_PURPOSE[name] for name in ("elected without its lease", "locked by another's key")},

@@ -1,7 +1,7 @@
-"""The steps of the tables over gRPC: their JSON becomes protobuf, and what comes back becomes JSON again.
+"""Runs conformance steps over gRPC with grpcio, converting requests to protobuf and responses back to JSON.
 
-grpcio is the client. So a case is compared over both transports without being written twice. What is JSON's own, a body
-that cannot be read, say, or a page that is no RPC, has no message to send (`JsonOnly`).
+This lets one case cover both transports. A request with no gRPC equivalent, such as a malformed body or a path that is
+not an RPC, raises `JsonOnly`.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ METHODS = {path: rpc for rpc in RPCS for path in (*rpc.http_paths, rpc.grpc_path
 SECONDS_MAX = 60.0
 OPTIONS = (("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1))
 GATEWAY_PREFIX = "grpc-metadata-"
-"""Of header lines that the gateway hands on without it."""
+"""The gateway strips this prefix from headers that it forwards as metadata."""
 
 
 class JsonOnly(Exception):
-    """There is no message that says this."""
+    """The request has no gRPC equivalent."""
 
 
 def method_of(path: str) -> Rpc:
-    """The RPC behind a path, of the gateway or its own."""
+    """Return the RPC for a gateway path or a gRPC path."""
     if path not in METHODS:
         raise JsonOnly(f"{path} is no call")
     return METHODS[path]
 
 
 def encode(rpc: Rpc, body: bytes) -> bytes:
-    """A request's JSON as protobuf."""
+    """Convert a request from JSON to protobuf."""
     if rpc.client_streaming:
         _check_one(body)
     try:
@@ -47,7 +47,7 @@ def encode(rpc: Rpc, body: bytes) -> bytes:
 
 
 def _check_one(body: bytes) -> None:
-    """A stream's body may hold several messages, or one and a half."""
+    """Check that a stream's body is exactly one complete message."""
     try:
         json.loads(body)
     except ValueError as more:
@@ -55,7 +55,7 @@ def _check_one(body: bytes) -> None:
 
 
 def metadata_of(headers: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Header lines as the metadata that the gateway makes of them."""
+    """Convert HTTP headers to gRPC metadata, as the gateway does."""
     names = {name: name.lower().removeprefix(GATEWAY_PREFIX) for name in headers}
     if others := set(names.values()) - {"authorization", "token", "hasleader"}:
         raise JsonOnly(f"{others} are for the gateway")
@@ -63,25 +63,24 @@ def metadata_of(headers: Mapping[str, str]) -> list[tuple[str, str]]:
 
 
 def decode(rpc: Rpc, data: bytes) -> bytes:
-    """A response's protobuf as JSON."""
+    """Convert a response from protobuf to JSON."""
     message = proto_codec.decode(rpc.response, data)
     assert proto_codec.encoded_size(message) == len(data), f"{data[:200]!r} holds more than a {rpc.response.__name__}"
     return json_codec.encode(message)
 
 
 def error_body(error: grpc.RpcError) -> bytes:
-    """The code and message of a call that failed."""
+    """Format a failed call's code and message as JSON."""
     return f'{{"code":{error.code().value[0]},"message":"{error.details()}"}}'.encode()
 
 
 class Channel:
-    """One connection for all calls that have one request."""
+    """A connection shared by all single-request calls."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         self._channel = grpc.insecure_channel(f"{address[0]}:{address[1]}", options=OPTIONS)
 
     def start(self, path: str, body: bytes, headers: Mapping[str, str]) -> Pending:
-        """Send a request."""
         rpc = method_of(path)
         message, metadata = encode(rpc, body), metadata_of(headers)
         if rpc.client_streaming or rpc.server_streaming:
@@ -93,12 +92,11 @@ class Channel:
         return Pending(rpc, call)
 
     def close(self) -> None:
-        """End the connection."""
         self._channel.close()
 
 
 class Pending:
-    """A call that was sent."""
+    """A call in flight."""
 
     def __init__(self, rpc: Rpc, call: grpc.Future) -> None:
         self._rpc = rpc
@@ -106,11 +104,11 @@ class Pending:
         self._seconds = SECONDS_MAX
 
     def set_deadline(self, seconds: float) -> None:
-        """Limit the time that `read_answer` may wait from now on."""
+        """Set the timeout for `read_answer`."""
         self._seconds = seconds
 
     def read_answer(self) -> Answer:
-        """The answer; of a streaming call all of them, a line each."""
+        """Return the response. For a streaming call, the body has one line per message."""
         if self._rpc.client_streaming or self._rpc.server_streaming:
             body = b"".join(lines_of(self._rpc, self._call))
         else:
@@ -123,12 +121,12 @@ class Pending:
         return Answer(status=200, reason="gRPC", headers=(), body=body)
 
     def close(self) -> None:
-        """Cancel it, if there is no answer yet."""
+        """Cancel the call if it is still in flight."""
         self._call.cancel()
 
 
 def lines_of(rpc: Rpc, responses: Iterator[bytes]) -> Iterator[bytes]:
-    """The responses of a stream, each as the line that it would be in JSON; the last one says why it failed, if so."""
+    """Yield a stream's responses as JSON lines, followed by an error line if the stream failed."""
     try:
         for data in responses:
             yield b'{"result":' + decode(rpc, data) + b"}\n"
@@ -137,7 +135,7 @@ def lines_of(rpc: Rpc, responses: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class GrpcStream:
-    """A streaming call on a connection of its own."""
+    """A streaming call on a dedicated connection."""
 
     head = None
 
@@ -162,15 +160,14 @@ class GrpcStream:
         self._responses.put(b"")
 
     def send(self, message: bytes) -> None:
-        """Send one request message."""
         self._requests.put(encode(self._rpc, message))
 
     def finish(self) -> None:
-        """End the requests; the answer goes on."""
+        """Close the request side. Responses can still be read."""
         self._requests.put(None)
 
     def take(self, seconds: float = 5.0) -> bytes:
-        """The next response. TimeoutError when none comes; b"" at the end."""
+        """Return the next response, or b"" at the end of the stream. Raise TimeoutError if none arrives."""
         try:
             return self._responses.get(timeout=seconds)
         except queue.Empty:
@@ -185,4 +182,4 @@ class GrpcStream:
 
 
 class NewerGrpcStream(GrpcStream):
-    """The same beside the newest release: fields that 3.5 does not have are compared too."""
+    """A stream for comparisons with the newest etcd, which include the fields added after 3.5."""

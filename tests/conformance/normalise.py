@@ -1,21 +1,21 @@
-"""Differences between two answers that count as the same, and why. All else is compared byte for byte.
+"""Masks insignificant differences between responses. Everything else is compared byte for byte.
 
-| what                                   | why it may differ
-|----------------------------------------|--------------------
-| `cluster_id`, `member_id`, `raft_term` | hashes of URLs and ports; how many elections the start took
-| `127.0.0.1:PORT` of the member itself  | each server has its own ports
-| fields that a case names (`hide`)      | chosen by the server: new lease IDs, sizes on disk, raft indexes, the version
-| order within arrays that a case names  | by random IDs (members), or the order of a Go map (keys of a lease)
-| `Date`                                 | the time of day
-| `Content-Length` or chunks, unary only | Go picks by buffer size; clients read both. The length itself is verified
-| a stream's line above 2 KiB            | Go's buffer cuts it before its newline; ours is one chunk, always
-| close frame of a broken WebSocket      | etcd's proxy drops the connection, ours says goodbye first
-| order of header lines                  | without meaning in HTTP
-| blanks around the alarms of a status   | newer releases have some at random, as Go's protobuf does
-| fields that 3.5 does not have          | releases since add them to answers; they are left out beside a 3.5
+- `cluster_id`, `member_id`: hashed from URLs and ports.
+- `raft_term`: depends on the number of elections at startup.
+- The member's own `127.0.0.1:PORT`: each server has different ports.
+- Fields in a case's `hide`: server-chosen values such as lease IDs, disk sizes, Raft indexes and the version.
+- The order of arrays in a case's `unordered`: depends on random IDs (members) or Go's map order (lease keys).
+- `Date`: the current time.
+- `Content-Length` versus chunking in unary responses: Go chooses by buffer size, and clients accept both. The length is
+  still verified.
+- Stream lines over 2 KiB: Go's buffer splits them before the newline, whereas we always send one chunk.
+- The close frame of a failed WebSocket: etcd's proxy drops the connection, whereas we send a close frame first.
+- Header order: not significant in HTTP.
+- Spaces around the alarms in a status: Go's protobuf adds them at random in newer releases.
+- Fields added after 3.5: removed when the reference is 3.5.
 
-Revisions are compared as they are: both servers start empty and are given the same requests in the same order.
-A stream's chunks are compared one by one, since a watch message is exactly one chunk.
+Revisions are compared exactly, because both servers start empty and receive the same requests in the same order. Stream
+chunks are compared individually, because each watch message is exactly one chunk.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ HEADERS_IGNORED = frozenset({"date", "content-length", "transfer-encoding", "sec
 
 
 def without_later_fields(body: bytes) -> bytes:
-    """The JSON of a response as 3.5 has it."""
+    """Remove the fields added after etcd 3.5 from a JSON response."""
     for pattern, rest in LATER_FIELDS:
         body = pattern.sub(rest, body)
     return body
 
 
 def normalise_body(body: bytes, server: Server, hide: Iterable[str] = ()) -> str:
-    """The body with placeholders for what may differ."""
+    """Replace the values that may differ with placeholders."""
     for pattern, placeholder in PLACEHOLDERS:
         body = pattern.sub(placeholder, body)
     body = re.sub(rb'("|  ?)alarm:([A-Z]+) ?"', lambda found: found[1][:1] + b"alarm:" + found[2] + b'"', body)
@@ -59,12 +59,12 @@ def normalise_body(body: bytes, server: Server, hide: Iterable[str] = ()) -> str
 
 
 def normalise_headers(headers: Iterable[tuple[str, str]]) -> list[str]:
-    """Header lines that are compared, sorted."""
+    """Return the significant headers, sorted."""
     return sorted(f"{name}: {value}" for name, value in headers if name not in HEADERS_IGNORED)
 
 
 def sort_array(body: str, name: str) -> str:
-    """The body with the elements of one flat array in a fixed order."""
+    """Sort the elements of the flat array `name` within a body."""
     start = body.find(f'"{name}":[')
     if start < 0:
         return body
@@ -83,7 +83,7 @@ def sort_array(body: str, name: str) -> str:
 def normalise_answer(
     answer: Answer, server: Server, hide: Iterable[str] = (), unordered: Iterable[str] = ()
 ) -> list[str]:
-    """A unary answer as lines that can be compared and read in a failure."""
+    """Format a unary response as lines for comparison and for failure messages."""
     body = normalise_body(answer.body, server, hide)
     for name in unordered:
         body = sort_array(body, name)

@@ -10,7 +10,7 @@ from tests.conformance.grpc_wire import JsonOnly, encode, metadata_of, method_of
 
 
 def over_grpc(case: Case) -> Case | None:
-    """The case without the requests that gRPC has no message for; None if that leaves nothing, or half a stream."""
+    """Drop the requests that gRPC cannot express. Return None if that leaves no steps or an incomplete stream."""
     steps = []
     paths: dict[str, str] = {}
     for step in case.steps:
@@ -31,7 +31,7 @@ def over_grpc(case: Case) -> Case | None:
 
 
 def has_messages(path: str, headers: Mapping[str, str], *bodies: Any) -> bool:
-    """True if all of it can be sent. A number stands for values that are saved on the way."""
+    """Return whether gRPC can express the request. Saved values are replaced with a dummy number."""
     try:
         rpc = method_of(path)
         metadata_of(headers)

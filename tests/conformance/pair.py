@@ -1,4 +1,4 @@
-"""Two servers in lock step: every step of a case goes to both, and the first difference is the failure."""
+"""Runs a case on two servers in lockstep and fails at the first difference."""
 
 from __future__ import annotations
 
@@ -13,18 +13,17 @@ from tests.harness.servers import Server, lone_member, running
 from tests.harness.wire import ChunkedStream
 
 SUBJECT_VARIABLE = "CONFORMANCE_SUBJECT"
-"""Set it to `etcd` to compare etcd with itself, which proves the normalisation."""
+"""Set this variable to `etcd` to compare etcd with itself, which validates the normalization."""
 FLAGS_VARIABLE = "CONFORMANCE_FLAGS"
-"""More flags for the subject, apart by spaces: `--http-engine=h11`."""
+"""Extra flags for the server under test, separated by spaces."""
 
 
 def subject_kind() -> str:
-    """The kind of the server under test."""
     return os.environ.get(SUBJECT_VARIABLE, "trioetcd")
 
 
 def subject_flags() -> list[str]:
-    """More flags for trioetcd. Its alarms are to stand until they are disarmed, as etcd's."""
+    """Return extra flags for trioetcd. Alarms must stay active until disarmed, as they do in etcd."""
     return ["--quota-alarm-auto-disarm=false", *os.environ.get(FLAGS_VARIABLE, "").split()]
 
 
@@ -57,7 +56,7 @@ def _short(step: Step) -> str:
 
 
 class Pair:
-    """A real etcd and the subject, both started empty. After a difference it is `parted` and should be replaced."""
+    """etcd and the server under test, both started empty. Replace the pair once it has diverged (`parted`)."""
 
     def __init__(self, reference: Server, subject: Server, transport: Transport = ChunkedStream) -> None:
         self.reference = reference
@@ -66,7 +65,7 @@ class Pair:
         self.parted = False
 
     def difference(self, case: Case, *, transport: Transport | None = None) -> Difference | None:
-        """Run a case on both; the first difference, None when there is none."""
+        """Run a case on both servers and return the first difference, or None."""
         transport = transport or self.transport
         sessions = [Session(server, transport=transport) for server in (self.reference, self.subject)]
         try:
@@ -85,7 +84,7 @@ class Pair:
                 session.close()
 
     def _states_differ(self) -> bool:
-        """True if the two stores have parted, so that what follows would differ for no reason of its own."""
+        """Return whether the stores have diverged, which would make later cases fail spuriously."""
         probes = []
         for server in (self.reference, self.subject):
             with contextlib.closing(Session(server, transport=self.transport)) as session:
@@ -100,7 +99,7 @@ class Pair:
 
 
 def observe(step: Step, session: Session) -> list[str]:
-    """Run one step; a broken connection is an observation like any other."""
+    """Run one step, recording a broken connection as an ordinary result."""
     try:
         return step.run(session)
     except TimeoutError:
@@ -118,7 +117,7 @@ def running_pair(
     subject: str | None = None,
     extra: Sequence[str] = (),
 ) -> Iterator[Pair]:
-    """Both servers, started together on fresh folders below `directory`."""
+    """Start both servers with fresh data directories under `directory`."""
     names = [flag.replace("--experimental-", "--") if reference == "newest-etcd" else flag for flag in extra]
     beside = lone_member(reference, directory / "reference", extra=names)
     kind = subject or subject_kind()

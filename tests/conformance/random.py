@@ -1,13 +1,12 @@
-"""Random operation sequences, run in lock step on etcd and on trioetcd; what differs is shrunk to a few operations.
+"""Run random operation sequences on etcd and trioetcd in lockstep, and shrink any sequence that differs.
 
     python -m tests.conformance.random --seed 7 --ops 500
-
     python -m tests.conformance.random --seed 1 --seeds 2000 --ops 50 --together 100
 
-A sequence is made from its seed alone. Revisions are written relative to the newest (`$REV-2`), so that a shrunk
-sequence still asks for what it meant. At the end all keys are compared, and their whole history as a watch sees it.
-With `--together` so many sequences run on one pair of servers, which saves their starts; what differs then is looked
-for in all of them.
+A sequence depends only on its seed. Revisions are relative to the latest (`$REV-2`), so they stay meaningful after
+shrinking. At the end, all keys and their complete watch history are compared.
+
+`--together N` runs N sequences on one pair of servers to save startup time. Shrinking then covers all N.
 """
 
 from __future__ import annotations
@@ -48,11 +47,11 @@ from tests.conformance.pair import Difference, Pair, observe, running_pair, subj
 from tests.conformance.wires import JSON, NEWEST, Wire
 from tests.harness.servers import Server
 
-SORTABLE = tuple(f"a{number:02d}" for number in range(30))  # Go sorts up to 12 elements in another way than more
+SORTABLE = tuple(f"a{number:02d}" for number in range(30))  # Go switches sort algorithms above 12 elements
 KEYS = (*SORTABLE, "b", "b0", "b00", "ba", "c", "\0", "é", "zz")
 ENDS: tuple[str | None, ...] = (None, None, None, "\0", "b", "c", "a13", "bb", "")
 LEASES = (1, 2, 3, -7, 2**63 - 1)
-TTLS = (3600, "7200", 9_000_000_000, "9000000001")  # none ends while a sequence runs; the last is refused
+TTLS = (3600, "7200", 9_000_000_000, "9000000001")  # too long to expire during a run; the last is rejected
 LIMITS = (1, 2, 3, 13, "20", -1, 0, 100, 2**63 - 1)
 SORT_ORDERS = ("NONE", "ASCEND", "DESCEND", 0, 1, 2)
 SORT_TARGETS = ("KEY", "VERSION", "CREATE", "MOD", "VALUE", 0, 1, 2, 3, 4)
@@ -73,10 +72,10 @@ class Together:
 
 @dataclass(frozen=True)
 class Watched:
-    """A watch from any revision on, up to a put and a delete that it must see; which events came, one a line.
+    """Watch from some revision until a final put and delete, and record one event per line.
 
-    How they are cut into messages is left out: etcd reads the past in its own time. `back` is how many revisions before
-    the newest it starts, as far as there are so many: from a negative one on, etcd 3.5.1 reads nothing.
+    Message boundaries are ignored, because etcd reads history in the background. The watch starts `back` revisions
+    before the latest, clamped because etcd 3.5.1 delivers nothing for a negative start revision.
     """
 
     create: dict[str, Any]
@@ -99,7 +98,7 @@ class Watched:
             # Before 3.5.16 etcd loses a delete at the compacted revision (its issues 18089 and 19179).
             lost = f'"mod_revision":"{create.get("start_revision")}"'
             seen += [event for event in events(text) if '"DELETE"' not in event or lost not in event]
-            session.saved["REV"] = str(last)  # messages may tell an older one, by when they were sent
+            session.saved["REV"] = str(last)  # watch responses may report an older revision, depending on timing
         session.streams.pop("watched").close()
         return seen
 
@@ -108,13 +107,13 @@ Operation = Step | Together | Watched
 
 
 class Generator:
-    """Makes operations from one `Random`."""
+    """Generates operations from a seed."""
 
     def __init__(self, seed: int, wire: Wire = JSON) -> None:
-        """Beside the newest etcd: no sort with equals, and no keys without their leases; see `BESIDE_NEWEST`."""
+        """Against the newest etcd, avoid sort ties and keys without their leases (see `BESIDE_NEWEST`)."""
         self._random = random.Random(seed)
         self._is_newest = wire is NEWEST
-        self._full: set[int] = set()  # members whose alarm stands
+        self._full: set[int] = set()  # members with an active alarm
         self._makers: tuple[tuple[int, Callable[[], Operation]], ...] = (
             (34, self._put),
             (26, self._range),
@@ -133,7 +132,6 @@ class Generator:
         )
 
     def sequence(self, count: int) -> list[Operation]:
-        """So many operations."""
         weights = [weight for weight, _ in self._makers]
         return [maker() for _, maker in self._random.choices(self._makers, weights, k=count)]
 
@@ -152,7 +150,7 @@ class Generator:
         return self._random.random() < probability
 
     def _revision(self) -> str:
-        """Mostly readable, now and then compacted or in the future."""
+        """Pick a revision that is usually readable, and occasionally compacted or in the future."""
         return f"$REV{self._random.choice((0, -1, -2, -3, -5, -9, -40, 1)):+d}"
 
     def _flags(self, **probabilities: float) -> dict[str, Any]:
@@ -210,7 +208,7 @@ class Generator:
         return Call("/v3/lease/timetolive", body, hide=("TTL",), unordered=("keys",))
 
     def _alarm(self) -> Call:
-        """Mostly taken back: while one stands, little is done."""
+        """Favor deactivation, because an active alarm blocks most operations."""
         action = self._random.choice(("GET", "ACTIVATE", "DEACTIVATE", "DEACTIVATE", "DEACTIVATE"))
         member = self._random.choice((1, 1, 2))
         if action != "GET":
@@ -222,7 +220,7 @@ class Generator:
         return Call("/v3/lease/leases", {}, unordered=("leases",))
 
     def _keep_alive(self) -> Together:
-        """Several on one stream, among them some of leases that are not there."""
+        """Send several keep-alives on one stream, some for leases that do not exist."""
         wanted = [{"ID": self._lease()} for _ in range(self._random.choice((1, 2, 3)))]
         return Together((Open(tuple(wanted), path="/v3/lease/keepalive"), Finish(), Take(len(wanted) + 1)))
 
@@ -237,14 +235,14 @@ class Generator:
         return Watched({**create, **self._flags(prev_kv=0.4, fragment=0.2, progress_notify=0.2)}, key, back)
 
     def _lock(self) -> Call:
-        """Each lease has a lock of its own, so that nobody waits."""
+        """Use a separate lock for each lease, so that no call blocks."""
         lease = self._random.choice((1, 2, 3))
         if self._chance(0.4):
             return Call("/v3/lock/unlock", {"key": b64(f"l{lease}/{lease}")})
         return Call("/v3/lock/lock", {"name": b64(f"l{lease}"), "lease": lease})
 
     def _election(self) -> Call:
-        """As with locks. The revision is that of the key if the campaign came just before."""
+        """Use a separate election for each lease. The revision matches the key only right after a campaign."""
         lease = self._random.choice((1, 2, 3))
         name, value = b64(f"e{lease}"), b64(self._value())
         key = {"name": name, "key": b64(f"e{lease}/{lease}"), "rev": self._revision(), "lease": lease}
@@ -261,7 +259,7 @@ class Generator:
         return Call("/v3/kv/txn", self._txn_body(depth=3, keeping=self._chance(0.3)))
 
     def _txn_body(self, depth: int, *, keeping: bool) -> dict[str, Any]:
-        """`keeping`: puts may keep value or lease; then nothing deletes, since etcd 3.5.1 crashes on both together."""
+        """With `keeping`, puts may keep their value or lease. Deletes are then omitted: the mix crashes etcd 3.5.1."""
         compares = [self._compare() for _ in range(self._random.choice((0, 1, 1, 2)))]
         branches = [
             [self._operation(depth, keeping=keeping) for _ in range(self._random.choice((0, 1, 2, 3)))]
@@ -290,18 +288,18 @@ class Generator:
             return op_put(self._key(), self._value(), **self._put_options(keeping=keeping))
         if kind < 0.7 or (keeping and kind < 0.9):
             options = self._range_options()
-            if self._is_newest:  # of a lost revision and a lost lease, it names the other one
+            if self._is_newest:  # if both a revision and a lease are missing, etcd reports a different error
                 options.pop("revision", None)
             return op_get(*self._interval(), **options)
         if kind < 0.9 or (depth == 0 and not keeping):
             return op_delete(*self._interval(), **self._flags(prev_kv=0.5))
-        if not depth or (self._full and not self._is_newest):  # without room, 3.5.1 alone takes nested puts
+        if not depth or (self._full and not self._is_newest):  # only 3.5.1 accepts nested puts under NOSPACE
             return op_get(self._key())
         return {"request_txn": self._txn_body(depth - 1, keeping=keeping)}
 
 
 def closing_steps() -> list[Step]:
-    """Everything that is there now; a last put, seen by a watch that starts at it; a progress answer."""
+    """Read all keys, watch one final put, and request a progress notification."""
     return [
         get("\0", "\0"),
         put("last", prev_kv=True),
@@ -313,13 +311,13 @@ def closing_steps() -> list[Step]:
 
 
 def run_sequence(pair: Pair, sequence: Sequence[Operation]) -> Difference | None:
-    """Run on a pair; the first difference."""
+    """Run a sequence and return the first difference, or None."""
     steps: tuple[Any, ...] = (*sequence, *closing_steps())
     return pair.difference(Case("sequence", steps)) or compare_history(pair)
 
 
 def compare_history(pair: Pair) -> Difference | None:
-    """All events since the compaction, in the order in which they came; how they are cut into messages may differ."""
+    """Compare all events since the last compaction, in order, ignoring message boundaries."""
     reference, subject = (history(server, pair.transport) for server in (pair.reference, pair.subject))
     if reference == subject:
         return None
@@ -327,7 +325,7 @@ def compare_history(pair: Pair) -> Difference | None:
 
 
 def history(server: Server, transport: Transport) -> list[str]:
-    """Every event of every key from the compacted revision on, one a line."""
+    """Return every event since the last compaction, one per line."""
     session = Session(server, transport=transport)
     try:
         observe(get("\0"), session)
@@ -342,15 +340,15 @@ def history(server: Server, transport: Transport) -> list[str]:
 
 
 def events(text: str) -> list[str]:
-    """The events of a watch's messages, one a line, however they were cut into messages."""
+    """Split watch responses into one line per event, ignoring message boundaries."""
     text = re.sub(r"\]}}\n{\"result\":{\"header\":{[^}]*},(\"watch_id\":\"[^\"]*\",)?\"events\":\[", ",", text)
     return re.sub(r'(?<=[\[,]){("type"|"kv")', r"\n{\1", text.replace("]}}\n", "")).splitlines()[1:]
 
 
 def _first_revision(session: Session) -> int:
-    """The oldest revision whose events are all there: the one after the compacted.
+    """Return the revision after the compacted one, which is the oldest with complete events.
 
-    At the compacted revision itself, etcd before 3.5.16 loses a delete (its issues 18089 and 19179).
+    Before 3.5.16, etcd loses a delete at the compacted revision itself (etcd issues 18089 and 19179).
     """
     observe(Open((watch("nothing", start_revision=1),), stream="probe"), session)
     answers = observe(Take(2, stream="probe", seconds=0.3), session)
@@ -359,7 +357,7 @@ def _first_revision(session: Session) -> int:
 
 
 def differs(sequence: Sequence[Operation], subject: str, wire: Wire = JSON) -> Difference | None:
-    """Run a sequence on a pair of its own."""
+    """Run a sequence on a fresh pair of servers."""
     with (
         tempfile.TemporaryDirectory(prefix="conformance-") as directory,
         running_pair(Path(directory), reference=wire.reference, transport=wire.transport, subject=subject) as pair,
@@ -368,7 +366,7 @@ def differs(sequence: Sequence[Operation], subject: str, wire: Wire = JSON) -> D
 
 
 def shrink(given: Sequence[Operation], subject: str, seconds_max: float, wire: Wire = JSON) -> list[Operation]:
-    """Leave out operations, larger pieces first, as long as the sequence still differs (delta debugging)."""
+    """Remove operations, in chunks of decreasing size, while the sequence still differs (delta debugging)."""
     sequence = list(given)
     deadline = time.monotonic() + seconds_max
     piece = max(1, len(sequence) // 2)

@@ -1,9 +1,9 @@
-"""Auth: users, roles and permissions while it is on, and what every call asks of nobody, a user, and root.
+"""Users, roles and permissions with auth enabled, and every call made anonymously, as a user and as root.
 
-Each case logs in by itself: tokens are each server's own.
+Each case logs in separately, because a token is valid only on the server that issued it.
 """
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -63,7 +63,7 @@ ALICE = login("alice", "apw", "ALICE")
 
 
 def by(name: str, *steps: Any) -> tuple[Step, ...]:
-    """The steps with a token in their headers."""
+    """Add the saved token `name` to each step's headers."""
     return tuple(replace(step, headers={"Authorization": f"${name}"}) for step in steps)
 
 
@@ -198,7 +198,7 @@ CONCURRENCY = tuple(
     )
 )  # fmt: skip
 
-# What etcd 3.5.1 lets everybody do, or says otherwise, and later releases of 3.5 do not: each case is in ON_PURPOSE.
+# Later 3.5 releases restrict these calls or respond differently from 3.5.1. Each case is listed in ON_PURPOSE.
 CLOSED = (
     *(case(f"closed to nobody: {call.path}", call) for call in (
         compact(2), lease("grant", TTL=1000, ID=700), lease("timetolive", ID=99, keys=True), lease("timetolive", ID=99), lease("leases"), lease("keepalive", ID=99), lease("revoke", ID=701), Call("/v3/cluster/member/list", {}, hide=("ID",)), Call("/v3/maintenance/status", {}, hide=SIZES), Call("/v3/maintenance/alarm", {}),
@@ -229,7 +229,7 @@ def test_auth(check: Callable[[Case], None], case: Case) -> None:
 
 
 def test_off_and_on(check: Callable[[Case], None]) -> None:
-    """All tokens end when auth is turned off."""
+    """Disabling auth invalidates all tokens."""
     off = (ALICE, ROOT, *root(auth("disable")), auth("status"), get("secret"), auth("disable"), put("foo"))
     on = (auth("enable"), *alice(get("foo")), ALICE, *alice(get("foo")), ROOT, *root(auth("status")))
     check(case("off and on", *off, *on))
@@ -237,5 +237,5 @@ def test_off_and_on(check: Callable[[Case], None]) -> None:
 
 @pytest.mark.parametrize("case", CLOSED, ids=lambda case: case.name)
 def test_what_is_closed_in_later_releases(check: Callable[[Case], None], case: Case) -> None:
-    """Last: what etcd 3.5.1 lets through, it does."""
+    """Runs last, because etcd 3.5.1 executes these requests and its state diverges."""
     check(case)

@@ -1,6 +1,6 @@
-"""Signed tokens (`--auth-token jwt,...`): the same ones are shown to both servers, which have the same secret."""
+"""JWT authentication (`--auth-token jwt,...`). Both servers share a secret and receive the same tokens."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ SECRET = KEY.read_bytes()
 SERVER_FLAGS = ("--bcrypt-cost=4", f"--auth-token=jwt,sign-method=HS256,priv-key={KEY},ttl=1h")
 FAR = 4_000_000_000
 REVISION = 7
-"""Of the auth store, once SETUP is done."""
+"""The auth store's revision after SETUP."""
 
 SETUP = case(
     "users and a role; then auth is on",
@@ -80,7 +80,7 @@ def test_signed_tokens(check: Callable[[Case], None], case: Case) -> None:
 
 
 def test_a_change_ends_what_a_signed_token_may_do_with_keys(check: Callable[[Case], None]) -> None:
-    """Last: it moves the auth store's revision."""
+    """Runs last, because it advances the auth store's revision."""
     changed = (
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),
         *alice(auth("user/get", name="alice")),

@@ -1,6 +1,6 @@
-"""Auth before it is on: users and roles are made, and nobody is asked who they are; then it is turned on."""
+"""Managing users and roles while auth is disabled, and then enabling it."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable

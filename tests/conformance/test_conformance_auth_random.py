@@ -1,4 +1,4 @@
-"""Random users, roles, grants and requests, in lock step on etcd and on trioetcd. A seed makes its sequence."""
+"""Seeded random sequences of users, roles, grants and requests, run on etcd and trioetcd in lockstep."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ KINDS = ("READ", "WRITE", "READWRITE")
 
 
 class Generator:
-    """Steps of one seed. Callers are named by what their token is saved under."""
+    """Generates steps from a seed. A caller is identified by the name of its saved token."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
@@ -55,7 +55,7 @@ class Generator:
         pick = self._random.choice
         user, role, key, end, kind = pick((*USERS, "root")), pick((*ROLES, "root")), pick(KEYS), pick(ENDS), pick(KINDS)
         first = key or "a"
-        held = first, end if end == "\0" or end > first else ""  # a permission for no key is refused by later releases
+        held = first, end if end == "\0" or end > first else ""  # later releases reject an empty range
         makers = (
             lambda: auth("user/add", name=pick(USERS), password=pick(("one", "two"))),
             lambda: auth("user/add", name=pick(USERS), password="one"),
@@ -78,7 +78,7 @@ class Generator:
     def _request(self) -> Call:
         pick = self._random.choice
         key, end, prev_kv = pick(KEYS), pick(ENDS), self._random.random() < 0.3
-        if end != "\0" and end <= key:  # what etcd says of a range without keys depends on the shape of its tree
+        if end != "\0" and end <= key:  # etcd's result for an empty range depends on the shape of its tree
             end = ""
         ops = [pick((op_get, op_put, op_delete))(pick(KEYS[:-1])) for _ in range(self._random.randint(0, 2))]
         makers = (

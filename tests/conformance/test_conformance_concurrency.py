@@ -1,6 +1,6 @@
-"""Locks and elections: alone, and of several clients of whom all but one wait."""
+"""Locks and elections, with and without contention."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -59,7 +59,7 @@ def hiding(call: Call, *fields: str) -> Call:
 
 
 def silent(name: str) -> Answered:
-    """There is no answer yet."""
+    """Check that the request has no response yet."""
     return Answered(name, seconds=SILENT_SECONDS)
 
 
@@ -72,7 +72,7 @@ def vanishes(key: str) -> Until:
 
 
 def waiting(name: str, call: Call, key: str) -> tuple[Step, ...]:
-    """Ask under a name, and see that the key is in the line and the answer is not there."""
+    """Send a named request, and check that its key is queued and the call is still blocked."""
     return (Ask(name, call), appears(key), silent(name))
 
 

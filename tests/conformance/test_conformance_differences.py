@@ -1,4 +1,4 @@
-"""Trioetcd alone, where it answers otherwise on purpose."""
+"""Intentional differences from etcd, tested against trioetcd only."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""HTTP itself: methods, paths, headers, framing of requests, keep-alive, limits."""
+"""HTTP conformance: methods, paths, headers, request framing, keep-alive and limits."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -19,7 +19,6 @@ FOO = b'{"key":"Zm9v"}'
 
 
 def chunked(*pieces: bytes, path: str = RANGE, headers: dict[str, str] | None = None) -> bytes:
-    """A request whose body comes in chunks."""
     head = encode_request("POST", path, b"", {"Transfer-Encoding": "chunked", **(headers or {})})
     return head + b"".join(encode_chunk(piece) for piece in (*pieces, b""))
 

@@ -1,6 +1,6 @@
-"""Requests in JSON: types, spellings, base64, and the words of every refusal."""
+"""JSON request decoding: types, field name spellings, base64, and the text of every error."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ SETUP = case("revisions 2 to 7", put("foo", "a"), put("foo", "b"), *(put(f"k{num
 
 RANGE, PUT, TXN = "/v3/kv/range", "/v3/kv/put", "/v3/kv/txn"
 
-# Bodies of a range request, each a case.
+# Range request bodies, one per case.
 BODIES: tuple[bytes, ...] = (
     # Integers.
     b'{"key":"Zm9v","revision":2}',
@@ -127,7 +127,7 @@ BODIES: tuple[bytes, ...] = (
     b'{"key":"Zm9v","key":null}',
     b'{"":"Zm9v","key":"azE="}',
     b'{"k\\u0065y":"Zm9v"}',
-    # The whole text.
+    # The document as a whole.
     b"",
     b" ",
     b"\n",

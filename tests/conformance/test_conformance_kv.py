@@ -1,6 +1,6 @@
-"""Put, range, delete, and compaction: every option and every refusal."""
+"""Put, range, delete and compaction, with every option and every error."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -205,7 +205,7 @@ def test_compaction(check: Callable[[Case], None], case: Case) -> None:
 
 
 def test_many_keys_in_one_answer(check: Callable[[Case], None]) -> None:
-    """An answer of some 50 kB, with a limit and without."""
+    """The response is about 50 kB, and is requested with and without a limit."""
     fill = [put(f"many{number:04d}", "x" * 100, prev_kv=True) for number in range(200)]
     check(
         case(
@@ -216,7 +216,7 @@ def test_many_keys_in_one_answer(check: Callable[[Case], None]) -> None:
 
 @pytest.mark.parametrize("count", [8, 14, 45])
 def test_equals_in_a_sort(check: Callable[[Case], None], count: int) -> None:
-    """Go's sort is not stable: which of the equals comes first is decided by its algorithm, and by how many there are."""
+    """Go's sort is unstable, so the order of ties depends on its algorithm and on the number of elements."""
     fill = [txn(success=tuple(op_put(f"s{number:02d}", "abc"[number % 3]) for number in range(count)))]
     again = [put(f"s{number:02d}", "b") for number in range(0, count, 4)]
     asked = [

@@ -1,6 +1,6 @@
-"""Leases, as far as keys see them: grant, revoke, attach; keep-alive, time to live and the list where they are built."""
+"""Leases: grant, revoke, attached keys, keep-alive, time to live and listing."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.conformance
 
 
 def grant(**fields: object) -> Call:
-    """A grant; the ID is the server's choice unless it is given."""
+    """Grant a lease. The server chooses the ID unless one is given."""
     hide = () if "ID" in fields else ("ID",)
     return Call("/v3/lease/grant", fields, hide=hide, save={"LEASE": "ID"})
 
@@ -22,9 +22,9 @@ def revoke(number: object) -> Call:
     return Call("/v3/lease/revoke", {"ID": number})
 
 
-# Short leases are revoked: else they end while `LIFE` lists all.
+# Short leases are revoked so that they do not expire while `LIFE` lists all leases.
 GRANT = (
-    # The first of the module, so that no lease is there whose ID a server chose.
+    # This case runs first, before any lease with a server-chosen ID exists.
     case(
         "leases in the order of their end",
         *(grant(TTL=ttl, ID=number) for number, ttl in ((31, 300), (32, 100), (-33, -1))),

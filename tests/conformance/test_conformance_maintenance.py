@@ -1,6 +1,6 @@
-"""Maintenance: alarms and what they refuse, defragmentation, hashes, snapshots, leadership, downgrades; the health pages."""
+"""Maintenance: alarms, defragmentation, hashes, snapshots, leadership transfer, downgrades and health checks."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -73,7 +73,7 @@ ALARMS = (
         txn(success=(op_get("ns"),)),
         txn(success=(op_delete("ns"),)),
         txn(),
-        # 3.5.1 takes a put in a nested transaction: see LATER.
+        # etcd 3.5.1 accepts a put in a nested transaction (see LATER).
         Call("/v3/lease/grant", {"TTL": 10}),
         Call("/v3/lease/grant", {"TTL": "99999999999"}),
         Call("/v3/lease/grant", {"TTL": 10, "ID": 99}),
@@ -169,7 +169,7 @@ def downgrade(action: Any, version: str | None = None, **options: Any) -> Call:
     return maintain("downgrade", body, **options)
 
 
-# What a cluster may go back to depends on its version, which is not the same on both sides: all of these are refused.
+# Valid downgrade targets depend on the server's version, so these are versions that both servers reject.
 VERSIONS = (
     "3.2.0",
     "3.2",
@@ -204,16 +204,15 @@ DOWNGRADES = (
 
 
 def nested(**branches: Any) -> Call:
-    """A transaction in another one."""
     return txn(success=({"request_txn": branches},))
 
 
 def hashes() -> tuple[Call, ...]:
-    """Those of the last revisions, of which some may be compacted."""
+    """Request the hashes of the latest revisions, some of which may be compacted."""
     return tuple(maintain("hashkv", {"revision": revision}) for revision in ("$REV-2", "$REV-1", "$REV", "$REV+1", 0))
 
 
-# What 3.5.1 does otherwise, or of its own version alone.
+# Cases where etcd 3.5.1 behaves differently, or whose result depends on the version.
 LATER = (
     case(
         "hashes around compactions",
@@ -249,7 +248,7 @@ LATER = (
         downgrade("VALIDATE", "3.6.9"),
         downgrade("VALIDATE", "3.7.0"),
         downgrade("ENABLE", "3.6.0"),
-        # From here on etcd lowers the cluster's version, within 5 s.
+        # etcd lowers the cluster version within the next 5 s.
         maintain("status", {}, hide=(*SIZES, "storageVersion")),
         downgrade("VALIDATE", "3.6", hide=("message",)),
         downgrade("ENABLE", "3.6", hide=("message",)),
@@ -278,7 +277,7 @@ def test_downgrades(check: Callable[[Case], None], case: Case) -> None:
 
 @pytest.mark.parametrize("request_body", [{}, {"x": 1}], ids=["nothing", "more than nothing"])
 def test_snapshots(check: Callable[[Case], None], request_body: dict[str, int]) -> None:
-    """As long as both databases fit into one blob, the streams are the same but for what is in them."""
+    """If both databases fit in one blob, the streams differ only in the blob contents."""
     hidden = Take(hide=("blob",))
     steps = (Open((request_body,), path="/v3/maintenance/snapshot"), Finish(), hidden, hidden, Take())
     check(case("snapshot", *steps))

@@ -1,6 +1,5 @@
-"""Changes of the members of a lone member's cluster: what is taken, in which form, and what is refused in which words."""
+"""Membership changes in a single-member cluster: accepted requests, their results and error messages."""
 
-# ruff: noqa: E501 - a case is a row of its table
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.conformance
 
 SETUP = case("one key", put("foo", "bar"))
 
-# etcd drops a change of members without a word that comes right after another: a put lets the first one settle.
+# etcd silently drops a membership change that immediately follows another. A put lets the first one settle.
 SETTLE = put("settle")
 NOWHERE = "http://127.0.0.1:31095"
 
@@ -24,13 +23,13 @@ def members(path: str, **fields: object) -> Call:
 
 
 def add(*urls: str, save: str = "ADDED", learner: bool = True) -> Call:
-    """Add a learner, which a lone member can lose again; its ID is saved when it is taken."""
+    """Add a member and save its ID. The default is a learner, which a single voter can remove again."""
     fields = {"peerURLs": urls, "isLearner": learner}
     return Call("/v3/cluster/member/add", fields, hide=("ID",), unordered=("members",), save={save: "member.ID"})
 
 
 def refused(*urls: str, learner: bool = True) -> Call:
-    """An addition that is refused."""
+    """Build an add request that is expected to fail."""
     return members("add", peerURLs=urls, isLearner=learner)
 
 
@@ -163,7 +162,7 @@ def test_members(check: Callable[[Case], None], case: Case) -> None:
 
 
 def test_a_second_voter_that_never_starts(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
-    """It takes part in the quorum, so nothing is decided any more: a pair of its own, of no use afterwards."""
+    """The new voter counts toward the quorum and halts the cluster, so this test uses a throwaway pair."""
     keeper.close()
     check(
         case(

@@ -1,4 +1,4 @@
-"""A quota that is used up, and the way back. How much fits differs, so each server is filled by its own measure."""
+"""Exceeding the quota and recovering. Storage overhead differs, so each server is filled separately."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ FULL = case(
     Call(ALARM, {"action": "DEACTIVATE", "memberID": "$MEMBER", "alarm": "NOSPACE"}, hide=HIDDEN),
     hidden(put("k", "v")),
     hidden(txn(success=(op_put("k", "v"), op_delete("small")))),
-    # Half of the quota. In smaller values, as etcd copies its last page at each commit, and commits by the clock.
+    # Fill half of the quota. Values are small because etcd commits on a timer and copies its last page each time.
     *[hidden(put("k", "v" * 20_000))] * 100,
     Call("/health", None, "GET"),
     Call(ALARM, {}, hide=HIDDEN),

@@ -1,4 +1,4 @@
-"""A quota below what an empty database takes: the first write is refused, and every one after it."""
+"""With a quota smaller than an empty database, every write is rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A few seeds of the random sequences; and proof that the comparison finds differences and that nothing is hidden."""
+"""Runs a few random sequences, and checks that the comparison detects real differences."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_random_sequence(keeper: PairKeeper, wire: Wire, seed: int) -> None:
 
 
 def test_etcd_equals_itself(keeper: PairKeeper) -> None:
-    """So what the comparison ignores is all that differs from run to run."""
+    """This shows that normalization covers everything that varies between runs."""
     assert differs(Generator(1000).sequence(200), "etcd") is None
 
 
@@ -43,14 +43,14 @@ def test_a_watch_is_compared_by_its_events() -> None:
 
 
 def test_a_watch_that_differs_is_found(keeper: PairKeeper) -> None:
-    """Of two servers with the same keys, one has another past."""
+    """The two servers have the same keys but different histories."""
     pair = keeper.pair()
     values = iter("ab")
     for server in (pair.reference, pair.subject):
         session = Session(server)
         observe(put("w", next(values)), session)
         observe(put("w", "same"), session)
-    difference = pair.difference(Case("watch", (get("w"), Watched(get("w").body, "w", back=1))))  # type: ignore[arg-type] # runs like one
+    difference = pair.difference(Case("watch", (get("w"), Watched(get("w").body, "w", back=1))))  # type: ignore[arg-type] # duck-typed step
     pair.parted = True
     assert difference is not None
     assert "events" not in difference.expected[-1]

@@ -43,7 +43,7 @@ def test_services(check: Callable[[Case], None], case: Case) -> None:
 
 
 def test_variables_for_debugging(keeper: PairKeeper) -> None:
-    """Go's memory apart, which is not there, names and layout are the same; so are the numbers that do not count."""
+    """Names, layout and constant values match, except for Go's memory statistics, which we omit."""
     shapes = []
     for server in (keeper.pair().reference, keeper.pair().subject):
         with Connection(server.address) as connection:
@@ -59,7 +59,7 @@ def test_variables_for_debugging(keeper: PairKeeper) -> None:
 
 
 def scraped(address: tuple[str, int]) -> tuple[dict[str, str], dict[str, float]]:
-    """The types of the families, and the samples by name and labels."""
+    """Return the type of each metric family, and the samples keyed by name and labels."""
     with Connection(address) as connection:
         answer = connection.request("GET", "/metrics")
     assert answer.status == 200
@@ -108,7 +108,7 @@ COUNTED_ALIKE = (
 
 def test_metrics_have_etcds_names_types_and_values(check: Callable[[Case], None], keeper: PairKeeper) -> None:
     pair = keeper.pair()
-    _, reference_before = scraped(pair.reference.address)  # looks at its health have been counted, more or less of them
+    _, reference_before = scraped(pair.reference.address)  # includes a varying number of health checks
     _, before = scraped(pair.subject.address)
     check(COUNTED)
     assert keeper.pair() is pair

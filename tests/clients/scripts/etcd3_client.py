@@ -1,4 +1,4 @@
-"""Python's `etcd3` on the member at the port given. It is a script, as `etcd3-py` has a module of the same name."""
+"""Exercises `etcd3` against the given port. It runs as a script because `etcd3-py` uses the same module name."""
 
 from __future__ import annotations
 
