@@ -1,6 +1,6 @@
-"""Transactions: every compare, every operation, nesting, and what is refused."""
+"""Transactions: every comparison and operation, nesting, and invalid requests."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ SETUP = case(
     put("w3", "a"),
 )
 
-# The field of the union, and a value that is equal for t1, one below, one above.
+# The oneof field, followed by values equal to, less than and greater than t1's.
 TARGETS: dict[str, tuple[str, Any, Any, Any]] = {
     "VERSION": ("version", "2", "1", "3"),
     "CREATE": ("create_revision", "2", "1", "3"),
@@ -58,12 +58,11 @@ SEEN: dict[str, Any] = {"success": (op_get("t1", keys_only=True),), "failure": (
 
 
 def nested(*body: Any, **branches: Any) -> dict[str, Any]:
-    """An operation that is a transaction."""
     return {"request_txn": txn_body(body, **branches)}
 
 
 def nest(depth: int, innermost: dict[str, Any]) -> dict[str, Any]:
-    """An operation inside so many transactions."""
+    """Wrap an operation in `depth` nested transactions."""
     return innermost if depth == 0 else nested(success=(nest(depth - 1, innermost),))
 
 

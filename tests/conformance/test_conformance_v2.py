@@ -1,4 +1,4 @@
-"""The v2 API, request by request, beside etcd 3.5.1 with `--enable-v2`."""
+"""The v2 API, compared request by request with etcd 3.5.1 running with `--enable-v2`."""
 
 from __future__ import annotations
 
@@ -382,7 +382,10 @@ def test_random_sequence(check: Callable[..., None], seed: int) -> None:
 
 
 def test_members_come_and_go(check: Callable[..., None]) -> None:
-    """A learner of v3, so that a lone member can lose it again. The last case: each change takes an index in etcd."""
+    """Adds a v3 learner, which a single voter can remove again.
+
+    Runs last, because each change uses an index in etcd.
+    """
     hidden: dict[str, tuple[str, ...]] = {"hide": ("ID",), "unordered": ("members",)}
     add = Call(
         "/v3/cluster/member/add", {"peerURLs": [NOWHERE], "isLearner": True}, save={"ADDED": "member.ID"}, **hidden

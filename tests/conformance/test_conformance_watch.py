@@ -1,6 +1,6 @@
-"""Watches over HTTP and over WebSocket: what is sent, in which order, and in which chunk."""
+"""Watches over HTTP and WebSocket: the messages, their order and their chunking."""
 
-# ruff: noqa: E501 - a case is a row of its table
+# ruff: noqa: E501 - one case per line
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -38,7 +38,7 @@ pytestmark = pytest.mark.conformance
 SERVER_FLAGS = ("--experimental-watch-progress-notify-interval=300ms",)
 
 UNANSWERED_SECONDS = 5.0
-"""For what the newest release does not answer."""
+"""The timeout for requests to which the newest etcd never responds."""
 
 SETUP = case(
     "revisions 2 to 11: history of h1 and h2, with a transaction and deletes; 2 is compacted",
@@ -214,7 +214,7 @@ def test_watch(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-# A request that is complete with its length, as curl and the client libraries send it.
+# Cases that fit in one fixed-length request body, as sent by curl and client libraries.
 IN_ONE_BODY = [case for case in EVERYWHERE if not any(isinstance(step, Send | Finish) for step in case.steps)][::2]
 
 
@@ -224,7 +224,7 @@ def test_watch_in_one_body(check: Callable[..., None], case: Case) -> None:
     check(case, transport=BodyStream)
 
 
-# A WebSocket has no half close, and what breaks a stream closes it with words of the proxy's own.
+# A WebSocket cannot be half-closed, and on a stream error etcd's proxy closes it with its own message.
 OVER_WEBSOCKET = [
     *LIVE[:6],
     *LIVE[9:13],

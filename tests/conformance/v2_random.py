@@ -1,9 +1,9 @@
-"""Random sequences of requests of the v2 API, run in lock step on etcd and on trioetcd.
+"""Run random sequences of v2 requests on etcd and trioetcd in lockstep.
 
     python -m tests.conformance.v2_random --seed 1 --seeds 20 --ops 2000
 
-A sequence is made from its seed alone. At the end the whole tree is compared, and every event that can still be had.
-Nothing expires while it runs: when that happens is up to each server.
+A sequence depends only on its seed. At the end, the entire tree and all retained events are compared. No key expires
+during a run, because the timing of expiry differs between servers.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ EVENTS_AT_THE_END = 40
 
 
 class Generator:
-    """Makes lines for `steps` from one `Random`."""
+    """Generates input lines for `steps` from a seed."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
 
     def sequence(self, count: int) -> tuple[V2 | Wait, ...]:
-        """So many requests, and then a look at everything."""
+        """Generate `count` requests, followed by reads of the complete state."""
         makers = (self._put, self._get, self._delete, self._post, self._history, self._wait)
         chosen = self._random.choices(makers, (44, 16, 16, 8, 12, 1), k=count)
         lines = [maker() for maker in chosen]
@@ -44,7 +44,7 @@ class Generator:
         return self._random.choice(FILES if self._random.random() < 0.75 else OTHERS)
 
     def _some(self, **chances: tuple[float, tuple[str, ...]]) -> str:
-        """Parameters, each with its probability and its values."""
+        """Choose parameters. Each keyword gives a parameter's probability and possible values."""
         given = [
             f"{name}={self._random.choice(values)}"
             for name, (probability, values) in chances.items()
@@ -80,12 +80,12 @@ class Generator:
         return f"GET {self._key() or '/'}?{options}"
 
     def _history(self) -> str:
-        """A wait for what has happened, which is mostly answered at once."""
+        """Watch from a past index, which usually returns immediately."""
         key = self._key() if self._random.random() < 0.05 else ""
         return f"WAIT {key or '/'}?recursive=true&waitIndex=$INDEX-{self._random.choice((1, 5, 20, 60))}"
 
     def _wait(self) -> str:
-        """A stream that is told of some changes."""
+        """Start a watch, then make a few changes."""
         options = self._some(recursive=(0.5, ("true",)), stream=(0.8, ("true",)))
         changes = [self._random.choice((self._put, self._delete))() for _ in range(5)]
         return " | ".join([f"WAIT {self._key() or '/'}?{options}", *changes])

@@ -1,13 +1,11 @@
-"""Steps of cases about the v2 API, and what may differ there between two answers that count as the same.
+"""Steps for v2 conformance cases. The comparison ignores these differences:
 
-| what                                            | why it may differ
-|-------------------------------------------------|--------------------
-| IDs of members and of the cluster               | hashes of URLs and ports
-| `X-Raft-Index`, `X-Raft-Term`                   | what each server wrote to its log on its own account
-| `expiration`                                    | the time of day
-| `ttl` above 50, by some seconds                 | how long the steps before took
-| the order of `nodes`, unless `sorted` is asked  | the order of a Go map
-| the order of `members`                          | by their IDs
+- Member and cluster IDs: hashed from URLs and ports.
+- `X-Raft-Index`, `X-Raft-Term`: each server adds internal entries to its log.
+- `expiration`: depends on the current time.
+- A few seconds of any `ttl` above 50: depends on how long earlier steps took.
+- The order of `nodes`, unless `sorted` is requested: depends on Go's map order.
+- The order of `members`: sorted by ID.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ _HIDDEN = re.compile(r'"(expiration|id|leader)":"[^"]+"')
 
 @dataclass(frozen=True)
 class V2:
-    """A request. `form` is the body of a form, `body` any other; both may be None."""
+    """A v2 request, with an optional form-encoded body (`form`) or raw body (`body`)."""
 
     method: str
     target: str
@@ -58,13 +56,13 @@ class V2:
 
 
 def filled(request: V2, session: Session) -> V2:
-    """The request with `$INDEX-2` replaced: the newest index that this server told, less 2."""
+    """Expand saved values. For example, `$INDEX-2` is the last index that this server reported, minus 2."""
     given = session.fill({"target": request.target, "form": request.form or ""})
     return replace(request, target=given["target"], form=None if request.form is None else given["form"])
 
 
 def observed(answer: Answer, session: Session, *, in_order: bool) -> list[str]:
-    """An answer as lines that can be compared."""
+    """Format a response as comparable lines."""
     lines = normalise_answer(answer, session.server)
     lines = [line.partition(":")[0] if line.startswith(IGNORED) else line for line in lines]
     lines = [_hidden(line) for line in lines]
@@ -72,7 +70,7 @@ def observed(answer: Answer, session: Session, *, in_order: bool) -> list[str]:
 
 
 def _hidden(text: str) -> str:
-    """The text without what may differ in it."""
+    """Mask the values that may differ."""
     return _TTL.sub(_rounded, _HIDDEN.sub(r'"\1":"HIDDEN"', text))
 
 
@@ -82,7 +80,7 @@ def _rounded(match: re.Match[str]) -> str:
 
 
 def _sorted(text: str) -> str:
-    """The text with `nodes` and `members` sorted; other bodies byte for byte."""
+    """Sort the `nodes` and `members` arrays. Other bodies are returned unchanged."""
     if text.startswith('{"members":['):
         return sort_array(text, "members")
     if '"nodes":[' not in text:
@@ -102,7 +100,7 @@ def _with_sorted_nodes(value: Any) -> Any:
 
 @dataclass(frozen=True)
 class Wait:
-    """A request that waits, then changes, then what came within a moment: chunk by chunk, and whether it ended."""
+    """Start a watch, apply `changes`, then record the chunks that arrive promptly and whether the response ended."""
 
     target: str
     changes: tuple[V2, ...] = ()
@@ -121,7 +119,7 @@ class Wait:
         return seen if status != 200 else [*seen, *_chunks(connection, QUIET_SECONDS)]
 
     def later(self, session: Session, seen: list[str]) -> list[str]:
-        """What was seen, and what has come since."""
+        """Return `seen` plus any chunks that have arrived since."""
         connection = session.asked["wait"]
         if seen[-1] != _GOES_ON:
             return seen
@@ -130,7 +128,7 @@ class Wait:
 
 
 def _chunks(connection: Connection, seconds: float) -> list[str]:
-    """The chunks that come, until there is none for so long."""
+    """Read chunks until none arrives for `seconds`."""
     connection.set_deadline(seconds)
     seen = []
     try:
@@ -156,9 +154,9 @@ class Gone:
 
 
 def steps(text: str) -> tuple[V2 | Wait, ...]:
-    """Requests for keys, one a line: method, path with its query, and the form if there is one.
+    """Parse key requests, one per line: the method, the path with its query, and an optional form body.
 
-    `WAIT /a?recursive=true | PUT /a/b value=1 | DELETE /a/b` waits, with what happens meanwhile.
+    `WAIT /a?recursive=true | PUT /a/b value=1 | DELETE /a/b` keeps a watch open while the other requests run.
     """
     return tuple(_step(line.strip()) for line in text.strip().splitlines())
 
@@ -174,6 +172,5 @@ def _step(line: str) -> V2 | Wait:
 
 
 def send_json(method: str, target: str, value: object, **headers: str) -> V2:
-    """A request with a body of JSON."""
     body = value if isinstance(value, bytes) else json.dumps(value).encode()
     return V2(method, target, body=body, headers={"Content-Type": "application/json", **headers})

@@ -1,7 +1,7 @@
-"""The ways in which requests travel, each with the etcd whose answers count there.
+"""The transports under test, each paired with the etcd version that serves as its reference.
 
-Answers in JSON have the shape of 3.5, with the fields that were added since. Over gRPC, clients are told that this is
-3.7, and switch features by that; those that were built for 3.5 use it too.
+JSON responses have the format of 3.5, plus the fields added since. Over gRPC, trioetcd reports version 3.7, and clients
+enable features accordingly. Clients built for 3.5 also use gRPC.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.harness.wire import ChunkedStream
 
 @dataclass(frozen=True, eq=False)
 class Wire:
-    """`reference` is a kind of server; `on_purpose` names the cases that come out otherwise, with the reasons."""
+    """A transport and its `reference` server kind. `on_purpose` maps intentionally different cases to reasons."""
 
     name: str
     transport: Transport

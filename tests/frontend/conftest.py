@@ -1,4 +1,4 @@
-"""A member's front end over streams in memory."""
+"""Fixtures that run a member's front end over in-memory streams."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trioetcd.net.http11 import ClientConnection
 
 
 class MemoryListener(trio.abc.Listener[trio.abc.Stream]):
-    """Hands out what `connect` makes."""
+    """Accepts the streams that `connect` creates."""
 
     def __init__(self) -> None:
         self._send, self._receive = trio.open_memory_channel[trio.abc.Stream](100)
@@ -36,7 +36,7 @@ class MemoryListener(trio.abc.Listener[trio.abc.Stream]):
 
 
 class Server:
-    """A listener that runs, its member, and connections to it."""
+    """A running listener, with helpers for connecting to it."""
 
     def __init__(self, listener: MemoryListener, client_listener: ClientListener, routes: Routes) -> None:
         self.listener = listener
@@ -50,11 +50,11 @@ class Server:
         return ClientConnection(self.stream(), host="test")
 
     async def exchange(self, data: bytes) -> bytes:
-        """Send bytes; everything that comes back until nothing happens any more, or the end."""
+        """Send bytes, and return everything received until the server goes idle or closes the connection."""
         stream = self.stream()
         await stream.send_all(data)
         received = b""
-        with trio.move_on_after(0.2):  # by the clock of `serve`, which stands still while anything happens
+        with trio.move_on_after(0.2):  # virtual time, which advances only when all tasks are blocked
             while more := await stream.receive_some():
                 received += more
         return received

@@ -1,4 +1,4 @@
-"""A member that is not one: services that answer what a test tells them to."""
+"""A fake member whose services return scripted responses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ HEADER_JSON = b'{"cluster_id":"1","member_id":"2","revision":"3","raft_term":"4"
 
 
 class FakeKv:
-    """Put answers at once; range does what `ranging` says."""
+    """Put responds immediately, and Range delegates to `ranging`."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[object, CallContext]] = []
@@ -44,7 +44,7 @@ class FakeKv:
 
 
 class FakeSession:
-    """A watch stream that tells what a test puts into it."""
+    """A watch stream that delivers the responses queued by a test."""
 
     takes_more = True
 
@@ -74,7 +74,7 @@ class FakeSession:
 
 
 class FakeWatch:
-    """Opens sessions, and keeps them to be looked at."""
+    """Records the sessions that it opens."""
 
     def __init__(self) -> None:
         self.sessions: list[FakeSession] = []
@@ -95,7 +95,7 @@ class FakeWatch:
 
 
 class FakeLease:
-    """Keeps alive whatever it is asked to, once `keeping` returns."""
+    """Renews any lease, after awaiting `keeping`."""
 
     def __init__(self) -> None:
         self.keeping: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
@@ -114,7 +114,7 @@ class FakeLease:
 
 
 class FakeMaintenance:
-    """A snapshot of two pieces."""
+    """Serves a snapshot in two chunks."""
 
     async def snapshot(self, request: m.SnapshotRequest, context: CallContext) -> AsyncIterator[m.SnapshotResponse]:
         for left, blob in ((3, b"abc"), (0, b"def")):
@@ -140,7 +140,7 @@ class FakeServices:
         return self._found(SERVED[rpc.grpc_path].two_steps)
 
     def _found(self, find: Any) -> Any:
-        """Return the fake for a row of the table; None where there is no such fake."""
+        """Return the fake for a registry entry, or None if it has no fake."""
         try:
             return None if find is None else find(self)
         except AttributeError:

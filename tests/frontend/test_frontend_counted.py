@@ -1,4 +1,4 @@
-"""`grpc_server_*` metrics of the gateway's calls, as a real etcd 3.5.1 counted the same ones."""
+"""Gateway calls update the `grpc_server_*` metrics as they do in etcd 3.5.1."""
 
 from __future__ import annotations
 

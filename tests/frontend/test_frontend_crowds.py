@@ -1,4 +1,4 @@
-"""Hundreds of connections that leave, or are let go, at once: few of their tasks run in one turn."""
+"""When hundreds of connections close together, only a few of their tasks run per event loop iteration."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trioetcd.net.sockets.pacing import CALLS_PER_ITERATION
 
 CONNECTIONS = 20 * CALLS_PER_ITERATION
 STEPS_A_TURN_MAX = 12 * CALLS_PER_ITERATION
-"""The end of a connection takes some steps in as many turns, and so several are under way together."""
+"""Closing a connection takes several iterations, so several batches of closes overlap."""
 
 
 def frame(kind: int, flags: int, stream: int, data: bytes) -> bytes:
@@ -28,7 +28,7 @@ def frame(kind: int, flags: int, stream: int, data: bytes) -> bytes:
 
 
 def watches(count: int) -> bytes:
-    """An HTTP/2 connection with so many watch streams."""
+    """Encode an HTTP/2 connection that opens `count` watch streams."""
     path = b"/etcdserverpb.Watch/Watch"
     head = b"\x83\x86\x04%c%b\x0f\x10\x10application/grpc" % (len(path), path)  # POST, http, the path, a content type
     request = proto_codec.encode(m.WatchRequest(create_request=m.WatchCreateRequest(key=b"a")))
@@ -49,7 +49,7 @@ OPENINGS = {
 
 
 class Turns(trio.abc.Instrument):
-    """Counts the steps that tasks take in each turn of the scheduler."""
+    """Counts task steps per event loop iteration."""
 
     def __init__(self) -> None:
         self.most = 0
@@ -82,7 +82,7 @@ async def serving(member: FakeMember) -> AsyncIterator[tuple[ClientListener, Tur
 
 
 async def open_together(address: tuple[str, int], opening: bytes, count: int = CONNECTIONS) -> list[socket.socket]:
-    """Connect them all before any is served, and wait for each one's first answer."""
+    """Connect all clients before any is served, then wait for each client's first response."""
     clients = [socket.create_connection(address) for _ in range(count)]
     for client in clients:
         client.sendall(opening)
@@ -128,7 +128,7 @@ async def test_streams_that_have_yet_to_begin_end_with_their_connection(member: 
         client.sendall(watches(CONNECTIONS))
         while not member.services.watch.sessions:
             await trio.lowlevel.checkpoint()
-        assert len(member.services.watch.sessions) < CONNECTIONS  # and the listener is cancelled now
+        assert len(member.services.watch.sessions) < CONNECTIONS  # cancel the listener before all are served
     client.close()
 
 

@@ -24,7 +24,7 @@ from trioetcd.testing.network import MemoryNetwork
 
 
 async def ask(member: FakeMember, log: Path, *, contains_defects: bool, ask_again: bool = False) -> None:
-    """Make a request that meets the member's defect, and perhaps another one on a new connection."""
+    """Send a request that triggers the bug. With `ask_again`, send another on a new connection."""
     network = MemoryNetwork()
     listener = ClientListener(
         listeners=[network.listen("server", "http://server:1")],
@@ -63,7 +63,7 @@ async def test_a_defect_in_a_handshake_ends_one_connection(member: FakeMember, t
     log = tmp_path / "log"
     below = (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0]
     listener = ClientListener(
-        listeners=[TlsListener(below, DefectiveTls())],  # type: ignore[arg-type] # it is asked to fail
+        listeners=[TlsListener(below, DefectiveTls())],  # type: ignore[arg-type] # a fake that raises
         routes=build_routes(member=member, max_request_bytes=1_000_000),
         log=make_logger(LogConfig(format="json"), sink=open_sink([str(log)])),
         contains_defects=True,

@@ -1,4 +1,4 @@
-"""The flags about hosts, origins and metrics do what they do in a real etcd 3.5.1."""
+"""The flags for hosts, origins and metrics behave as they do in etcd 3.5.1."""
 
 from __future__ import annotations
 

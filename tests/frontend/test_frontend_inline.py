@@ -1,4 +1,4 @@
-"""Calls that are begun in the turn in which they came: nothing but their cost tells them from others."""
+"""Calls served inline, without a task, behave exactly like calls served by a task."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ WAITS = 8
 
 
 class SteppedKv(FakeKv):
-    """Puts wait until a test wakes or fails them; ranges wait for nothing, and end as `outcome` says."""
+    """Puts block until the test completes or fails them. Ranges finish immediately with `outcome`."""
 
     def __init__(self) -> None:
         super().__init__()
         self.waiters: list[Waiter] = []
-        self.begun = 0  # calls that have no task
+        self.begun = 0  # calls started without a task
         self.would_block = False
-        self.answers_within = False  # `begin_put` has the result before it returns
+        self.answers_within = False  # whether `begin_put` completes the call before returning
         self.defect: Exception | None = None
         self.outcome: ApiError | None = None
         self.value = b"v"
@@ -91,7 +91,7 @@ class SteppedKv(FakeKv):
         self.begun += not isinstance(waiter, Parked)
 
     def wake(self) -> None:
-        """Let the oldest put have been applied."""
+        """Complete the oldest pending put."""
         self.waiters.pop(0).wake(m.PutResponse(header=HEADER))
 
     def fail(self, error: Exception) -> None:
@@ -99,7 +99,7 @@ class SteppedKv(FakeKv):
 
 
 class SteppedLease(FakeLease):
-    """Renews every lease at once, except for one that has to be waited for."""
+    """Renews leases inline, except for one lease that takes the blocking path."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -119,7 +119,7 @@ class SteppedLease(FakeLease):
 
 
 class PairListener(trio.abc.Listener[trio.abc.Stream]):
-    """Hands out sockets that wait together, as those of TCP do."""
+    """Accepts socket pairs that share one epoll reader, as TCP connections do."""
 
     def __init__(self) -> None:
         self._send, self._receive = trio.open_memory_channel[socket.socket](100)
@@ -152,13 +152,11 @@ def counts(calls: RpcCalls) -> Counts:
 
 
 class Client:
-    """One connection."""
-
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
 
     async def received(self) -> bytes:
-        """Return the bytes that have come once everybody waits."""
+        """Wait until all tasks are blocked, then return the bytes received."""
         await wait_all_tasks_blocked()
         data = b""
         with suppress(BlockingIOError, ConnectionResetError):
@@ -171,14 +169,14 @@ class Client:
         return await self.received()
 
     def is_ended(self) -> bool:
-        """True if the server closed it, with nothing left to read."""
+        """Return whether the server has closed the connection and no data is left to read."""
         with suppress(BlockingIOError):
             return self.socket.recv(1) == b""
         return False
 
 
 class Server:
-    """A listener over a member whose puts and ranges have two steps."""
+    """A listener for a member whose Put and Range are two-step calls."""
 
     def __init__(self, table: Callable[[Table], Table] = lambda table: table, **options: object) -> None:
         self.kv = SteppedKv()
@@ -193,7 +191,7 @@ class Server:
         )
 
     async def client(self) -> Client:
-        """A connection whose first request, which is always for the parser, was answered."""
+        """Connect and complete one request, because the first request always goes through the parser."""
         client = Client(self._pairs.connect())
         self._clients.append(client)
         assert (await client.exchange(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n")).startswith(b"HTTP/1.1 200 OK\r\n")
@@ -234,7 +232,7 @@ def get(body: bytes = KEY, *fields: bytes) -> bytes:
 
 
 def differences(before: dict[str, Counts], after: dict[str, Counts]) -> dict[str, Counts]:
-    """Return the counts that have changed meanwhile."""
+    """Return the counters that changed."""
     found = {}
     for name, later in after.items():
         earlier = before[name]
@@ -251,7 +249,7 @@ def differences(before: dict[str, Counts], after: dict[str, Counts]) -> dict[str
 async def answered(
     server: Server, client: Client, request: bytes, end: Callable[[], None] | None
 ) -> tuple[object, ...]:
-    """The answer, what was counted for it, and in how many calls without a task."""
+    """Return the response, the changes in metrics, and the number of calls started inline."""
     before, begun = server.counts(), server.kv.begun
     answer = await client.exchange(request)
     if end is not None:
@@ -407,7 +405,7 @@ async def test_the_whitelist_of_hosts_counts(host: str, begun: int) -> None:
 
 
 class AllVersions:
-    """A guarded table that tells its version to everybody, as the first request of a test wants it."""
+    """Exempts `/version` from a guarded route table, because each connection's first request needs it."""
 
     def __init__(self, guarded: Table, table: Table) -> None:
         self._table = table
@@ -419,7 +417,7 @@ class AllVersions:
 
 
 async def test_at_most_so_many_calls_at_once_are_none_that_are_begun() -> None:
-    """They wait for their turn, in which a task must stand."""
+    """With a concurrency limit, a call may have to queue, which requires a task."""
     async with running(concurrent_streams=1) as server:
         client = await server.client()
         for _ in range(3):
@@ -427,7 +425,7 @@ async def test_at_most_so_many_calls_at_once_are_none_that_are_begun() -> None:
         assert server.kv.begun == 0
 
 
-# -- ends
+# -- closing connections
 
 
 async def test_a_client_that_leaves_is_counted_once(autojump_clock: MockClock) -> None:
@@ -495,7 +493,7 @@ async def test_a_stop_does_not_wait_for_a_client_that_does_not_read(autojump_clo
 
 
 async def test_a_client_that_ended_its_side_gets_the_whole_of_a_large_answer(autojump_clock: MockClock) -> None:
-    """However slowly it reads."""
+    """The response is not truncated, however slowly the client reads."""
     async with running() as server:
         client = await server.client()
         server.kv.value = b"v" * 3_000_000

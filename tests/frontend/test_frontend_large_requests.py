@@ -1,4 +1,4 @@
-"""How many large requests are decoded at a time."""
+"""The limit on decoding large requests concurrently."""
 
 from __future__ import annotations
 

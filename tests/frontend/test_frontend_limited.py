@@ -1,4 +1,4 @@
-"""`--max-concurrent-streams`: calls beyond it wait, in order; pages do not."""
+"""Calls beyond `--max-concurrent-streams` wait in order. Non-RPC routes are exempt."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.frontend.limited import LimitedHandler
 
 
 class Slow:
-    """A handler that answers when it is told to."""
+    """A handler that responds when the test releases it."""
 
     is_stream = False
 

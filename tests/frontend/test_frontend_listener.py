@@ -1,4 +1,4 @@
-"""The listener: how many it serves, and how it stops."""
+"""The client listener's connection limit and shutdown."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ async def test_a_client_whose_connection_broke_before_it_is_served_ends_nothing(
     ours, theirs = trio.socket.socketpair()
     theirs.close()
     reader, writer = os.pipe()
-    os.dup2(reader, ours.fileno())  # no call on the socket succeeds any more
+    os.dup2(reader, ours.fileno())  # every socket call now fails
     coming = Listener()
     coming.coming = [trio.SocketStream(ours)]
     listener = ClientListener(

@@ -1,4 +1,4 @@
-"""`--enable-pprof`: the profile holds what the event loop did, and Go's tool reads it."""
+"""`--enable-pprof` profiles the event loop in a format that `go tool pprof` can read."""
 
 from __future__ import annotations
 

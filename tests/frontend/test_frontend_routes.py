@@ -1,4 +1,4 @@
-"""Answers to every path and method: the mux's rules, and the pages beside the API."""
+"""Routing of every path and method, including the endpoints outside the RPC API."""
 
 from __future__ import annotations
 

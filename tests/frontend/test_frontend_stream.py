@@ -1,4 +1,4 @@
-"""Streams over HTTP: one chunk a message, requests read as they arrive, ends of every kind."""
+"""Streaming over HTTP/1.1: one chunk per message, incremental requests, and every way a stream can end."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ async def test_a_keep_alive_that_arrives_whole_is_answered_like_any(
 ) -> None:
     async with serve(date=DateField(lambda: 0.0)) as server:
         answers = []
-        for field in (b"", b"Grpc-Timeout: 5S\r\n"):  # with a deadline it has a reader and a writer, as every stream
+        for field in (b"", b"Grpc-Timeout: 5S\r\n"):  # a deadline forces the general path, with a reader and a writer
             head = b"POST /v3/lease/keepalive HTTP/%b\r\nHost: a\r\n%bContent-Length: %d\r\n\r\n"
             answers.append(await server.exchange(head % (version, field, len(body)) + body))
     assert answers[0].startswith(b"HTTP/1.1 ")
@@ -249,7 +249,7 @@ async def test_a_client_that_does_not_read_makes_its_watch_wait(serve, member: F
         for _ in range(5):
             session.tell(WatchDelivery(0, 3, canceled=True))
         await trio.testing.wait_all_tasks_blocked()
-        assert len(session.deliveries) == 5  # the first line is still being sent, so nothing more is taken
+        assert len(session.deliveries) == 5  # no more are dequeued while the first line is being sent
         assert (await stream.receive_some()).endswith(CREATED_LINE + b"\r\n")
         await trio.testing.wait_all_tasks_blocked()
         assert len(session.deliveries) == 4

@@ -1,4 +1,4 @@
-"""Answers of streams: the same in each format as the whole message, with each event encoded once."""
+"""Stream responses match the regular encoding in every format, and each event is encoded only once."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_an_event_is_encoded_once_a_format(prev_kv: bool) -> None:
 
 
 class MessageWire:
-    """A wire without a format: messages as they are. Its client is there until `gone`."""
+    """A wire that passes messages through unencoded. Its client stays connected until `gone`."""
 
     def __init__(self, *requests: object) -> None:
         self.requests = deque(requests)

@@ -1,4 +1,4 @@
-"""The files of the page at /ui, and the overview behind it, on members in memory."""
+"""The static files and the overview endpoint of /ui, tested against in-memory members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Unary calls over HTTP: what reaches the service, and what the client is told."""
+"""Unary calls over HTTP: the request that reaches the service, and the response to the client."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def test_timeouts(serve, member: FakeMember, autojump_clock: trio.testing.
         response = await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"1H")], b'{"key":"YQ=="}')
         assert response.status == 200
         response = await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"0S")], b'{"key":"YQ=="}')
-        assert response.status == 200  # none, as the gateway takes it
+        assert response.status == 200  # etcd's gateway treats a zero timeout as no timeout
 
 
 async def test_a_client_that_leaves_cancels_its_call(

@@ -14,7 +14,7 @@ MASK = b"\x01\x02\x03\x04"
 
 
 def frame(first: int, payload: bytes, *, mask: bytes = MASK) -> bytes:
-    """A frame as a client sends it."""
+    """Encode a client frame."""
     size = len(payload)
     flag = 0x80 if mask else 0
     if size < 126:

@@ -236,7 +236,6 @@ class ChunkedStream(BodyStream):
             self.send(message)
 
     def send(self, message: bytes) -> None:
-        """Send one request message."""
         self.connection.send(encode_chunk(message))
 
     def finish(self) -> None:

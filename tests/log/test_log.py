@@ -15,7 +15,7 @@ NOW = datetime(2026, 11, 21, 8, 58, 18, 11_900, tzinfo=UTC)
 
 
 class Lines:
-    """A logger and what it wrote."""
+    """A logger and its output."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / "log"

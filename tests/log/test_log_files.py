@@ -1,4 +1,4 @@
-"""Log files: opened anew, rotated, tidied."""
+"""Reopening, rotating and pruning log files."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def test_signals_open_files_anew_and_log_the_tasks(tmp_path: Path) -> None
         os.kill(os.getpid(), signal.SIGHUP)
         os.kill(os.getpid(), signal.SIGUSR1)
         with trio.fail_after(5):
-            while not path.exists() or b"task tree" not in path.read_bytes():  # noqa: ASYNC110 # a file has no event
+            while not path.exists() or b"task tree" not in path.read_bytes():  # noqa: ASYNC110 # files can only be polled
                 await trio.sleep(0.001)
         nursery.cancel_scope.cancel()
     assert b'"msg":"before"' in (tmp_path / "old").read_bytes()

@@ -1,4 +1,4 @@
-"""Histograms: etcd's buckets for Prometheus, and finer ones for the page at /ui."""
+"""Histograms have etcd's buckets for Prometheus, and finer buckets for /ui."""
 
 from __future__ import annotations
 

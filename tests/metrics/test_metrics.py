@@ -48,7 +48,7 @@ def metrics(source: Source) -> Metrics:
 
 
 def samples(metrics: Metrics) -> dict[str, float]:
-    """Every sample by its name and labels, as `name{label="value",...}`."""
+    """Return every sample, keyed by `name{label="value",...}`."""
     found = {}
     for family in text_string_to_metric_families(metrics.text().decode()):
         for sample in family.samples:
@@ -64,7 +64,7 @@ def test_whole_numbers_have_no_fraction(metrics: Metrics) -> None:
     assert [line for line in lines if line.endswith(".0") or '.0"} ' in line] == []
 
 
-# What the dashboards and alerts of etcd's monitoring mixin read.
+# The metrics used by the dashboards and alerts of etcd's monitoring mixin.
 RELIED_ON = [
     ("etcd_server_has_leader", "gauge"),
     ("etcd_server_leader_changes_seen_total", "counter"),
@@ -104,7 +104,7 @@ def test_values_are_those_of_the_moment(metrics: Metrics, source: Source) -> Non
     source.server = ServerMetrics(member_id=1, has_leader=True, health_failures=2)
     after = samples(metrics)
     assert after["etcd_server_has_leader"] == 1
-    assert after["etcd_server_health_failures_total"] == 2  # the parser adds what the text does not have
+    assert after["etcd_server_health_failures_total"] == 2  # the parser appends `_total`
 
 
 def test_who_and_which_version_are_labels(metrics: Metrics, source: Source) -> None:

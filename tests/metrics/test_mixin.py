@@ -1,4 +1,4 @@
-"""The dashboard and the alerts of etcd's monitoring mixin find what they read, and it moves (`--metrics=extensive`)."""
+"""With `--metrics=extensive`, every metric that etcd's monitoring mixin uses exists and is updated."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trioetcd.testing.member import MemoryMember
 
 Samples = Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 
-# What the mixin of etcd 3.7 reads, with the labels that it selects by: each has to differ after a little life.
+# The metrics and label selectors of etcd 3.7's mixin. Each value must change under a short workload.
 MOVES = (
     ("etcd_server_proposals_committed_total", {}),
     ("etcd_server_proposals_applied_total", {}),
@@ -38,7 +38,7 @@ MOVES = (
     ("grpc_server_started_total", {"grpc_service": "etcdserverpb.Lease", "grpc_type": "bidi_stream"}),
     ("grpc_server_handling_seconds_bucket", {"grpc_type": "unary", "grpc_method": "Put", "le": "+Inf"}),
     ("grpc_server_handling_seconds_sum", {"grpc_type": "bidi_stream", "grpc_method": "Watch"}),
-    # What other dashboards read, such as OpenShift's.
+    # Metrics used by other dashboards, such as OpenShift's.
     ("grpc_server_msg_received_total", {"grpc_service": "etcdserverpb.Watch"}),
     ("grpc_server_msg_sent_total", {"grpc_service": "etcdserverpb.Watch"}),
     ("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_bucket", {"le": "+Inf"}),

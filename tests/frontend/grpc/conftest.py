@@ -1,4 +1,4 @@
-"""Fixtures of this folder's tests."""
+"""Fixtures for the gRPC front end tests."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ import pytest
 
 @pytest.fixture(params=["memory", "tcp"])
 def tcp(request: pytest.FixtureRequest) -> bool:
-    """True if connections are loopback sockets, which are served inline; else streams in memory, which have tasks."""
+    """Whether to use loopback sockets, which are served inline, or in-memory streams, which are served by tasks."""
     return bool(request.param == "tcp")

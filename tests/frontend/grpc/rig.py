@@ -1,4 +1,4 @@
-"""A gRPC client by `h2`, for tests: what it receives is there to be looked at, frame by frame."""
+"""A gRPC test client built on `h2` that records every frame it receives."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trioetcd.testing.network import MemoryNetwork
 
 @dataclass
 class Answer:
-    """All that has come of one call."""
+    """Everything received for one call."""
 
     headers: dict[str, str] = field(default_factory=dict)
     trailers: dict[str, str] = field(default_factory=dict)
@@ -35,7 +35,7 @@ class Answer:
         return int(fields["grpc-status"]), unquote(fields.get("grpc-message", ""))
 
     def messages(self, cls: type) -> list[object]:
-        """The messages that are whole."""
+        """Decode the complete messages received so far."""
         found, data = [], self.data
         while len(data) >= 5 and len(data) >= 5 + int.from_bytes(data[1:5]):
             end = 5 + int.from_bytes(data[1:5])
@@ -50,7 +50,7 @@ def framed(message: object) -> bytes:
 
 
 class GrpcClient:
-    """One connection; `run` receives, everybody else looks and waits."""
+    """One connection. `run` receives frames, and other tasks inspect or wait for the results."""
 
     def __init__(self, stream: trio.abc.Stream, *, takes_data: bool = True) -> None:
         self.stream = stream
@@ -72,7 +72,7 @@ class GrpcClient:
                 await self.stream.send_all(data)
 
     def _without_goaway(self, data: bytes) -> bytes:
-        """Leave GOAWAY frames out: `h2` takes one for the end, though calls go on."""
+        """Filter out GOAWAY frames, because `h2` treats the connection as closed even though calls continue."""
         self._partial += data
         kept = b""
         while len(self._partial) >= 9:
@@ -133,19 +133,19 @@ class GrpcClient:
             self.answers[event.stream_id].reset = event.error_code
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Wait for something to come true by what is received."""
+        """Wait until the received frames make `condition` true."""
         while not condition():
             assert not self.closed, "the connection has ended before"
             await self._changed.wait()
 
     async def start(self, path: str, *messages: object, end: bool = False, **metadata: str) -> int:
-        """Begin a call; the number of its stream."""
+        """Start a call and return its stream ID."""
         stream_id = self.prepare(path, *messages, end=end, **metadata)
         await self.flush()
         return stream_id
 
     def prepare(self, path: str, *messages: object, end: bool = False, **metadata: str) -> int:
-        """As `start`; it leaves with the next `flush`."""
+        """Like `start`, but send nothing until the next `flush`."""
         stream_id: int = self.h2.get_next_available_stream_id()
         self.answers[stream_id] = Answer()
         fields = {
@@ -168,7 +168,7 @@ class GrpcClient:
         await self.flush()
 
     def request(self, method: str, path: str, *, end: bool = True, **fields: str) -> int:
-        """Begin a request that is not gRPC's."""
+        """Start a plain HTTP request."""
         stream_id: int = self.h2.get_next_available_stream_id()
         self.answers[stream_id] = Answer()
         named = {":method": method, ":scheme": "http", ":path": path, ":authority": "test"}
@@ -177,7 +177,7 @@ class GrpcClient:
         return stream_id
 
     async def exchange(self, method: str, path: str, body: bytes = b"", **fields: str) -> Answer:
-        """Such a request, and its whole answer."""
+        """Send a plain HTTP request and return the complete response."""
         stream_id = self.request(method, path, end=not body, **fields)
         answer = self.answers[stream_id]
         while body:
@@ -191,14 +191,14 @@ class GrpcClient:
         return answer
 
     async def call(self, path: str, *messages: object, **metadata: str) -> Answer:
-        """A whole unary call."""
+        """Make a unary call and wait for its result."""
         answer = self.answers[await self.start(path, *messages, end=True, **metadata)]
         await self.until(lambda: answer.has_ended or answer.reset is not None)
         return answer
 
 
 class Server:
-    """A listener with gRPC, in memory or on a loopback socket, and connections to it."""
+    """A gRPC listener, in memory or on loopback, with helpers for connecting to it."""
 
     def __init__(self, listener: ClientListener, dial: Callable[[], object], nursery: trio.Nursery) -> None:
         self.listener = listener

@@ -1,4 +1,4 @@
-"""The life of a gRPC connection: its end in order, pings both ways, limits."""
+"""The lifecycle of a gRPC connection: graceful shutdown, pings in both directions, and limits."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_a_client_that_pings_too_often_is_sent_away(autojump_clock: object
             await trio.sleep(5.5)
         assert not polite.closed
         assert sum(isinstance(event, h2.events.PingAckReceived) for event in polite.events) == 5
-        for number in range(12):  # each frame that it was sent may be answered with one
+        for number in range(12):  # a client may send one ping for each frame that it received
             client.h2.ping(b"%08d" % number)
         await client.flush()
         await client.ended.wait()
@@ -85,7 +85,7 @@ async def test_a_silent_client_is_pinged_and_then_taken_for_gone(autojump_clock:
     async with serving(FakeMember(), keepalive=keepalive) as server:
         client = await server.client()
         await client.call(PUT, m.PutRequest(key=b"k"))
-        await trio.sleep(200)  # `h2` answers by itself
+        await trio.sleep(200)  # `h2` acknowledges pings automatically
         assert not client.closed
         assert sum(isinstance(event, h2.events.PingReceived) for event in client.events) == 3
         silent = await server.dial()  # type: ignore[misc] # an async function
@@ -153,7 +153,7 @@ async def test_requests_wait_while_a_client_leaves_its_answers(tcp: bool, monkey
         calls = []
         for _ in range(100):
             calls.append(await client.start(RANGE, m.RangeRequest(key=b"k"), end=True))
-            await trio.sleep(0.002)  # so that answers are there before the next request
+            await trio.sleep(0.002)  # let the response be queued before the next request
         await client.until(lambda: sum(len(client.answers[call].data) for call in calls) > 60_000)
         late = client.prepare(PUT)
         await client.flush()
@@ -176,7 +176,7 @@ async def test_requests_of_a_client_that_reads_nothing_are_bounded(monkeypatch: 
         await client.call(PUT, m.PutRequest(key=b"k"))
         calls = []
         while not (calls and client.answers[calls[-1]].has_ended and client.answers[calls[-1]].status[0]):
-            put = len(calls) >= 100  # until then answers fill the windows
+            put = len(calls) >= 100  # the first 100 responses fill the flow-control windows
             request = m.PutRequest(key=b"k", value=bytes(5_000)) if put else m.RangeRequest(key=b"k")
             calls.append(await client.start(PUT if put else RANGE, request, end=True))
             for _ in range(5):
@@ -280,7 +280,7 @@ async def test_who_has_read_all_is_served_while_memory_is_short(
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)
     async with serving(FakeMember()) as server:
         slow, other = await server.client(takes_data=False), await server.client()
-        calls = [slow.prepare(RANGE, m.RangeRequest(key=b"k"), end=True) for _ in range(40)]  # of 5 kB each
+        calls = [slow.prepare(RANGE, m.RangeRequest(key=b"k"), end=True) for _ in range(40)]  # 5 kB each
         await slow.flush()
         await trio.sleep(1)
         late = await slow.start(RANGE, m.RangeRequest(key=b"k"), end=True)
@@ -304,7 +304,7 @@ async def test_events_that_an_idle_client_leaves_unread_count(
         [watch] = member.services.watch.sessions
         watch.tell(WatchDelivery(0, 3, events=(put_event(b"k", bytes(200_000)),)))
         await trio.sleep(2)
-        for _ in range(20):  # of 5 kB each
+        for _ in range(20):  # 5 kB each
             slow.prepare(RANGE, m.RangeRequest(key=b"k"), end=True)
         await slow.flush()
         await trio.sleep(1)
@@ -347,7 +347,7 @@ async def test_large_answers_to_one_client_leave_others_their_turn(
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.session._OUTGOING_BYTES_MAX", 100_000)
     member = FakeMember()
-    served: list[int] = []  # ranges before each look of another task
+    served: list[int] = []  # the number of ranges served before each run of another task
     waiting: list[Any] = []
 
     def begin(_: object, __: object, waiter: object) -> bool:

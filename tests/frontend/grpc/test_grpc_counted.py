@@ -1,4 +1,4 @@
-"""Metrics of calls over gRPC: clients' versions, and messages."""
+"""gRPC metrics for client versions and message counts."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_messages_are_counted_as_by_go() -> None:
     async with serving(member) as server:
         client = await server.client()
         await client.call(PUT, m.PutRequest(key=b"k"))
-        await client.call(PUT, m.PutRequest())  # which is refused
+        await client.call(PUT, m.PutRequest())  # rejected
         requests = [m.LeaseKeepAliveRequest(ID=number) for number in (1, 2, 3)]
         answer = client.answers[await client.start(KEEP_ALIVE, *requests, end=True)]
         await client.until(lambda: answer.has_ended)

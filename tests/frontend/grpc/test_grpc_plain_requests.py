@@ -1,4 +1,4 @@
-"""Requests over HTTP/2 that are not gRPC's are answered as over HTTP/1.1."""
+"""Non-gRPC requests get the same responses over HTTP/2 as over HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def test_json_and_pages_are_served(tcp: bool) -> None:
         assert answer.headers[":status"] == "200"
         assert answer.headers["content-type"] == "application/json"
         assert "revision" in json.loads(answer.data)["header"]
-        large = b'{"key":"aw==","value":"%b"}' % (b"A" * 400_000)  # more than the windows
+        large = b'{"key":"aw==","value":"%b"}' % (b"A" * 400_000)  # exceeds the flow-control windows
         assert (await client.exchange("POST", "/v3/kv/put", large)).headers[":status"] == "200"
         answer = await client.exchange("GET", "/version")
         assert json.loads(answer.data)["etcdserver"]

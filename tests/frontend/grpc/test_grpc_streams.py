@@ -1,4 +1,4 @@
-"""Streaming calls over gRPC: watches and their back-pressure, keep-alives, snapshots, health."""
+"""Streaming gRPC calls: watches and their backpressure, keep-alives, snapshots and health checks."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_a_watcher_that_does_not_read_is_held_at_its_window(tcp: bool) -> 
             await trio.lowlevel.checkpoint()
         assert len(session.deliveries) == 93, "one more waits for the window, and the rest where it was"
         other = await client.start("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True)
-        client.h2.increment_flow_control_window(1_000_000)  # the connection's; the watch's stays shut
+        client.h2.increment_flow_control_window(1_000_000)  # opens the connection's window, but not the watch's
         await client.flush()
         await client.until(lambda: client.answers[other].has_ended)
         assert len(answer.data) == 65_535

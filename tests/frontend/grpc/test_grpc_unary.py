@@ -1,4 +1,4 @@
-"""Unary calls over gRPC: answers, refusals in etcd's words, deadlines, cancellation."""
+"""Unary gRPC calls: responses, etcd's error messages, deadlines and cancellation."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ async def test_a_second_message_is_refused_before_more_come() -> None:
             client.h2.send_data(stream_id, last)
             await client.flush()
             with trio.fail_after(5):
-                await client.until(lambda: client.answers[stream_id].has_ended)  # noqa: B023 - it waits here
+                await client.until(lambda: client.answers[stream_id].has_ended)  # noqa: B023 - awaited in this iteration
             assert client.answers[stream_id].status == (13, "a unary call requires exactly one request message, got 2")
 
 
@@ -158,9 +158,9 @@ async def test_requests_that_are_not_whole_are_bounded_together(monkeypatch: pyt
                 await trio.lowlevel.checkpoint()
             return client.answers[stream_id]
 
-        assert (await begin(1 << 30, bytes(9_000))).status[0] == 8  # it is gone, and no room is won by it
+        assert (await begin(1 << 30, bytes(9_000))).status[0] == 8  # a rejected request must not enlarge the budget
         assert not (await begin(9_000, bytes(8_999))).has_ended
-        assert not (await begin(900, bytes(900))).has_ended  # whole, but not ended
+        assert not (await begin(900, bytes(900))).has_ended  # a complete message without END_STREAM
         assert (await begin(900, bytes(899))).status == (8, "incomplete requests exceed 10000 bytes")
 
 

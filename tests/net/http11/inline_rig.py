@@ -1,4 +1,4 @@
-"""A connection whose requests are begun, a client that talks to it, and what becomes of each as a test says."""
+"""A test rig for inline requests: a server connection, its client, and control over each request's outcome."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def ok(body: bytes, extra: bytes = b"") -> bytes:
 
 
 class Call:
-    """A request that was begun, and how often it was given up."""
+    """A request that was started inline. It counts how often it is abandoned."""
 
     def __init__(self, connection: ServerConnection, body: bytes) -> None:
         self.connection = connection
@@ -45,12 +45,12 @@ class Call:
         self.is_waiting = True
 
     def answer(self, body: bytes | None = None) -> None:
-        """Answer it, with what it sent unless that is told."""
+        """Respond with `body`, or echo the request body by default."""
         self.is_waiting = False
         self.connection.respond_inline(HEAD, self.body if body is None else body)
 
     def give_back(self) -> None:
-        """Leave the answer to the connection's task."""
+        """Hand the request back to the connection's task."""
         self.is_waiting = False
         self.connection.return_inline("begun")
 
@@ -60,9 +60,9 @@ class Call:
 
 
 class Rig:
-    """A client, and the connection that serves it: `begins` tells what becomes of a request, by its body.
+    """A client and its server connection. A request's body determines whether it is started inline.
 
-    What is not begun is answered by the connection's task with `long:` before its body.
+    The connection's task handles all other requests, and echoes the body with the prefix `long:`.
     """
 
     def __init__(self, reader: EpollReader, *, limits: Limits | None = None) -> None:
@@ -75,11 +75,11 @@ class Rig:
         self.reaper = Reaper()
         self.calls: list[Call] = []
         self.inline_bodies: list[bytes] = []
-        self.now_body: bytes | None = None  # of what is answered at once
-        self.handling = trio.Event()  # a handler of the connection's task answers once this is set
+        self.now_body: bytes | None = None  # the body of immediate responses
+        self.handling = trio.Event()  # the connection's task waits for this before responding
         self.handling.set()
         self.scope = trio.CancelScope()
-        self.served = trio.Event()  # no request comes any more
+        self.served = trio.Event()  # set when there are no more requests
         self.ended = trio.Event()
         self.on_begin: Callable[[], object] = bool
         self.error: Exception | None = None
@@ -121,7 +121,7 @@ class Rig:
         self.peer.sendall(data)
 
     async def received(self) -> bytes:
-        """Return the bytes that the client has got once everybody waits."""
+        """Wait until all tasks are blocked, then return the bytes that the client received."""
         await wait_all_tasks_blocked()
         data = b""
         with suppress(BlockingIOError):
@@ -134,13 +134,13 @@ class Rig:
         return await self.received()
 
     async def begin_one(self, body: bytes = b"slow") -> Call:
-        """A request that is begun and waits."""
+        """Send a request that starts inline and stays pending."""
         self.send(post(body))
         await wait_all_tasks_blocked()
         return self.calls[-1]
 
     async def read_until(self, size: int) -> bytes:
-        """Read as a client does that is awake."""
+        """Read `size` bytes as fast as they arrive."""
         data = b""
         while len(data) < size:
             with suppress(BlockingIOError):
@@ -151,7 +151,7 @@ class Rig:
         return data
 
     def fill(self) -> int:
-        """Send until the socket is full, beside what the connection sends; the number of bytes."""
+        """Fill the socket's send buffer, bypassing the connection, and return the number of bytes sent."""
         filled = 0
         while sent := self.stream.send_nowait(b"f" * 4096):
             filled += sent
@@ -159,7 +159,7 @@ class Rig:
 
 
 async def start(reader: EpollReader, nursery: trio.Nursery, limits: Limits | None = None) -> Rig:
-    """A connection whose usual heads, of bodies of three and four bytes, are known."""
+    """Start a connection, and prime its header cache for bodies of three and four bytes."""
     rig = Rig(reader, limits=limits)
     await nursery.start(rig.reaper.run)
     nursery.start_soon(rig.serve)
@@ -169,7 +169,7 @@ async def start(reader: EpollReader, nursery: trio.Nursery, limits: Limits | Non
 
 
 async def ends(rig: Rig) -> bool:
-    """True if the connection was closed by now, without a request that is still counted."""
+    """Return whether the connection has closed with no request still counted as in flight."""
     await wait_all_tasks_blocked()
     if not rig.ended.is_set():
         return False
@@ -179,7 +179,7 @@ async def ends(rig: Rig) -> bool:
 
 @asynccontextmanager
 async def serving() -> AsyncIterator[Rig]:
-    """One connection, and what it needs."""
+    """Run one connection and its supporting tasks."""
     reader = EpollReader.create()
     assert reader is not None
     with closing(reader):

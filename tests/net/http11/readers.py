@@ -1,4 +1,4 @@
-"""Readers of requests as tests want them."""
+"""Helpers for creating and feeding request readers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def make_reader(
 
 
 def read(reader: RequestReader, data: bytes) -> list[Request]:
-    """All requests that are there once `data` has come; the body of each goes on to arrive."""
+    """Feed `data` and return the available requests. Their bodies may still be incomplete."""
     reader.feed(data)
     return list(iter(reader.take, None))
 

@@ -1,4 +1,4 @@
-"""The client's side, against a server that is a script."""
+"""The HTTP/1.1 client, tested against a scripted server."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ async def test_the_request_streams_while_the_response_does() -> None:
             assert await exchange.receive_some() == b"ok"
             await exchange.send(b"abc")
             assert await exchange.receive_some() == b"ok"
-    assert not client.reusable  # left before its end
+    assert not client.reusable  # the response was not fully read
 
 
 async def test_a_large_body_is_refused_by_its_bound() -> None:

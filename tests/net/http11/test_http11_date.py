@@ -1,4 +1,4 @@
-"""Responses have the date of their second, whether or not their starts are kept."""
+"""Responses carry the current Date, whether or not their headers are cached."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Heads that an engine refuses are judged as Go's server does; both engines come to the same."""
+"""Headers that a parser engine rejects are parsed again with Go's rules, so both engines agree."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ def test_http_1_0_knows_no_chunks(reader: RequestReader) -> None:
 
 
 def test_a_head_is_not_searched_anew_with_every_byte() -> None:
-    """A megabyte of head whose bytes come one by one would take minutes of everybody's time."""
+    """Rescanning a megabyte of headers for each arriving byte would block the event loop for minutes."""
     reader = make_reader("httptools", head_bytes_max=1 << 20)
     began = time.process_time()
     reader.feed(b"GET / HTTP/1.1\nHost: a\nX: " + b"a\t" * 400_000)

@@ -1,4 +1,4 @@
-"""A known head gives the request that its engine would give, and none is taken from within a message."""
+"""The header cache yields the same request as the parser, and never matches in the middle of a message."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_known_head_within_a_body_is_body() -> None:
     read(reader, inner)
     outer = post(inner)
     split = outer.index(inner)
-    [request] = read(reader, outer[:split])  # the head alone; the next receive is, byte for byte, a known request
+    [request] = read(reader, outer[:split])  # headers only; the body is identical to a cached request
     assert reader.take_known(inner) is None
     assert read(reader, inner) == []
     assert body_of(request) == inner
@@ -100,7 +100,7 @@ def test_a_known_head_after_a_broken_message_is_not_served() -> None:
 
 
 def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
-    """Go takes lines that end in a bare LF: then the first CRLF CRLF is that of the second request."""
+    """Go accepts bare LF line endings, so the first CRLF CRLF here belongs to the second request."""
     known = HeaderCache()
     data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
     requests = read(make_reader("httptools", header_cache=known), data)
@@ -110,7 +110,7 @@ def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_what_others_sent_changes_no_refusal(engine: Engine) -> None:
-    """Only the first line of a connection may be that of another protocol; a later one is refused in HTTP's words."""
+    """Only a connection's first line can indicate another protocol. A later bad line gets an HTTP error."""
     known = HeaderCache()
     for _ in range(2):
         reader = make_reader(engine, header_cache=known)

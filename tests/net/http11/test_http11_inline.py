@@ -1,6 +1,7 @@
-"""Requests that are begun in the turn in which they came, and answered without their connection's task.
+"""Inline requests, which start as soon as they are read and complete without the connection's task.
 
-Whatever happens meanwhile, each is answered once, in its turn, or abandoned once, and none is counted for ever.
+Each request must either get exactly one response, in order, or be abandoned exactly once. None may stay counted as in
+flight.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from trioetcd.net.sockets import EpollReader
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 
 LARGE = 4 << 20
-"""More than any socket takes at once."""
+"""Larger than any socket buffer."""
 
 
 @pytest.fixture
@@ -50,7 +51,7 @@ async def rig(reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]) 
     return rig
 
 
-# -- what takes more than one turn
+# -- requests that span several event loop iterations
 
 
 @pytest.mark.parametrize("is_late", [False, True])
@@ -90,11 +91,11 @@ async def test_requests_behind_one_that_is_given_back_wait_for_it(rig: Rig) -> N
     assert await rig.received() == ok(b"long:back") + ok(b"now")
 
 
-# -- the usual
+# -- the common case
 
 
 async def test_what_is_answered_at_once_needs_no_task(rig: Rig) -> None:
-    rig.handling = trio.Event()  # the task would not answer
+    rig.handling = trio.Event()  # block the connection's task
     for _ in range(3):
         assert await rig.exchange(post(b"now")) == ok(b"now")
     assert rig.inline_bodies == [b"now"] * 3
@@ -132,7 +133,7 @@ async def test_what_is_not_taken_is_served_by_the_task_and_counted_once(rig: Rig
 async def test_what_may_end_the_connection_is_for_the_task(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], request_bytes: bytes, extra: bytes
 ) -> None:
-    for _ in range(2):  # also when the same head came before, on another connection
+    for _ in range(2):  # the second connection sends headers that were seen before
         rig = await start(reader, nursery)
         open_rigs.append(rig)
         assert await rig.exchange(request_bytes) == ok(b"long:now", extra)
@@ -150,14 +151,14 @@ async def test_without_a_reader_all_is_for_the_task() -> None:
 
 
 async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
-    """As that of a handler is, and takes the member down; not the reader of all connections."""
-    assert await rig.exchange(post(b"broken-")) == ok(b"long:broken-")  # its head was not known
+    """The exception propagates like one from a handler, and does not crash the reader shared by all connections."""
+    assert await rig.exchange(post(b"broken-")) == ok(b"long:broken-")  # these headers are not cached yet
     rig.send(post(b"broken-"))
     assert await ends(rig)
     assert isinstance(rig.error, ValueError)
 
 
-# -- what comes before the answer
+# -- input that arrives before the response
 
 
 async def test_pipelined_requests_wait_for_the_answer_and_keep_their_order(rig: Rig) -> None:
@@ -178,12 +179,12 @@ async def test_pipelined_requests_wait_for_the_answer_and_keep_their_order(rig: 
 async def test_an_answer_and_the_next_request_in_one_turn(
     rig: Rig, reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], *, answered_first: bool
 ) -> None:
-    """The task may be woken by the next request, and run when the answer has left already."""
+    """The next request may wake the task, which then runs after the response has been sent."""
     call = await rig.begin_one()
     other = await start(reader, nursery)
     open_rigs.append(other)
     other.on_begin = call.answer
-    for one in (other, rig) if answered_first else (rig, other):  # seen by the reader in this order, in one turn
+    for one in (other, rig) if answered_first else (rig, other):  # read in this order, in one iteration
         one.send(post(b"now"))
     second = ok(b"now") if answered_first else ok(b"long:now")
     assert await rig.received() == ok(b"slow") + second
@@ -201,7 +202,7 @@ async def test_pipelined_rubbish_is_refused_behind_the_answer(rig: Rig) -> None:
 
 
 async def test_a_client_that_leaves_behind_a_pipelined_request_is_noticed(rig: Rig, autojump_clock: MockClock) -> None:
-    """The task waits for the answer and does not read; so somebody else looks after departures."""
+    """The task does not read while it waits for the response, so another task must detect the disconnect."""
     call = await rig.begin_one()
     rig.send(post(b"now"))
     await trio.sleep(60)
@@ -225,7 +226,7 @@ async def test_pipelined_requests_that_were_read_by_who_looks_after_departures_a
 
 
 async def test_a_request_that_fills_the_buffer(rig: Rig, autojump_clock: MockClock) -> None:
-    """There is no other edge for what a full read left behind."""
+    """Edge-triggered epoll does not report data that is left over after a read fills the buffer."""
     size = 65_536 - len(post(b"." * 65_000)) + 65_000
     assert len(post(b"now" + b"." * (size - 3))) == 65_536
     long, now, slow = (start + b"." * (size - len(start)) for start in (b"long", b"now", b"slow"))
@@ -240,13 +241,13 @@ async def test_a_request_that_fills_the_buffer(rig: Rig, autojump_clock: MockClo
     assert rig.reader.calls.count == 0
 
 
-# -- answers that leave together
+# -- batched responses
 
 
 async def test_answers_of_requests_that_waited_leave_together(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]
 ) -> None:
-    """Their connections wait to be read, and are served all the same."""
+    """Responses are sent even though the connections are blocked waiting for input."""
     open_rigs += [await start(reader, nursery) for _ in range(3)]
     calls = [await rig.begin_one() for rig in open_rigs]
     for call in calls:
@@ -256,7 +257,7 @@ async def test_answers_of_requests_that_waited_leave_together(
         assert await rig.received() == ok(b"slow")
 
 
-# -- the client's end
+# -- closing by the client
 
 
 @pytest.mark.parametrize("body", [b"now", b"four", b"long"])
@@ -317,12 +318,12 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
 async def test_an_answer_to_a_client_that_left_hurts_nobody(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.peer.close()
-    call.answer()  # before anybody has seen it
+    call.answer()  # before the server notices the close
     assert await ends(rig)
     assert call.abandoned == 0
 
 
-# -- the server's end
+# -- closing by the server
 
 
 async def test_a_cancelled_connection_abandons_once_what_waits(rig: Rig) -> None:
@@ -397,7 +398,7 @@ async def test_a_full_socket_takes_the_answer_later(rig: Rig) -> None:
 
 
 async def test_nothing_is_begun_while_an_answer_waits_for_the_client(rig: Rig) -> None:
-    """Else answers would gather for who does not read."""
+    """Otherwise responses would pile up for a client that does not read."""
     call = await rig.begin_one()
     call.answer(b"l" * LARGE)
     for _ in range(50):
@@ -411,7 +412,7 @@ async def test_nothing_is_begun_while_an_answer_waits_for_the_client(rig: Rig) -
 
 @pytest.mark.parametrize("ending", ["the client ends its side", "finish"])
 async def test_a_large_answer_is_not_cut_short_by_the_end(rig: Rig, autojump_clock: MockClock, ending: str) -> None:
-    """The close waits until the client has read the answer, but not for long."""
+    """Closing waits a limited time for the client to read the response."""
     call = await rig.begin_one()
     if ending == "finish":
         rig.connection.finish()
@@ -489,7 +490,7 @@ async def test_a_connection_whose_requests_are_answered_inline_is_not_idle(
         await trio.sleep(10)
     assert len(rig.inline_bodies) == 20
     assert not rig.ended.is_set()
-    await trio.sleep(121)  # they are noticed when the time is over, which begins anew then
+    await trio.sleep(121)  # activity is noticed only when the timeout expires, which restarts it
     assert await ends(rig)
 
 

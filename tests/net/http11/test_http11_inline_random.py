@@ -1,4 +1,4 @@
-"""Requests that are begun, in conversations that chance makes up."""
+"""Randomized tests of inline requests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this syste
 
 
 def answers_in(received: bytes) -> tuple[list[bytes], bytes]:
-    """The bodies of the answers that are there whole, and the rest."""
+    """Return the bodies of the complete responses, and the remaining bytes."""
     found = []
     while (end := received.find(b"\r\n\r\n") + 4) > 3:
         assert received.startswith(b"HTTP/1.1 200 OK\r\n"), "an answer does not follow the one before"
@@ -32,7 +32,7 @@ def answers_in(received: bytes) -> tuple[list[bytes], bytes]:
 
 
 def bursts_of(bodies: list[bytes], random: Random) -> Iterator[list[bytes]]:
-    """Requests as they may be sent: one most often, else several at once; in one piece or in some."""
+    """Yield bursts that usually contain one request, but may be pipelined or fragmented."""
     while bodies:
         together = random.choice([1, 1, 1, 1, 1, 2, 3])
         data = b"".join(map(post, bodies[:together]))
@@ -42,8 +42,8 @@ def bursts_of(bodies: list[bytes], random: Random) -> Iterator[list[bytes]]:
 
 
 async def converse(rig: Rig, bodies: list[bytes], random: Random) -> list[bytes]:
-    """Send requests with these bodies, each answered at some time; return the bodies of the answers."""
-    for size in {len(body) for body in bodies}:  # their heads are known then
+    """Send requests with these bodies, complete them at random times, and return the response bodies."""
+    for size in {len(body) for body in bodies}:  # prime the header cache
         await rig.exchange(post(b"long".ljust(size, b".")))
     bursts = bursts_of(list(bodies), random)
     pieces: list[bytes] = []
@@ -73,7 +73,7 @@ async def converse(rig: Rig, bodies: list[bytes], random: Random) -> list[bytes]
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_request_is_answered_once_and_in_its_turn(autojump_clock: MockClock, seed: int) -> None:
-    """Pipelined or not, in pieces or not; answered whenever it may be, to a client that reads when it likes."""
+    """Pipelining, fragmentation, response timing and the client's reads are all random."""
     random = Random(seed)
     kinds = random.choices([b"now", b"slow", b"long"], k=60)
     bodies = [b"%b%03d%b" % (kind, number, b"." * random.choice([0, 0, 500])) for number, kind in enumerate(kinds)]

@@ -1,4 +1,4 @@
-"""Both engines on generated input: the same requests however the bytes are cut, and BadRequest alone for noise."""
+"""Both parser engines yield the same requests however the input is split, and raise only BadRequest for garbage."""
 
 from __future__ import annotations
 

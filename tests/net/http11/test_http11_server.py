@@ -1,4 +1,4 @@
-"""The server's side: the same behaviour from both engines, over streams in memory."""
+"""The HTTP/1.1 server over in-memory streams, with both parser engines."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def engine(request: pytest.FixtureRequest) -> Engine:
 
 
 class Peer:
-    """A client that writes bytes, and what it reads."""
+    """A client that sends and receives raw bytes."""
 
     def __init__(self, engine: Engine, limits: Limits | None = None) -> None:
         theirs, self.stream = memory_stream_pair()
@@ -95,7 +95,7 @@ async def test_a_request_byte_by_byte(engine: Engine) -> None:
 
 
 async def test_no_content_has_no_length(engine: Engine) -> None:
-    """RFC 9110, section 8.6: with a 204 a server must not send one."""
+    """RFC 9110, section 8.6: a 204 response must not have a Content-Length."""
     peer = Peer(engine)
     await peer.send(GET)
     await peer.connection.next_request()
@@ -234,7 +234,7 @@ async def test_a_body_that_was_promised_and_not_wanted_ends_the_connection(engin
     peer = Peer(engine)
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     assert await peer.connection.next_request() is not None
-    await peer.connection.respond(200, [], b"")  # unread: the client may or may not send it, so nothing can follow
+    await peer.connection.respond(200, [], b"")  # the unread body may or may not arrive, so reuse is unsafe
     assert b"Connection: close\r\n" in await peer.received()
     assert await peer.connection.next_request() is None
 
@@ -263,7 +263,7 @@ async def test_a_body_beyond_the_limit_is_refused(engine: Engine, framing: bytes
 
 
 async def test_a_body_in_many_pieces_is_put_together_as_they_come(engine: Engine, nursery: trio.Nursery) -> None:
-    """Work on all earlier pieces with each new one would be too much for many small ones."""
+    """Reprocessing earlier chunks for each new one would take quadratic time."""
     peer = Peer(engine)
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     request = await peer.connection.next_request()
@@ -392,7 +392,7 @@ async def test_finish_lets_no_request_follow(engine: Engine) -> None:
 
 @asynccontextmanager
 async def guarded(peer: Peer, handler: Callable[[], Awaitable[None]]) -> AsyncIterator[trio.Event]:
-    """Serve the peer with a handler that answers by itself, under a reaper; the event tells that it was ended."""
+    """Serve the peer with `handler` under a reaper. The yielded event is set when the connection is closed."""
     ended = trio.Event()
     reaper = Reaper()
 
@@ -469,7 +469,7 @@ async def test_connections_to_which_nothing_happens_are_left_alone(
 
 
 async def test_connections_that_time_out_together_are_ended_few_at_a_time(autojump_clock: MockClock) -> None:
-    ended_in: Counter[int] = Counter()  # how many in each turn of the scheduler
+    ended_in: Counter[int] = Counter()  # closes per event loop iteration
     turn = 0
 
     class Turns(trio.abc.Instrument):
@@ -524,7 +524,7 @@ async def test_what_arrives_while_a_request_waits_is_served_after_it(engine: Eng
 
 
 class Unhurried(trio.abc.Stream):
-    """Gives what comes also to a reader that was cancelled meanwhile, as any stream may."""
+    """A stream that returns data even if the reader was just cancelled, as any stream may."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
@@ -545,7 +545,7 @@ class Unhurried(trio.abc.Stream):
 
 
 async def test_a_request_that_comes_while_its_reader_changes_is_served(engine: Engine) -> None:
-    """The task that watched for departures reads it, in the moment in which it is told to stop."""
+    """The task that watches for disconnects reads the request just as it is cancelled."""
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(Unhurried(theirs), engine=engine, date=DATE)
     await ours.send_all(GET)

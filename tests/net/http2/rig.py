@@ -1,4 +1,4 @@
-"""A client by `h2`, joined to the server's side by function calls, and frames written by hand."""
+"""An `h2` client wired directly to a server connection, and helpers for building raw frames."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TRAILERS = encode_block([(b"state", b"0"), (b"reason", b"")], repeated=True)
 
 
 class Clock:
-    """Seconds that a test sets."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -34,7 +34,7 @@ def make_server(**options: object) -> ServerConnection:
 
 
 class Pair:
-    """A client and the connection under test. `serve` is called for each event of the server's."""
+    """A client and the connection under test. `serve` is called for each server event."""
 
     def __init__(self, serve: Callable[[ServerConnection, Event], None] | None = None, **options: object) -> None:
         self.server = make_server(**options)
@@ -45,7 +45,7 @@ class Pair:
         self.client_events: list[h2.events.Event] = []
 
     def exchange(self, cut: Callable[[bytes], Sequence[bytes]] = lambda data: [data]) -> None:
-        """Carry bytes both ways until there are none."""
+        """Transfer bytes in both directions until neither side has output."""
         moved = True
         while moved:
             moved = False
@@ -62,7 +62,7 @@ class Pair:
                 self.client_events += self.client.receive_data(out)
 
     def request(self, body: bytes = b"", **fields: str) -> int:
-        """Send a whole request."""
+        """Send a complete request."""
         stream_id: int = self.client.get_next_available_stream_id()
         self.client.send_headers(stream_id, [*REQUEST, *fields.items()], end_stream=not body)
         if body:
@@ -70,7 +70,7 @@ class Pair:
         return stream_id
 
     def answers(self) -> dict[int, bytes]:
-        """The bodies of responses that have ended."""
+        """Return the bodies of the complete responses, by stream ID."""
         bodies: dict[int, bytes] = {}
         for event in self.client_events:
             if isinstance(event, h2.events.DataReceived):
@@ -83,14 +83,14 @@ class Pair:
 
 
 def echo(server: ServerConnection, event: Event) -> None:
-    """Answer whole requests with their body."""
+    """Respond to each complete request with its own body."""
     if isinstance(event, Stream):
         assert event.ended
         server.respond(event, HEAD, event.body, TRAILERS)
 
 
 def block(*fields: tuple[str, str], request: bool = True) -> bytes:
-    """An encoded header block that needs no table."""
+    """Encode a header block without using the dynamic table."""
     encoder = Encoder()
     encoder.header_table_size = 0
     encoded: bytes = encoder.encode([*(REQUEST if request else ()), *fields], huffman=False)
@@ -98,7 +98,7 @@ def block(*fields: tuple[str, str], request: bool = True) -> bytes:
 
 
 def opened(*frames: bytes, **options: object) -> tuple[ServerConnection, list[Event]]:
-    """A connection that has received preface, settings and these frames; its output begins behind its own settings."""
+    """Create a connection that has received the preface, SETTINGS and `frames`. Its initial output is discarded."""
     server = make_server(**options)
     server.receive(PREFACE + f.settings({}))
     server.take_output()
@@ -106,12 +106,12 @@ def opened(*frames: bytes, **options: object) -> tuple[ServerConnection, list[Ev
 
 
 def headers(stream_id: int, *, end: bool = True, data: bytes | None = None, flags: int = 0) -> bytes:
-    """A whole request's HEADERS."""
+    """Encode a request's HEADERS frame."""
     return f.frame(f.HEADERS, f.END_HEADERS | end | flags, stream_id, b"\x20" + block() if data is None else data)
 
 
 def split(out: bytes) -> list[tuple[int, int, int, bytes]]:
-    """Frames as (type, flags, stream, payload)."""
+    """Split output into (type, flags, stream, payload) tuples."""
     frames, at = [], 0
     while at < len(out):
         size_and_kind, flags, stream_id = f.read_head(out, at)
@@ -122,7 +122,7 @@ def split(out: bytes) -> list[tuple[int, int, int, bytes]]:
 
 
 def goaway_code(server: ServerConnection) -> int | None:
-    """The code of the GOAWAY in the output."""
+    """Return the error code of the last GOAWAY in the output, or None."""
     codes = [int.from_bytes(payload[4:8]) for kind, _, _, payload in split(server.take_output()) if kind == f.GOAWAY]
     return codes[-1] if codes else None
 

@@ -1,4 +1,4 @@
-"""The client's side of HTTP/2, joined to a server by `h2`, and to frames written by hand."""
+"""The HTTP/2 client, tested against an `h2` server and raw frames."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REQUEST = encode_block([(b":method", b"POST"), (b":scheme", b"http"), (b":path",
 
 
 class Echo:
-    """A server that answers each request with its body, in pieces as its windows allow."""
+    """A server that echoes each request body, in chunks that fit the flow-control windows."""
 
     def __init__(self, random: Random, *, window: int) -> None:
         self.http = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False, header_encoding=None))
@@ -80,7 +80,7 @@ def test_requests_of_any_size_come_back(seed: int) -> None:
 
 
 def opened(*frames: bytes) -> tuple[ClientConnection, list[ClientStream]]:
-    """Two requests under way, and these frames received; the streams that have news."""
+    """Start two requests and receive `frames`. Return the client and the streams that changed."""
     client = ClientConnection()
     client.receive(f.settings({}))
     for _ in range(2):
@@ -138,7 +138,7 @@ def test_responses_that_are_alike_keep_apart(seed: int) -> None:
         trailers = bad if number % 10 == 9 else good
         frames += f.frame(f.HEADERS, f.END_HEADERS, stream.id, block)
         frames += f.frame(f.DATA, 0, stream.id, b"%d" % number)
-        if number % 10 == 5:  # one more than usual
+        if number % 10 == 5:  # an extra frame
             frames += f.frame(f.DATA, 0, stream.id, b"!")
         frames += f.frame(f.HEADERS, f.END_HEADERS | f.END_STREAM, stream.id, trailers)
         streams.append(stream)
@@ -170,7 +170,7 @@ def test_padding_counts_as_data_that_was_taken() -> None:
 
 
 def window_of(output: bytes, stream: ClientStream) -> int:
-    """Add up what the server may send more for a stream."""
+    """Sum the WINDOW_UPDATE increments for a stream."""
     head = f.window_update(stream.id, 0)[: f.HEAD_BYTES]
     return sum(int.from_bytes(part[:4]) for part in output.split(head)[1:])
 
@@ -194,7 +194,7 @@ def test_a_header_block_may_be_empty() -> None:
 
 
 def test_equal_blocks_are_not_taken_for_the_same_while_there_is_a_table() -> None:
-    larger_table, added = b"\x20\x3f\xe1\x1f", b"\x40\x01a\x01%d"  # 0, then 4096; a field that is kept
+    larger_table, added = b"\x20\x3f\xe1\x1f", b"\x40\x01a\x01%d"  # table size 0, then 4096; an indexed field
     newest = b"\xbe"
     client, _ = opened()
     told = []

@@ -1,4 +1,4 @@
-"""Requests and responses between the server's side and `h2` as the client."""
+"""Requests and responses between the HTTP/2 server and an `h2` client."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_fields_and_the_varying_one() -> None:
     pair = Pair(echo)
     for deadline in ("1S", "2S"):
         pair.request(b"x", token="abc", deadline=deadline)
-        pair.exchange()  # the first sets the size of the table, so that the second is found in the cache
+        pair.exchange()  # the first request sets the table size, so that the second hits the cache
     first, second = pair.server_events
     assert isinstance(first, Stream)
     assert isinstance(second, Stream)
@@ -66,7 +66,7 @@ def test_repeated_blocks_are_told_once() -> None:
         pair.request(b"a")
         pair.exchange()
         stream = pair.server_events[-1]
-        refused = encode_block([(b"state", b"%d" % number)])  # is never remembered
+        refused = encode_block([(b"state", b"%d" % number)])  # never cached
         pair.server.respond(stream, HEAD, b"b", refused if number == 2 else TRAILERS)
         out = pair.server.take_output()
         sizes.append(len(out))
@@ -92,7 +92,7 @@ def test_a_client_may_change_its_table(size: int) -> None:
 def test_requests_before_our_settings_came_are_read_with_their_table() -> None:
     pair = Pair(echo)
     pair.request(b"a", token="secret")
-    pair.request(b"b", token="secret")  # by its place in the table
+    pair.request(b"b", token="secret")  # encoded as a table index
     for event in pair.server.receive(pair.client.data_to_send()):
         assert isinstance(event, Stream)
         assert event.head.first(b"token") == b"secret"
@@ -128,7 +128,7 @@ def test_a_large_body_comes_in_pieces_that_are_credited_when_taken() -> None:
 def test_whole_requests_of_several_frames_are_credited_when_answered() -> None:
     pair = Pair(lambda server, event: server.respond(event, HEAD, b"", TRAILERS) if isinstance(event, Stream) else None)
     pair.exchange()
-    for _ in range(40):  # 1.9 MB, and the connection's window has 1 MiB
+    for _ in range(40):  # 1.9 MB, against a connection window of 1 MiB
         stream_id = pair.client.get_next_available_stream_id()
         pair.client.send_headers(stream_id, REQUEST)
         for rest in (2, 1, 0):
@@ -298,7 +298,7 @@ def test_pings_are_told_where_nothing_was_sent_between() -> None:
     pair.client.ping(bytes(8))
     pair.exchange()
     assert pair.server_events[-1] == Pinged(3), "the answer left behind the PING"
-    for _ in range(3):  # the answer has three frames
+    for _ in range(3):  # the response has three frames
         pair.client.ping(bytes(8))
         pair.exchange()
         assert pair.server_events[-1] == Pinged(3)
@@ -347,7 +347,7 @@ def test_an_end_in_order_serves_what_was_begun() -> None:
         (f.GOAWAY, f.STREAM_MAX.to_bytes(4)),
         (f.PING, b"goin"),
     ]
-    second = pair.request(b"2")  # on its way before the client heard of it
+    second = pair.request(b"2")  # sent before the client receives the GOAWAY
     pair.exchange()
     pair.server.refuse_more()
     assert split(pair.server.take_output()) == [(f.GOAWAY, 0, 0, second.to_bytes(4) + bytes(4))]

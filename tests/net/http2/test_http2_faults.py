@@ -1,4 +1,4 @@
-"""RFC 9113's demands of a server whose client breaks the rules, and the limits of what a client may ask for."""
+"""Protocol violations by a client are handled as RFC 9113 requires, and resource limits are enforced."""
 
 from __future__ import annotations
 
@@ -231,7 +231,7 @@ def test_the_cache_of_heads_is_bounded() -> None:
 
 def test_bytes_that_look_like_the_varying_field_inside_a_value_are_no_field() -> None:
     heads = HeaderBlockCache(varying=b"deadline")
-    mark = b"\x40\x08deadline\x02"  # as the field begins
+    mark = b"\x40\x08deadline\x02"  # the encoded prefix of the field
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"
     beside = block() + mark + b"1S" + b"\x00\x01a\x01b"
     for _ in range(2):

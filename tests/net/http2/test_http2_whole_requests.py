@@ -24,8 +24,8 @@ def opened(streams_max: int = 2) -> ServerConnection:
     "frames",
     [
         request(1, block()),  # the stream exists
-        request(2, block()),  # a client has odd numbers
-        f.frame(f.HEADERS, 0, 3, block()[:3]) + request(3, block()[3:]),  # CONTINUATION is to come
+        request(2, block()),  # client stream IDs must be odd
+        f.frame(f.HEADERS, 0, 3, block()[:3]) + request(3, block()[3:]),  # CONTINUATION is expected
         request(3, b"\x00\x01A\x01b" + block()),  # an upper-case name
         request(3, block(("content-length", "9"))),
     ],

@@ -1,4 +1,4 @@
-"""A listener that takes connections in bursts hands out each one, and closes what nobody took."""
+"""A listener that accepts in bursts returns every connection, and closes those that were never collected."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_closing_ends_the_wait_and_what_was_not_handed_out() -> None:
 
 
 class Failing(trio.abc.Listener[trio.abc.Stream]):
-    """Fails once, then has a connection."""
+    """Fails once, then accepts a connection."""
 
     def __init__(self, number: int) -> None:
         self._errors = [OSError(number, "accept failed")]

@@ -1,4 +1,4 @@
-"""Polling ends when its time is over or the processor is wanted, and is taken up again later."""
+"""Busy polling stops at its time limit or when the CPU is contended, and resumes later."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LOOK_SECONDS = 0.00001
 
 
 class Machine:
-    """A clock that looks and yields move."""
+    """A fake clock that advances on each poll and yield."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
@@ -79,7 +79,7 @@ def test_a_neighbour_that_stays_is_disturbed_ever_less(machine: Machine, poll: B
             machine.looks(poll)
             assert machine.now > start, "it was tried"
         pause = 0.0
-        while not poll._is_free(machine.now):  # the pause itself: to poll would end it
+        while not poll._is_free(machine.now):  # private, because polling would end the pause
             machine.now += 0.25
             pause += 0.25
         pauses.append(round(pause))

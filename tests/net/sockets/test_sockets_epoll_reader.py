@@ -1,4 +1,4 @@
-"""Sockets that share one epoll: nothing that arrives is missed, whatever it coincides with."""
+"""Sockets that share one epoll instance never miss incoming data, whatever the timing."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.
 
 
 async def test_a_descriptor_that_is_used_again_begins_anew(reader: EpollReader) -> None:
-    """Readiness of a closed socket says nothing of the next one under its number."""
+    """A closed socket's readiness must not carry over to a new socket with the same descriptor."""
     for _ in range(3):
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
@@ -184,7 +184,7 @@ async def test_a_request_does_not_wait_for_turns_behind_sockets_that_have_ended(
         for _, theirs in leaving:
             theirs.close()
         asking.sendall(b"request")
-        for _ in range(3):  # Trio sees that there is news in the first; the tasks of one turn run in any order
+        for _ in range(3):  # Trio detects readiness in the first iteration, and runs ready tasks in any order
             await trio.lowlevel.checkpoint()
         assert served.is_set()
     asking.close()
@@ -196,7 +196,7 @@ async def test_a_request_does_not_wait_for_turns_behind_sockets_that_have_ended(
 async def test_what_follows_an_urgent_byte_is_read(
     reader: EpollReader, nursery: trio.Nursery, *, is_waiting: bool
 ) -> None:
-    """A read stops in front of it, and there is no other edge."""
+    """A read stops before urgent data, and epoll reports no further edge."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         peer = socket.create_connection(listener.getsockname())
         ours, _ = listener.accept()
@@ -231,12 +231,12 @@ async def test_what_follows_an_urgent_byte_is_read(
         await stream.aclose()
 
 
-# -- answers that leave together
+# -- batched responses
 
 
 @pytest.fixture
 def gathering(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As if many connections were served."""
+    """Force response batching, as if many connections were active."""
     monkeypatch.setattr(EpollReader, "is_gathering", lambda _: True)
 
 
@@ -286,7 +286,7 @@ async def test_gathered_answers_leave_in_the_next_turn(reader: EpollReader) -> N
 
 
 class Answering:
-    """Answers each request through a buffer of its own, and notes what had left when the answer was made."""
+    """Responds to each request from its own buffer, and logs what had already been sent at that point."""
 
     def __init__(self, stream: LeanSocketStream, log: list[str]) -> None:
         self._stream = stream
@@ -353,7 +353,7 @@ async def test_a_client_that_reads_slowly_gets_the_rest(reader: EpollReader) -> 
     while (sent := stream.send_nowait(b"f" * 4096)) == 4096:
         filler += sent
     filler += sent
-    assert stream.send_soon(b"answer" * 100) == 600  # gathered: the socket is full, and takes none of it
+    assert stream.send_soon(b"answer" * 100) == 600  # buffered, because the socket is full
     await wait_all_tasks_blocked()
 
     def read_all() -> bytes:
@@ -403,7 +403,7 @@ async def test_a_read_that_is_cancelled_before_it_waited_loses_nothing(
     stream: LeanSocketStream, peer: socket.socket
 ) -> None:
     peer.sendall(b"a request")
-    await wait_all_tasks_blocked()  # the edge has come, and nobody waited
+    await wait_all_tasks_blocked()  # epoll reported the edge while no task was waiting
     with trio.CancelScope() as scope:
         scope.cancel()
         await stream.receive_some()
@@ -414,7 +414,7 @@ async def test_a_read_that_is_cancelled_before_it_waited_loses_nothing(
 
 @pytest.mark.usefixtures("gathering")
 async def test_what_is_gathered_leaves_before_the_end(reader: EpollReader) -> None:
-    """An answer to a body that nobody wants is followed by the end at once."""
+    """A server that rejects a request body closes the connection immediately after responding."""
     ((stream, theirs),) = pairs(reader, 1)
     stream.send_soon(b"last words")
     await stream.send_eof()
@@ -433,7 +433,7 @@ def read_exactly(peer: socket.socket, size: int) -> None:
 
 @pytest.mark.usefixtures("gathering")
 async def test_only_one_task_waits_for_a_full_socket(reader: EpollReader) -> None:
-    """The rest of an answer waits; the client reads, and the next answer fills the socket in the same turn."""
+    """Part of a response is pending. The client reads, and the next response refills the socket in that iteration."""
     ((stream, theirs),) = pairs(reader, 1)
     filler = 0
     while sent := stream.send_nowait(b"f" * 4096):
@@ -486,7 +486,7 @@ async def test_what_is_sent_whole_while_the_socket_is_full_stays_in_order(reader
 
 
 class Brisk:
-    """A lone client that asks again while it is answered, `requests` times; and somebody else who wants his turns."""
+    """A client that sends `requests` requests back to back, and a task that competes for the event loop."""
 
     def __init__(self, reader: EpollReader, *, requests: int) -> None:
         ((self.stream, self._theirs),) = pairs(reader, 1)
@@ -504,7 +504,7 @@ class Brisk:
         return self._left <= 0
 
     async def run(self) -> None:
-        """Serve them all, while another task takes every turn that it gets."""
+        """Serve all requests while another task runs as often as it can."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count)
             self._theirs.sendall(b"?")
@@ -537,7 +537,7 @@ async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of
             await brisk.run()
             nursery.cancel_scope.cancel()
     assert brisk.served == 100
-    # The tasks of one turn run in any order, so between two turns of one there may be two of another.
+    # Ready tasks run in any order, so one task can run twice between two runs of another.
     assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "and everybody else has a turn now and then"
 
 
@@ -549,7 +549,7 @@ async def test_nothing_is_lingered_for_while_a_request_waits_for_others(reader: 
 
 
 async def test_two_clients_are_served_in_turn(reader: EpollReader) -> None:
-    """The second client is served as soon, though the reader polls for the first."""
+    """The second client is not delayed while the reader busy-polls for the first."""
     brisk, other = Brisk(reader, requests=100), Brisk(reader, requests=100)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(brisk.run)

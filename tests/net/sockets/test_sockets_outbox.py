@@ -1,4 +1,4 @@
-"""Answers leave at the end of a burst or in the next turn, or as soon as a group of them is whole."""
+"""Responses are flushed at the end of a burst, in the next event loop iteration, or when a batch is full."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lean socket stream, over real sockets."""
+"""`LeanSocketStream` over real sockets."""
 
 from __future__ import annotations
 

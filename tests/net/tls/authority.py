@@ -1,4 +1,4 @@
-"""Certificates as files, and connected sockets for what uses them."""
+"""Certificate files and connected sockets for the TLS tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trioetcd.config.tls import KeyPair, NamedFile
 
 
 class Authority:
-    """Signs certificates, and writes them as an operator would."""
+    """A CA that writes the certificates it issues to files."""
 
     def __init__(self, ca: trustme.CA, folder: Path) -> None:
         self._ca = ca
@@ -25,7 +25,7 @@ class Authority:
         ca.cert_pem.write_to_path(self.file.path)
 
     def issue(self, *hosts: str, name: str | None = None, into: Path | None = None) -> KeyPair:
-        """A certificate for hosts, with a common name, and its key; `into` is the folder for the two."""
+        """Issue a certificate for `hosts` with the common name `name`, and write it and its key to `into`."""
         leaf = self._ca.issue_cert(*hosts, common_name=name, key_type=trustme.KeyType.ECDSA)
         folder = into or self._folder
         stem = "-".join(filter(None, [name, *hosts])).replace("*", "any").replace(":", "_").replace("/", "_")
@@ -38,7 +38,7 @@ class Authority:
         return pair
 
     def issue_unchecked(self, host: bytes) -> KeyPair:
-        """A certificate whose one host is any bytes, as programs sign them that do not look."""
+        """Issue a certificate whose DNS name is arbitrary bytes, as a CA that skips validation might."""
         signer = load_pem_private_key(self._ca.private_key_pem.bytes(), None)
         assert isinstance(signer, ec.EllipticCurvePrivateKey)
         issuer = x509.load_pem_x509_certificate(self._ca.cert_pem.bytes())
@@ -68,14 +68,14 @@ class Authority:
 
 
 class DefectiveTls:
-    """In the place of a `TlsServer`."""
+    """A stand-in for `TlsServer` that raises during the handshake."""
 
     async def secure(self, stream: trio.SocketStream, **_: object) -> trio.SocketStream:
         raise KeyError("of this handshake")
 
 
 async def connected() -> tuple[trio.SocketStream, trio.SocketStream]:
-    """The two ends of a connection over loopback: the client's, the server's."""
+    """Return the client and server ends of a loopback connection."""
     with trio.socket.socket() as listener:
         await listener.bind(("127.0.0.1", 0))
         listener.listen()

@@ -1,4 +1,4 @@
-"""Certificates for the tests of TLS."""
+"""Fixtures for the TLS tests."""
 
 from __future__ import annotations
 
@@ -12,5 +12,4 @@ from tests.net.tls.authority import Authority
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """Signs the certificates of the tests."""
     return Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), Path(tmp_path_factory.mktemp("certificates")))

@@ -1,4 +1,4 @@
-"""A cluster over TLS on loopback, its disks in memory: members and clients show certificates, and these are renewed."""
+"""Mutual TLS and certificate renewal in a loopback cluster with in-memory disks."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from trioetcd.testing.member import MemoryMember
 
 
 class SecureNetwork:
-    """Ports of 127.0.0.1 in the place of a simulated network's names, all of them with TLS."""
+    """Replaces the simulated network with TLS ports on 127.0.0.1."""
 
     def __init__(self, config: TlsConfig) -> None:
         self.clients = TlsServer(config, endpoint="client", log=null_logger())
@@ -80,20 +80,19 @@ class _Listening:
 
 @pytest.fixture
 def own(authority: Authority, tmp_path: Path) -> KeyPair:
-    """The certificate that every member shows."""
+    """The certificate that every member presents."""
     return authority.issue("localhost", "127.0.0.1", name="member", into=tmp_path)
 
 
 @pytest.fixture
 def network(authority: Authority, own: KeyPair, monkeypatch: pytest.MonkeyPatch) -> SecureNetwork:
-    """The network of all members."""
     config = TlsConfig(own=own, trusted_ca=authority.file, client_cert_auth=True, checks_address=True)
     made: list[SecureNetwork] = []
-    in_memory = MemoryMember._environment  # disks and clocks stay those of the simulation
+    in_memory = MemoryMember._environment  # keep the simulated disks and clocks
 
     def environment(member: MemoryMember) -> Environment:
         if not made:
-            made.append(SecureNetwork(config))  # in the loop
+            made.append(SecureNetwork(config))  # must be created inside the event loop
         network = made[0]
         return replace(
             in_memory(member),
@@ -108,7 +107,7 @@ def network(authority: Authority, own: KeyPair, monkeypatch: pytest.MonkeyPatch)
         def __getattr__(self, name: str) -> object:
             return getattr(made[0], name)
 
-    return Later()  # type: ignore[misc] # it stands for the network that the first member makes
+    return Later()  # type: ignore[misc] # a proxy for the network that the first member creates
 
 
 def tls_of(authority: Authority, name: str = "alice") -> Tls:
@@ -143,7 +142,7 @@ async def test_three_members_and_their_clients_over_tls_while_certificates_are_r
                 await busy.wait()
                 authority.issue("localhost", "127.0.0.1", name="member", into=own.key.path.parent)
                 await restarted.stop()
-                await restarted.start()  # its streams are new ones
+                await restarted.start()  # forces new peer connections
                 async with connect(network.endpoints, tls=tls_of(authority, "bob")) as other:
                     await other.put("by-bob", "value")
                 assert len(network.shown) == 2
@@ -162,7 +161,7 @@ async def test_any_host_is_served_over_tls(network: SecureNetwork, authority: Au
 
 
 async def test_what_tls_may_is_not_remembered_for_clear_text(authority: Authority) -> None:
-    """Both have the same heads, whose handlers are remembered."""
+    """TLS and plaintext requests have identical headers, and handlers are cached by header."""
     own = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     (below,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = f"localhost:{below.socket.getsockname()[1]}"
@@ -194,7 +193,7 @@ async def test_the_client_says_what_does_not_fit(network: SecureNetwork, authori
     async with MemoryCluster(1):
         (endpoint,) = network.endpoints
         mine = tls_of(authority)
-        with trio.fail_after(25):  # none of these is tried again for 30 s
+        with trio.fail_after(25):  # these errors must not be retried for the usual 30 s
             await refused([endpoint], Tls(ca=mine.ca), "requires a client certificate, and none was sent")
             await refused([endpoint], Tls(cert=mine.cert, key=mine.key), "server certificate is not accepted")
             await refused([endpoint], replace(mine, server_name="other"), "not valid for 'other'")
@@ -218,7 +217,7 @@ async def test_https_to_a_port_in_clear_text_is_named(authority: Authority, *, s
         port = listener.socket.getsockname()[1]
         with trio.fail_after(25):
             words = "use http:// for it" if says_so else "use http://"
-            # One that hangs up may be about to start: it is asked again.
+            # A server that closes the connection may still be starting, so the client would retry.
             await refused([f"localhost:{port}"], Tls(ca=authority.file.path), words, retry_seconds=30 if says_so else 0)
         nursery.cancel_scope.cancel()
 
@@ -228,7 +227,7 @@ async def test_https_to_a_port_in_clear_text_is_named(authority: Authority, *, s
 async def test_the_other_scheme_is_named_at_once(
     authority: Authority, *, speaks_tls: bool, transport: Transport
 ) -> None:
-    """Also where the server hangs up without a word, as etcd does."""
+    """This includes a server that closes the connection silently, as etcd does."""
     own = authority.issue("localhost")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(own.certificate.path, own.key.path)
@@ -240,7 +239,7 @@ async def test_the_other_scheme_is_named_at_once(
             elif (await stream.receive_some()).startswith(b"GET "):
                 await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
         except trio.BrokenResourceError:
-            pass  # it was no handshake
+            pass  # the client did not use TLS
         await trio.aclose_forcefully(stream)
 
     async with trio.open_nursery() as nursery:
@@ -248,7 +247,7 @@ async def test_the_other_scheme_is_named_at_once(
         nursery.start_soon(trio.serve_listeners, answer, [listener])
         wrong, right = ("http", "https") if speaks_tls else ("https", "http")
         url = f"{wrong}://localhost:{listener.socket.getsockname()[1]}"
-        with trio.fail_after(25):  # it is not tried again for 30 s
+        with trio.fail_after(25):  # the error must not be retried for the usual 30 s
             async with connect([url], tls=Tls(ca=authority.file.path), transport=transport) as client:
                 with pytest.raises(Unavailable, match=f"use {right}://"):
                     await client.put("key", "value")
@@ -256,7 +255,7 @@ async def test_the_other_scheme_is_named_at_once(
 
 
 async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -> None:
-    """As Go's servers and a member do."""
+    """Both Go servers and trioetcd send such a plaintext response."""
 
     async def answer(stream: trio.SocketStream) -> None:
         has_hello = (await stream.receive_some()).startswith(b"\x16\x03")

@@ -1,4 +1,4 @@
-"""Files of certificates and keys as people save them: used where that is clear, else refused with what to do."""
+"""Certificate and key files in real-world formats load if they are unambiguous, or fail with an actionable error."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def load(pair: KeyPair) -> None:
 )
 def test_harmless_ways_to_save_it(pair: KeyPair, saved: object) -> None:
     for file in pair:
-        file.path.write_bytes(saved(file.path.read_text()))  # type: ignore[operator] # a row of the table
+        file.path.write_bytes(saved(file.path.read_text()))  # type: ignore[operator] # a test parameter
     load(pair)
 
 

@@ -1,4 +1,4 @@
-"""Clients that may connect to a TLS server, and its words to those that may not."""
+"""Which clients a TLS server accepts, and how it reports rejections."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from trioetcd.net.tls.session import StandardSession
 
 
 class Lines:
-    """The lines that were logged."""
+    """A log sink that collects its output."""
 
     def __init__(self) -> None:
         self.text = ""
@@ -49,12 +49,12 @@ class Lines:
 
 def serving(config: TlsConfig, **other: Any) -> tuple[TlsServer, Lines]:
     lines = Lines()
-    log = make_logger(LogConfig(), sink=lines)  # type: ignore[arg-type] # all that it is asked is to take lines
+    log = make_logger(LogConfig(), sink=lines)  # type: ignore[arg-type] # a fake sink
     return TlsServer(config, endpoint="peer", log=log, **other), lines
 
 
 async def shake(server: TlsServer, context: ssl.SSLContext) -> SecureStream | None:
-    """The server's end, if it took the client."""
+    """Perform a handshake. Return the server's stream, or None if the client was rejected."""
     ends = await connected()
     taken = None
 
@@ -62,7 +62,7 @@ async def shake(server: TlsServer, context: ssl.SSLContext) -> SecureStream | No
         with suppress(OSError, trio.BrokenResourceError):
             client = await secure_as_client(take_socket(ends[0]), partial(StandardSession, context), host="localhost")
             try:
-                await client.receive_some()  # in TLS 1.3 a client hears later that it is refused
+                await client.receive_some()  # in TLS 1.3, a client learns of its rejection after the handshake
             finally:
                 await trio.aclose_forcefully(client)
 
@@ -83,7 +83,7 @@ def client_context(authority: Authority, own: KeyPair | None = None) -> ssl.SSLC
 
 
 async def accepts(config: TlsConfig, context: ssl.SSLContext) -> str:
-    """Empty if the server takes the client, else what it logged."""
+    """Return "" if the server accepts the client, and otherwise the server's log output."""
     server, lines = serving(config)
     stream = await shake(server, context)
     if stream is not None:
@@ -148,7 +148,7 @@ async def test_members_come_from_where_their_certificate_says(authority: Authori
 
 
 async def test_a_certificate_with_names_that_are_none_is_refused(authority: Authority) -> None:
-    """Who signs for the cluster may do so without a look; one such certificate must not end a member."""
+    """A CA may sign malformed names without validating them. Such a certificate must not crash a member."""
     own = authority.issue("localhost")
     network = client_context(authority, authority.issue("10.0.0.0/8"))
     not_text = client_context(authority, authority.issue_unchecked(b"\xff.example"))
@@ -283,7 +283,7 @@ async def test_a_file_that_could_not_be_read_is_tried_again(
     file.path.write_bytes(b"second")
     errors.append(OSError(errno.EMFILE, "too many open files"))
     assert [value.current() for _ in range(5)] == [b"first"] * 5
-    assert len(failures) == 1  # a try for each connection would cost too much
+    assert len(failures) == 1  # retrying for every connection would be too expensive
     errors.clear()
     await trio.sleep(61)
     assert value.current() == b"second"

@@ -1,4 +1,4 @@
-"""Secure streams, both ends of them over loopback: what is sent arrives, however full the sockets are."""
+"""TLS streams over loopback deliver all data, even when the socket buffers are full."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def test_what_is_sent_arrives_though_the_socket_is_full(
     client, server = await secure_pair(authority, connector)
     data = random.Random(size).randbytes(size)
     for sender, receiver in ((client, server), (server, client)):
-        sender._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)  # there is no public way to its socket
+        sender._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)  # the socket has no public accessor
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sender.send_all, data)
             assert await receive_exactly(receiver, size) == data
@@ -97,7 +97,7 @@ async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority,
     client, server = await secure_pair(authority, connector)
     while client.send_nowait(b"x" * 10_000):
         pass
-    # The rest of a record has to leave before; then the socket is still full.
+    # The rest of a TLS record must be sent first, and the socket is still full.
     assert client.send_nowait(b"y") == 0
     await client.aclose()
     await server.aclose()
@@ -116,7 +116,7 @@ async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority
 async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"last words")
-    client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # past TLS, as a client that just ends
+    client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # close without a TLS close_notify
     assert await server.receive_some() == b"last words"
     assert await server.receive_some() == b""
     await server.aclose()
@@ -126,7 +126,7 @@ async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connecto
 async def test_one_side_ends_and_still_reads(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"x" * 20_000)
-    assert await server.receive_some(5) == b"x" * 5  # the rest was received with it, and is not lost
+    assert await server.receive_some(5) == b"x" * 5  # the remaining bytes stay buffered
     await server.send_eof()
     await client.send_all(b"y" * 20_000)
     assert await client.receive_some() == b""
@@ -137,7 +137,7 @@ async def test_one_side_ends_and_still_reads(authority: Authority, connector: Se
 
 
 async def test_what_comes_with_the_end_of_the_handshake_is_read(authority: Authority) -> None:
-    """The first request is on its way before the server has read the end of the handshake."""
+    """The first request is sent before the server has read the end of the handshake."""
     reader = EpollReader.create()
     if reader is None:
         pytest.skip("this system has no epoll")

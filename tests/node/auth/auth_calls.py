@@ -1,4 +1,4 @@
-"""Calls to a member by its services' one door, with a token, as a front end makes them."""
+"""Helpers that call a member's services with a token, as a front end does."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _BY_REQUEST = {rpc.request: rpc for rpc in RPCS if not (rpc.server_streaming and
 async def ask(
     member: MemoryMember, request: object, token: str | None = None, *, context: CallContext | None = None
 ) -> Any:
-    """The response to a request, or the ApiError."""
+    """Return the response to a request, or raise `ApiError`."""
     method = member.services.method(_BY_REQUEST[type(request)])
     assert method is not None
     return await method(request, context or CallContext(token=token))
@@ -27,7 +27,7 @@ async def log_in(member: MemoryMember, name: str, password: str) -> str:
 
 
 async def set_up(member: MemoryMember) -> None:
-    """Root and alice, who may read and write `a` to `b` and nothing else; auth is on."""
+    """Enable auth with two users: root, and alice, who can read and write only the range from `a` to `b`."""
     everything = [
         m.AuthUserAddRequest(name="root", password="rpw"),
         m.AuthUserGrantRoleRequest(user="root", role="root"),

@@ -1,4 +1,4 @@
-"""Signed tokens: every method, and everything that a token must not get away with."""
+"""JWT tokens: every signing method, and the tokens that must be rejected."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ def test_what_is_remembered_is_bounded() -> None:
     tokens = signed("HS256", "secret")
     for number in range(1200):
         assert tokens.find(tokens.issue("", f"user{number}", 1), 1) is not None
-    assert tokens._check_once.cache_info().currsize == 1024  # how much it remembers cannot be seen from outside
+    assert tokens._check_once.cache_info().currsize == 1024  # the cache size has no public accessor
 
 
 @pytest.mark.parametrize("public", ["rsa.pub", "rsa.crt"])
@@ -203,7 +203,7 @@ def test_what_is_no_token_of_ours(made: str) -> None:
 
 
 def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
-    """The classic confusion: signed with HMAC, the secret being the public key that everybody has."""
+    """The algorithm confusion attack: the token is signed with HMAC, using the public key as the secret."""
     algorithm = jwt.algorithms.HMACAlgorithm(jwt.algorithms.HMACAlgorithm.SHA256)
     parts = [orjson.dumps({"alg": "HS256", "typ": "JWT"}), orjson.dumps(GOOD)]
     body = b".".join(urlsafe_b64encode(part).rstrip(b"=") for part in parts)

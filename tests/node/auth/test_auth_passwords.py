@@ -1,4 +1,4 @@
-"""Passwords: hashed and checked off the loop, and not too many at a time."""
+"""Passwords are hashed and verified off the event loop, with limited concurrency."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def _inline(work: Callable[[], None]) -> None:
 
 
 def passwords(run_blocking: Callable[[Callable[[], None]], object] = _inline, seed: int = 1) -> Passwords:
-    return Passwords(cost=4, secrets=Random(seed), run_blocking=run_blocking)  # type: ignore[arg-type] # a test's own
+    return Passwords(cost=4, secrets=Random(seed), run_blocking=run_blocking)  # type: ignore[arg-type] # a fake
 
 
 @pytest.mark.parametrize("password", ["", "apw", "päß€", "a\0b", "x" * 72, "\ud800"])
@@ -33,7 +33,7 @@ async def test_a_password_is_known_again(password: str) -> None:
 
 @pytest.mark.parametrize("password", ["x" * 73, "x" * 71 + "ß"])
 async def test_a_password_above_72_bytes_is_refused(password: str) -> None:
-    """Its last letters would not count: another password would log in."""
+    """bcrypt would ignore the extra bytes, so a different password would also be accepted."""
     with pytest.raises(ApiError, match="bcrypt: password length exceeds 72 bytes"):
         await passwords().hash(password)
 

@@ -1,4 +1,4 @@
-"""Simple tokens: chosen by chance, kept until they are not used any more."""
+"""Simple tokens are random, and expire when unused."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_what_has_expired_takes_no_memory(clock: Clock) -> None:
     for number in range(100):
         tokens.keep("alice", f"a.{number}")
         clock.now += 1
-    assert len(tokens._kept) <= 10  # what it keeps is of interest here, not what it answers
+    assert len(tokens._kept) <= 10  # memory use is not visible through the public API
 
 
 def test_no_time_to_live_is_etcds_default(clock: Clock) -> None:

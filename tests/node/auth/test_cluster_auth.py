@@ -1,4 +1,4 @@
-"""Auth on three members: what one decides all decide, after changes, restarts and snapshots."""
+"""All three members make the same auth decisions, including after changes, restarts and snapshots."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def test_a_token_counts_on_every_member_at_once(autojump_clock: MockClock)
         await set_up(cluster.members[0])
         for giver in cluster.members:
             alice = await log_in(giver, "alice", "apw")
-            for member in cluster.members:  # whether it has heard of the token yet or not
+            for member in cluster.members:  # whether or not the member has applied the token yet
                 assert await outcome(member, READ_A, alice) is None
         assert await outcomes(cluster, alice) == [[None, DENIED, None, DENIED]] * 3
         assert await outcomes(cluster, None) == [[EMPTY] * 4] * 3
@@ -64,7 +64,7 @@ async def test_a_certificate_names_the_user_of_calls_without_a_token(autojump_cl
             await ask(member, READ_Z, context=alice)
         root = alice._replace(token=await log_in(member, "root", "rpw"))
         await ask(member, READ_Z, context=root)
-        with pytest.raises(ApiError, match="invalid auth token"):  # the certificate does not mend that
+        with pytest.raises(ApiError, match="invalid auth token"):  # a certificate does not override a bad token
             await ask(member, PUT_A, context=alice._replace(token="nobody's.1"))
 
 
@@ -138,7 +138,7 @@ async def test_a_token_ends_when_it_is_not_used(autojump_clock: MockClock) -> No
 async def test_who_waits_in_line_needs_the_token_only_to_enter(
     autojump_clock: MockClock, waiting: type[m.LockRequest | m.CampaignRequest]
 ) -> None:
-    """Else the key would stay in the line of a call that has failed, and its turn would come."""
+    """Otherwise the failed call's key would stay in the queue and eventually acquire the lock."""
     async with MemoryCluster(1, bcrypt_cost=4, auth_token_ttl_seconds=20) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -179,7 +179,7 @@ async def test_a_token_from_the_future_is_waited_for_and_then_refused(autojump_c
 
 
 async def test_a_password_that_changes_while_it_is_checked_is_checked_again(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(1, bcrypt_cost=4, disk_seconds=1.0) as cluster:  # so long takes what is done in a thread
+    async with MemoryCluster(1, bcrypt_cost=4, disk_seconds=1.0) as cluster:  # work in a thread takes one second
         member = cluster.members[0]
         await set_up(member)
         root = await log_in(member, "root", "rpw")
@@ -296,7 +296,7 @@ async def test_no_password_and_no_token_is_written_down(
 
 
 def _files(member: MemoryMember) -> list[bytes]:
-    """Everything on a member's disk."""
+    """Return the contents of the files on a member's disk."""
     config, disk = member.config, member.filesystem
     directories = (config.data_dir, config.data_dir / "member", config.wal_directory, config.snapshot_directory)
     return [disk.content(directory / name) for directory in directories for name in disk.list_directory(directory)]

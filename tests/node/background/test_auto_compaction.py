@@ -1,4 +1,4 @@
-"""The schedule of automatic compaction, on a clock that a test moves, and over members of which one leads."""
+"""The schedule of automatic compaction, in isolation on a mock clock and in a cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MINUTE, HOUR = 60.0, 3600.0
 
 
 class Rig:
-    """A compactor over a store that gets one revision a second, and a log that notes what is asked and when."""
+    """Runs a compactor on a store that gains one revision per second, and records its proposals and their times."""
 
     def __init__(self, what: AutoCompaction, *, leads: bool = True) -> None:
         self.asked: list[tuple[float, int]] = []
@@ -41,9 +41,9 @@ class Rig:
 
         self.compactor = AutoCompactor(
             what=what,
-            machine=SimpleNamespace(standby=SimpleNamespace(active=False), store=Store()),  # type: ignore[arg-type] # what the compactor asks of it
+            machine=SimpleNamespace(standby=SimpleNamespace(active=False), store=Store()),  # type: ignore[arg-type] # a fake
             leadership=self.leadership,
-            proposals=self,  # type: ignore[arg-type] # as above
+            proposals=self,  # type: ignore[arg-type] # a fake
             log=null_logger(),
         )
 
@@ -74,7 +74,8 @@ async def started(nursery: trio.Nursery, what: AutoCompaction, *, leads: bool = 
 
 async def test_a_short_period_is_compacted_each_period(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
-    # A look is 30 s. The first time all of the period is kept, later on what was noted up to a look before it.
+    # Revisions are sampled every 30 s. The first run keeps exactly the retention period, and later runs keep up to 30 s
+    # more.
     assert await rig.run_for(15.5 * MINUTE) == [(300, 1), (600, 271), (900, 571)]
 
 
@@ -100,7 +101,7 @@ async def test_one_that_fails_is_tried_again_with_the_next_look(
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
     rig.error = ApiError.of(ErrorKind.TIMEOUT)
     assert await rig.run_for(5.6 * MINUTE) == [(300, 1), (330, 1)]
-    rig.error = ApiError.of(ErrorKind.COMPACTED)  # a client was faster: that is as good
+    rig.error = ApiError.of(ErrorKind.COMPACTED)  # a client compacted first, which counts as success
     assert await rig.run_for(5 * MINUTE) == [(360, 31)]
 
 

@@ -1,4 +1,4 @@
-"""Streams that asked for a leader end when their member has none for three election timeouts, and no others."""
+"""Only streams that require a leader are closed after three election timeouts without one."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_streams_end_after_three_election_timeouts(autojump_clock: MockClo
 async def test_thousands_of_streams_end_few_at_a_time(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)
     streams = LeaderlessStreams(leadership=leadership, election_timeout_seconds=ELECTION_SECONDS)
-    ended_in: Counter[int] = Counter()  # how many in each turn of the scheduler
+    ended_in: Counter[int] = Counter()  # closes per event loop iteration
     turns = 0
 
     class Turns(trio.abc.Instrument):

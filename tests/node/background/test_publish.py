@@ -1,4 +1,4 @@
-"""A member answers clients once it has published itself."""
+"""A member starts serving clients after publishing its attributes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trioetcd.testing.member import MemoryMember
 
 
 async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[int, bytes]:
-    """The first answer of a member, however long it takes."""
+    """Send a GET request and wait indefinitely for the response."""
     stream = await cluster.network.host("client").dial(member.client_url)
     connection = ClientConnection(stream, host=member.name)
     response = await connection.request("GET", path, [], b"")
@@ -52,7 +52,7 @@ async def test_a_new_member_answers_when_the_others_are_there(autojump_clock: Mo
 async def test_a_restart_without_a_quorum_serves_what_it_can(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
-        await cluster.client.put("other", "value")  # with which the log learns that the first is committed
+        await cluster.client.put("other", "value")  # records in the WAL that the first put is committed
         await cluster.wait_converged()
         for member in cluster.members:
             await member.kill()
@@ -75,7 +75,7 @@ async def test_a_stop_while_it_waits_for_the_others(autojump_clock: MockClock) -
 
 
 async def test_what_ends_a_start_ends_it_before_anything_is_made(autojump_clock: MockClock) -> None:
-    """Else the next start would be none of a new member, and pass over the flags that are put right."""
+    """Otherwise the next start would find existing data and ignore the corrected flags."""
 
     async def refused(cluster: MemoryCluster, error: type[Exception], start: Callable[[], Awaitable[None]]) -> None:
         with pytest.raises(error):

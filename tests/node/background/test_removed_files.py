@@ -1,4 +1,4 @@
-"""Files that the engine let go of are closed where blocking work is done, and looked for every second."""
+"""Files that the engine has deleted are detected every second and closed off the event loop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def test_what_was_let_go_is_closed_by_blocking_work(autojump_clock: MockCl
 
     machine = SimpleNamespace(engine=SimpleNamespace(release_removed=left.pop))
     writer = SimpleNamespace(paused=trio.Lock)
-    removed = RemovedFiles(machine=machine, write_behind=writer, run_blocking=run_blocking)  # type: ignore[arg-type] # only its engine
+    removed = RemovedFiles(machine=machine, write_behind=writer, run_blocking=run_blocking)  # type: ignore[arg-type] # only its engine is used
     async with trio.open_nursery() as nursery:
         await nursery.start(removed.run)
         await trio.sleep(1.5)

@@ -1,4 +1,4 @@
-"""The version of the cluster: the lowest of its members', of whatever form those come in."""
+"""The cluster version is the lowest member version, whatever format the members report."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OWN = 1
 
 
 class Asked:
-    """Proposals that only take notes."""
+    """A fake `Proposals` that records the proposed versions."""
 
     def __init__(self) -> None:
         self.versions: list[str] = []
@@ -29,7 +29,7 @@ def monitor(asked: Asked, current: str | None, *others: str | None) -> VersionMo
     peers = [SimpleNamespace(id=number, version=version) for number, version in enumerate(others, OWN + 1)]
     machine = SimpleNamespace(members=SimpleNamespace(cluster_version=current, members=lambda: members))
     return VersionMonitor(
-        machine=machine,  # type: ignore[arg-type] # what the monitor looks at
+        machine=machine,  # type: ignore[arg-type] # a fake
         transport=SimpleNamespace(status=lambda: SimpleNamespace(peers=peers)),  # type: ignore[arg-type]
         leadership=SimpleNamespace(member_id=OWN),  # type: ignore[arg-type]
         proposals=asked,  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The applier's slices: how much is applied before others have their turn."""
+"""How much work the applier does before it yields to other tasks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trioetcd.storage.requests import Proposal, RaftRequest
 
 
 class Machine:
-    """Notes how many entries come at once."""
+    """A fake state machine that records the size of each batch."""
 
     def __init__(self) -> None:
         self.applied = AppliedPosition()
@@ -46,7 +46,7 @@ def entries(count: int, size_bytes: int) -> list[Entry]:
 
 def make_applier(machine: Machine, clock: Callable[[], float] = lambda: 0.0) -> Applier:
     return Applier(
-        machine=machine,  # type: ignore[arg-type] # what the applier asks of it
+        machine=machine,  # type: ignore[arg-type] # a fake
         raw_node=SimpleNamespace(),  # type: ignore[arg-type]
         wal_writer=SimpleNamespace(),  # type: ignore[arg-type]
         proposals=SimpleNamespace(
@@ -132,7 +132,7 @@ async def test_entries_after_a_snapshot_wait_for_its_installation(nursery: trio.
 
 
 class SlicedMachine(Machine):
-    """Its second entry is large."""
+    """A fake state machine that treats the second entry as large."""
 
     def is_large(self, proposal: Proposal) -> bool:
         return proposal.id == 2

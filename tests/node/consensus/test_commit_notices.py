@@ -1,4 +1,4 @@
-"""When followers hear that a write is committed."""
+"""When followers are notified of a commit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ async def test_followers_hear_of_a_single_write_a_moment_later(autojump_clock: M
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await cluster.wait_converged()
-        await trio.sleep(5)  # until none counts as one that forwards
+        await trio.sleep(5)  # until no follower counts as forwarding writes
         await leader.client.put("a", "b")
         index, begin = leader.parts.applier.applied_index, trio.current_time()
         followers = cluster.others(leader)

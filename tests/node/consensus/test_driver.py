@@ -1,4 +1,4 @@
-"""The Raft loop: what is durable before what, and which task does the work."""
+"""The Raft loop: durability ordering, and which task does the work."""
 
 from __future__ import annotations
 

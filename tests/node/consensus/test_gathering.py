@@ -1,4 +1,4 @@
-"""A burst that is being read joins what waits; a few requests, and a trickle, are not waited for."""
+"""Batching waits for the rest of a burst, but not for a few requests or a slow trickle."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trioetcd.node.consensus.gathering import gather
 
 
 async def arrive(waiting: list[int], *, size: int, times: int, turns: int) -> None:
-    """`size` more each so many turns of the scheduler."""
+    """Add `size` requests every `turns` event loop iterations."""
     for _ in range(times):
         waiting += [0] * size
         for _ in range(turns):
@@ -41,7 +41,7 @@ async def test_a_burst_without_end_is_waited_for_up_to_a_batch(nursery: trio.Nur
 
 
 async def test_a_trickle_is_not_waited_for(nursery: trio.Nursery) -> None:
-    """One more in two turns is no burst."""
+    """One request every two iterations is not a burst."""
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=1, times=1000, turns=2))
     await trio.lowlevel.checkpoint()

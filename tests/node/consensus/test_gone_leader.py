@@ -1,4 +1,4 @@
-"""A leader whose process is gone is followed at once; one that only seems to be gone loses nothing by it."""
+"""A leader whose process has exited is replaced immediately, but a false alarm does not depose a live leader."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ELECTION_SECONDS = 1.0
 
 
 class Core:
-    """A follower that does as it is told, and campaigns without success."""
+    """A fake Raft follower whose campaigns never succeed."""
 
     def __init__(self, leadership: Leadership) -> None:
         self._leadership = leadership
@@ -156,7 +156,7 @@ async def test_who_alone_believes_it_gone_disturbs_nobody(autojump_clock: MockCl
 async def test_a_leader_that_refuses_connections_and_is_heard_is_lost_once_in_its_term(
     autojump_clock: MockClock,
 ) -> None:
-    """Nobody listens where one follower looks for it; it leads on, and posts to this one."""
+    """One follower's connections to the leader are refused. The leader stays in office and reaches it by POST."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -188,7 +188,7 @@ async def test_who_was_heard_again_in_its_term_is_not_gone(autojump_clock: MockC
 
 
 async def test_a_campaign_has_its_chance_before_the_next(autojump_clock: MockClock, case: Case) -> None:
-    """However often the leader is found gone: a campaign takes two round trips, and it syncs."""
+    """Repeated reports must not restart a campaign, which needs two round trips and an fsync."""
     for _ in range(int(ELECTION_SECONDS / 0.01)):
         case.gone.note(LEADER)
         await trio.sleep(0.01)
@@ -263,7 +263,7 @@ async def test_a_leader_that_is_back_at_once_is_no_reason_to_wait_longer_than_ev
 
 
 async def test_a_lease_lives_its_time_from_a_fast_election_on(autojump_clock: MockClock) -> None:
-    """No part of it rests on an election timeout between two leaders."""
+    """Lease safety must not depend on an election timeout passing between two leaders."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await leader.services.lease.lease_grant(m.LeaseGrantRequest(ID=7, TTL=4), ANYONE)

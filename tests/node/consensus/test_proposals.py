@@ -47,7 +47,7 @@ def batches_of(proposals: Proposals) -> list[Batch]:
 
 
 async def answer(proposals: Proposals, requests: int = 1, seconds: float = 0.0) -> None:
-    """Let so many requests be applied as one batch after so long."""
+    """Apply a batch of `requests` requests after `seconds`."""
     waiters = [Held() for _ in range(requests)]
     for waiter in waiters:
         proposals.enqueue(put(b"k"), waiter)
@@ -60,7 +60,7 @@ async def answer(proposals: Proposals, requests: int = 1, seconds: float = 0.0) 
 
 
 class Held:
-    """A waiter that no task stands behind."""
+    """A waiter without a task."""
 
     is_waiting = True
 
@@ -72,7 +72,7 @@ class Held:
 
 
 class Submissions:
-    """Requests under way, and what became of each."""
+    """Tracks in-flight requests and their outcomes."""
 
     def __init__(self, proposals: Proposals, nursery: trio.Nursery) -> None:
         self._proposals = proposals
@@ -221,7 +221,7 @@ async def test_a_request_that_is_never_proposed_runs_into_its_deadline(
 async def test_requests_that_are_not_committed_in_time_are_told_why_each_at_its_deadline(
     submissions: Callable[[Proposals], Submissions], mock_clock: MockClock
 ) -> None:
-    """Without a leader they wait for one, and it may lose its quorum with them."""
+    """Requests wait for a leader, which may then lose its quorum before committing them."""
     proposals = make_proposals()
     under_way = submissions(proposals)
     await under_way.start(put(b"a"))
@@ -267,7 +267,7 @@ async def test_a_request_is_too_large_by_the_size_of_its_raft_form() -> None:
 
 
 async def test_a_request_that_no_record_of_the_log_holds_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the log a request that sets nothing is ten times what it is in protobuf."""
+    """An empty request is ten times larger in the WAL than in protobuf."""
     monkeypatch.setattr("trioetcd.node.consensus.proposals.PROPOSAL_BYTES_MAX", 1000)
     proposals = make_proposals(request_bytes_max=1000)
     empty = m.RequestOp(request_range=m.RangeRequest())

@@ -18,7 +18,7 @@ SELF, OTHER = 1, 2
 
 
 class Core:
-    """Remembers what it was asked."""
+    """A fake Raft core that records ReadIndex requests."""
 
     def __init__(self) -> None:
         self.asked: list[bytes] = []
@@ -28,7 +28,7 @@ class Core:
 
 
 class Applied:
-    """A state machine that is where a test says."""
+    """A fake state machine whose applied index is set by the test."""
 
     def __init__(self) -> None:
         self.applied_index = 0
@@ -46,7 +46,7 @@ class Applied:
 
 
 class Rig:
-    """Reads between a core and a state machine that do as they are told, and a driver that begins rounds and ticks."""
+    """Runs reads against a fake core and state machine, with a driver that starts rounds and ticks."""
 
     def __init__(self, nursery: trio.Nursery, *, lone: bool = False) -> None:
         ids = count(1)
@@ -185,7 +185,7 @@ async def test_a_round_that_a_new_leader_interrupts_fails_with_leader_changed_at
     await trio.sleep(0.1)
     assert rig.outcomes == []
     elect(rig, SELF, 3)
-    rig.reads.confirm([ReadState(0, rig.core.asked[-1])])  # of the old leader, in the same round of the driver
+    rig.reads.confirm([ReadState(0, rig.core.asked[-1])])  # from the old leader, in the same driver round
     await trio.lowlevel.checkpoint()
     await trio.testing.wait_all_tasks_blocked()
     assert rig.outcomes == [ErrorKind.LEADER_CHANGED.message]
@@ -225,7 +225,7 @@ async def test_only_a_leader_that_is_the_only_voter_and_has_applied_of_its_term_
 
 async def test_reads_that_take_long_leave_others_their_turn(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     rig = Rig(nursery)
-    served: list[int] = []  # in each round
+    served: list[int] = []  # reads per round
 
     class Reader:
         is_waiting = True
@@ -236,7 +236,7 @@ async def test_reads_that_take_long_leave_others_their_turn(nursery: trio.Nurser
 
     await rig.start()
     for _ in range(40):
-        rig.reads.join(Reader())  # type: ignore[arg-type] # no more is asked of it
+        rig.reads.join(Reader())  # type: ignore[arg-type] # a fake
     while sum(served) < 40:
         await wait_all_tasks_blocked()
         served.append(0)

@@ -1,4 +1,4 @@
-"""IDs of requests."""
+"""Request ID generation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ticks of the core, and the first election."""
+"""Raft ticks and the first election."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The looks at all tasks, which are thousands while as many clients are connected."""
+"""Scanning all tasks, of which there are thousands when thousands of clients are connected."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ A_TURN = 10
 
 
 class Living(trio.abc.Instrument):
-    """Counts the tasks that are freed in one turn, at most."""
+    """Records the largest number of tasks freed in one event loop iteration."""
 
     def __init__(self, tasks: list[weakref.ref[trio.lowlevel.Task]]) -> None:
         self._tasks = tasks
