@@ -114,6 +114,7 @@ def test_metrics_have_etcds_names_types_and_values(check: Callable[[Case], None]
     assert keeper.pair() is pair
     reference_types, reference = scraped(pair.reference.address)
     types, values = scraped(pair.subject.address)
-    assert types.items() <= reference_types.items()
+    # tests/metrics/test_etcd_parity.py verifies the families that this etcd is too old for, or has not used yet.
+    assert {name: reference_types.get(name, kind) for name, kind in types.items()} == types
     grown = {name: values[name] - before.get(name, 0) for name in COUNTED_ALIKE}
     assert grown == {name: reference[name] - reference_before.get(name, 0) for name in COUNTED_ALIKE}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import closing, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -12,8 +13,10 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 from trio.testing import MockClock
 
-from tests.harness.servers import cluster_of, running
-from tests.process.client import everything, put
+from tests.harness.calls import call, wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.servers import Server, ServerError, cluster_of, http_connection, lone_member, running
+from tests.process.client import b64, everything, put
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
@@ -35,9 +38,7 @@ AFTER_UNUSUAL_REQUESTS = {
     "etcd_server_learner_promote_failures": {"Reason": "etcdserver: member not found"},
     "etcd_network_server_stream_failures_total": {"API": "watch", "Type": "receive"},
     "etcd_debugging_store_reads_total": {"action": "get"},
-    "etcd_debugging_store_reads_failed_total": {"action": "get"},
     "etcd_debugging_store_writes_total": {"action": "delete"},
-    "etcd_debugging_store_writes_failed_total": {"action": "delete"},
     "etcd_debugging_store_expires_total": {},
     "etcd_debugging_store_watch_requests_total": {},
     "etcd_debugging_store_watchers": {},
@@ -88,6 +89,58 @@ def test_names_types_labels_and_buckets_match_etcd(tmp_path: Path) -> None:
     theirs, ours = found
     assert theirs.keys() - ours.keys() == OMITTED
     assert {name: (shape, ours[name]) for name, shape in theirs.items() if ours.get(name, shape) != shape} == {}
+
+
+def request(server: Server, method: str, path: str, body: object = None) -> str:
+    """Return the body of the response, whatever its status."""
+    with closing(http_connection(server.http_address, tls=server.tls, seconds_max=30)) as connection:
+        connection.request(method, path, None if body is None else json.dumps(body))
+        return connection.getresponse().read().decode()
+
+
+def types_of(*servers: Server) -> set[tuple[str, str]]:
+    text = "".join(request(server, "GET", "/metrics") for server in servers)
+    return set(re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE))
+
+
+def use_labeled_families(server: Server) -> None:
+    """etcd exports a labeled family only after its first use."""
+    call(server, "/v3/kv/put", {"key": b64("a")}, seconds_max=30)
+    call(server, "/v3/kv/range", {"key": b64("a")}, seconds_max=30)
+    request(server, "GET", "/livez")
+    request(server, "GET", "/v2/keys/missing")
+    request(server, "DELETE", "/v2/keys/missing")
+    request(server, "POST", "/v3/cluster/member/promote", {"ID": 1})
+    request(server, "POST", "/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": 10, "alarm": "NOSPACE"})
+
+
+@pytest.mark.process
+def test_every_exported_family_has_the_same_type_in_a_real_etcd(tmp_path: Path) -> None:
+    ours, old = (lone_member(kind, tmp_path / kind, extra=["--enable-v2"]) for kind in ("trioetcd", "etcd"))
+    with running(ours, old):
+        use_labeled_families(ours)
+        use_labeled_families(old)
+        unverified = types_of(ours) - types_of(old)
+
+    flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1", "--max-request-bytes=1024"]
+    *founders, late = members = cluster_of("newest-etcd", tmp_path / "new", count=3, extra=flags)
+    Certificates(tmp_path).secure(members)  # without TLS, etcd takes every broken stream for a cancellation
+    with running(*founders):
+        for _ in range(20):
+            call(founders[0], "/v3/kv/put", {"key": b64("a")}, seconds_max=30)
+        with running(late):  # needs a snapshot
+            use_labeled_families(founders[0])
+
+            def is_complete() -> bool | None:
+                request(founders[0], "POST", "/v3/watch", {"create_request": {"key": b64("k" * 600_000)}})
+                unverified.difference_update(types_of(*members))
+                return not unverified or None
+
+            with suppress(ServerError):  # the assertion names the families
+                wait_for(is_complete, "etcd to export every family", seconds_max=20, every=0.2)
+            for member in members:
+                member.kill()
+    assert unverified == set()
 
 
 async def test_each_request_is_timed_once_by_type_and_outcome(autojump_clock: MockClock) -> None:

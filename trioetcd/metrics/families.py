@@ -192,10 +192,11 @@ def _store(store: StoreMetrics) -> Iterator[Metric]:
     yield from _gauges(STORE_GAUGES, store)
     yield from _counters(STORE_COUNTERS, store)
     for kind, actions in _V2_ACTIONS.items():
-        failed: Series = {(action,): store.v2_counts.get(f"{name}Fail", 0) for action, name in actions.items()}
-        total = {key: count + store.v2_counts.get(f"{actions[key[0]]}Success", 0) for key, count in failed.items()}
+        total: Series = {
+            (action,): store.v2_counts.get(f"{name}Success", 0) + store.v2_counts.get(f"{name}Fail", 0)
+            for action, name in actions.items()
+        }
         yield _counter(f"etcd_debugging_store_{kind}_total", f"v2 {kind}.", ("action",), total)
-        yield _counter(f"etcd_debugging_store_{kind}_failed_total", f"Failed v2 {kind}.", ("action",), failed)
 
 
 def _network(network: NetworkMetrics, member_id: int) -> Iterator[Metric]:
