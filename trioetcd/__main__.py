@@ -1,4 +1,4 @@
-"""`python -m trioetcd` is `trioetcd`."""
+"""Entry point of `python -m trioetcd`."""
 
 from __future__ import annotations
 

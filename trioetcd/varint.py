@@ -15,7 +15,7 @@ class VarintOverflow(ValueError):
 
 
 class Highs(dict[int, bytes]):
-    """A cache of encodings, used for all but the lowest seven bits, which revisions and lengths often share."""
+    """Caches the encodings of a number's high bits (all but the lowest seven), which often repeat."""
 
     def __missing__(self, number: int) -> bytes:
         out = bytearray()

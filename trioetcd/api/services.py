@@ -1,4 +1,4 @@
-"""The RPCs of the etcd v3 API, and Standby. The front ends build their routes from this table."""
+"""The table of etcd's v3 RPCs and trioetcd's Standby RPC, from which the front ends build their routes."""
 
 from __future__ import annotations
 

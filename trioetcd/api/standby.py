@@ -37,7 +37,7 @@ class StandbyRequest:
 
 @message("trioetcdpb.StandbyResponse")
 class StandbyResponse:
-    """The replicated state of a standby. `header.revision` is the last revision that it has."""
+    """The replicated state of a standby. `header.revision` is its latest revision."""
 
     header: ResponseHeader | None = nested(1, lambda: ResponseHeader)
     active: bool = boolean(2)

@@ -15,7 +15,7 @@ from trioetcd.storage.filesystem import OsFile, OsFileSystem
 
 @contextmanager
 def output_file(path: Path, *, keep_mode: bool = False) -> Iterator[BufferedIOBase]:
-    """Yield a file that durably replaces `path` if the block succeeds. Otherwise `path` is left as it was.
+    """Yield a file that durably replaces `path` if the block succeeds. Otherwise `path` is unchanged.
 
     Only its owner can read the new file, unless `keep_mode` copies the permissions of the file it replaces. Symlinks
     are followed. A pipe or device is written to directly.

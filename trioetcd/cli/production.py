@@ -1,4 +1,4 @@
-"""The import paths that `trioetcd.production` had in releases 0.1.0 (a module) and 0.2.0 (a package)."""
+"""Keeps the import paths of `trioetcd.production` from releases 0.1.0 and 0.2.0 working."""
 
 import sys
 from importlib import import_module

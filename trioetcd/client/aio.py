@@ -233,7 +233,7 @@ class Lock(TurnFacade[Runner, Turn]):
 
 
 class Leadership(Lock):
-    """A won election. Fence writes with `guard` or `revision`."""
+    """The leadership of an election. Fence writes with `guard` or `revision`."""
 
     proclaim = Call(core.Leadership.proclaim)
 

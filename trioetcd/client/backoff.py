@@ -11,7 +11,7 @@ _SECONDS: Final = (0.05, 2.0)  # initial and maximum delay
 
 
 class Backoff:
-    """Exponential backoff with jitter: each delay is scaled by 0.5 to 1, so that clients do not retry in step."""
+    """Exponential backoff with jitter: each delay is scaled by 0.5 to 1, so that clients do not retry in sync."""
 
     def __init__(self, random: Random) -> None:
         self._random = random

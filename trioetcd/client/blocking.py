@@ -70,7 +70,7 @@ class Runner(Blocking):
             raise self._deferred.pop()
 
     def take(self, function: Callable[[], Awaitable[T]]) -> T:
-        """Like `run`, for a result that cannot be fetched again.
+        """Like `run`, but for a result that cannot be fetched again.
 
         If an interrupt coincides with the result, the result is returned and the next call raises the interrupt.
         """
@@ -248,7 +248,7 @@ class Lock(TurnFacade[Runner, Turn]):
 
 
 class Leadership(Lock):
-    """A won election. Fence writes with `guard` or `revision`."""
+    """The leadership of an election. Fence writes with `guard` or `revision`."""
 
     proclaim = Call(core.Leadership.proclaim)
 

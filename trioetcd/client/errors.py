@@ -102,7 +102,7 @@ class ResourceExhausted(EtcdError):
 
 
 class NoSpace(ResourceExhausted):
-    """The cluster's storage quota is used up: compact, defragment, and disarm the alarm."""
+    """The cluster has exceeded its storage quota. Compact the history; with etcd, also defragment and disarm."""
 
 
 class Unauthenticated(EtcdError):

@@ -109,7 +109,7 @@ def part(
 
 
 def as_it_is(_: BaseRunner, handle: Handle[T]) -> T:
-    """Unwrap a value that has no async methods."""
+    """Return the wrapped value itself, which needs no facade because it has no async methods."""
     return handle.value
 
 
@@ -222,7 +222,7 @@ class MirrorFacade(Facade[RunnerT, core.Mirror], Mapping[bytes, bytes]):
 
     @property
     def revision(self) -> int:
-        """The cluster revision at which the mapping is exact."""
+        """The cluster revision that the mapping reflects."""
         return self._contents().revision
 
     def pair(self, key: Text) -> m.KeyValue:
@@ -261,7 +261,7 @@ class LeaseFacade(Facade[RunnerT, core.Lease]):
 
 
 class TurnFacade(Facade[RunnerT, TurnT]):
-    """A held lock or a won election."""
+    """Ownership of a lock, or leadership of an election."""
 
     key = Attribute[bytes]()
     revision = Attribute[int]()

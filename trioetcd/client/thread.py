@@ -202,7 +202,7 @@ class Held(Work[None], Generic[T]):
 
 
 class Handle(Generic[T]):
-    """An object that belongs to a Trio thread, and the means to replace it after `fork`, which copies no threads.
+    """Holds an object that belongs to a Trio thread, and replaces it after `fork`, which does not copy threads.
 
     The child keeps the inherited object referenced, so that no finalizer touches sockets shared with the parent.
     """

@@ -1,6 +1,6 @@
 """Parses `--auth-token`, using etcd's syntax.
 
-simple                                     in-memory tokens; each member expires those it has not seen used
+simple                                     in-memory tokens; each member expires its own idle tokens
 jwt,sign-method=RS256,priv-key=FILE,...    signed tokens; also accepts pub-key=FILE and ttl=10m
 (empty)                                    no tokens, so no user can log in with a password
 """

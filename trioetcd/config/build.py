@@ -120,7 +120,7 @@ def member_config(
 
 
 def _with_origins(problem: str, settings: Settings) -> str:
-    """Spell each flag in a problem as the user did, and name the source of those not given on the command line."""
+    """Rewrite an error to use the flag names that the user typed, and to name any variable or file that set them."""
 
     def as_typed(match: re.Match[str]) -> str:
         setting = settings.values.get(match[1])

@@ -169,7 +169,7 @@ def _of_feature_gates(settings: Iterable[tuple[Flag, Setting]]) -> list[tuple[Fl
 
 
 def _settled(settings: Iterable[tuple[Flag, Setting]], warnings: list[str]) -> dict[str, Setting]:
-    """Choose one setting for each flag: the last that was given, or the default."""
+    """Return each flag's highest-precedence setting, or its default."""
     values = {flag.name: Setting(flag.default, _DEFAULT) for flag in FLAGS.values()}
     for flag, setting in settings:
         before = values[flag.name]

@@ -1,7 +1,7 @@
 """The lifecycle of an embedded member, and its connection to the host program.
 
-The member is the production task tree. Everything that `trioetcd serve` does to its process (signal handlers, umask,
-resource limits, garbage collector settings, environment variables) is left out.
+The member runs the production task tree. Unlike `trioetcd serve`, it does not touch process-wide state: signal
+handlers, umask, resource limits, garbage collector settings and environment variables.
 """
 
 from __future__ import annotations

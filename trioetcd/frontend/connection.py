@@ -22,7 +22,7 @@ _CLOSE_SECONDS: Final = 1.0
 
 
 class Session(Protocol):
-    """Serves one connection, whatever its protocol."""
+    """The protocol-independent interface for serving one connection."""
 
     @property
     def is_busy(self) -> bool:
@@ -42,7 +42,7 @@ class Session(Protocol):
 
 
 class FirstBytes:
-    """Detects the protocol of a new connection, then serves it with the session of that protocol."""
+    """Detects the protocol of a new connection, then serves it with the matching session type."""
 
     def __init__(
         self, stream: trio.abc.Stream, *, http1: Callable[[], Session], http2: Callable[[], Session], seconds: float

@@ -143,7 +143,7 @@ class Admission:
             await self._wait_for_election()
 
     async def _wait_for_election(self) -> None:
-        """Wait out a recent loss of the leader, because kube-apiserver discards its watch cache on "no leader"."""
+        """Wait briefly for a new leader, because kube-apiserver discards its watch cache on "no leader"."""
         leadership = self._leadership
         with trio.move_on_at(leadership.lost_at + self._election_seconds_max):
             while not leadership.has_leader:

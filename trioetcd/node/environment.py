@@ -44,16 +44,16 @@ class Dialer(Protocol):
 
 
 def _notify_nobody(state: str) -> None:
-    """Default: the process has no supervisor."""
+    """Do nothing. This is the default for a process without a service manager."""
 
 
 def _is_never() -> bool:
-    """Default: CPU time is not limited."""
+    """Return False. By default, CPU time is assumed to be unlimited."""
     return False
 
 
 async def _resolve_nothing(host: str) -> frozenset[str]:
-    """Default: skip DNS resolution, so hosts are compared by name."""
+    """Return no addresses. By default, hosts are compared only by name."""
     await trio.lowlevel.checkpoint()
     return frozenset({host})
 

@@ -212,7 +212,7 @@ class Lessor:
         return lease.expires_at <= self._clock()
 
     def is_checkpointed(self, lease: Lease) -> bool:
-        """True if the log may hold a remaining time for the lease, which a keep-alive has to clear first."""
+        """True if the log may contain a checkpoint of the lease's TTL, which a keep-alive must clear first."""
         return lease.id in self._checkpointed
 
     @contextmanager

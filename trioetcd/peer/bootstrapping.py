@@ -1,4 +1,4 @@
-"""Checks against the other members before a member's first start.
+"""Validates a member's configuration against the other members before its first start.
 
 A member that the cluster has already seen running has lost its data and may not bootstrap again. A joining member gets
 the cluster ID, its own ID and the member list from the first peer with a matching configuration (see

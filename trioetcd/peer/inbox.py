@@ -42,7 +42,7 @@ class Inbox:
         self._handler.process([message])
 
     def refusal_of(self, message: Message, sender: int) -> str | None:
-        """Return the reason not to step a message, or None."""
+        """Return the reason for dropping a message, or None if it is valid."""
         if message.to != self._local_id:
             return f"it is for member {message.to:x}"
         origin = message.from_

@@ -51,7 +51,7 @@ _NOT_FOUND: Final = "lease not found"
 
 @message("leasepb.LeaseInternalRequest")
 class LeaseInternalRequest:
-    """A member's request to the leader, on behalf of a client."""
+    """A lease request that a member forwards to the leader."""
 
     LeaseTimeToLiveRequest: m.LeaseTimeToLiveRequest | None = nested(1, lambda: m.LeaseTimeToLiveRequest)
 

@@ -1,4 +1,4 @@
-"""The state that the tasks of one peer share: its identity, its URLs, and its status."""
+"""State shared by the tasks that serve one peer: its identity, URLs and status."""
 
 from __future__ import annotations
 

@@ -106,7 +106,7 @@ class Peer:
                     nursery.start_soon(self._prober.run)
 
     def stop(self) -> None:
-        """Drop the peer and everything that is queued for it."""
+        """Disconnect from the peer and discard its queued messages."""
         self._scope.cancel()
         for writer in self._writers.values():
             writer.stop()

@@ -1,4 +1,4 @@
-"""Measures the latency and the clock difference of a peer, every four seconds."""
+"""Measures a peer's round-trip time and clock offset every four seconds."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class SnapshotSink(Protocol):
         """Verify that the state is complete, and make it durable."""
 
     async def abort(self) -> None:
-        """Remove whatever was stored, even if the caller is cancelled."""
+        """Remove the partial snapshot, even if the caller is cancelled."""
 
 
 class RaftHandler(Protocol):

@@ -87,7 +87,7 @@ class Transport:
             self._handler.report_unreachable(member_id)
 
     def reconcile(self, peers: Sequence[PeerInfo], removed: Collection[int]) -> None:
-        """Make the connections match the membership: `peers` are all other members, `removed` the former ones."""
+        """Update the connections to match the membership. `peers` are the other members; `removed` are former members."""
         wanted = {info.id: info for info in peers if info.id != self.local.member_id}
         for member_id, peer in list(self._peers.items()):
             if member_id in removed or (peer.is_member and member_id not in wanted):
@@ -117,7 +117,7 @@ class Transport:
         return peer if peer is not None and peer.is_member else None
 
     def status(self) -> TransportStatus:
-        """Return the state of the connections with the members."""
+        """Return the connection status of each peer."""
         return TransportStatus(tuple(peer.status() for peer in self._peers.values() if peer.is_member))
 
     def counters(self) -> tuple[PeerCounters, ...]:

@@ -96,7 +96,7 @@ class Broadcast:
 
     @property
     def coalesced(self) -> int:
-        """The number of watches that this broadcast saves the member."""
+        """The number of upstream watches that this broadcast avoids by coalescing."""
         return sum(map(len, self.by_session.values())) - 1
 
 
@@ -160,7 +160,7 @@ class Broadcaster:
                     await self._find_member_and_follow()
 
     async def _find_member_and_follow(self) -> None:
-        """Try the members in turn; return when a stream that worked has ended."""
+        """Try the members in turn until one accepts the stream, and return when that stream closes."""
         backoff, started, responses = Backoff(self._upstream.random), trio.current_time(), self._responses
         requires_leader = True  # preferred for all clients, because a partitioned member would just stay silent
         while True:

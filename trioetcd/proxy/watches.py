@@ -1,6 +1,6 @@
 """The client half of watch coalescing: watch IDs, per-watch options and flow control. See also `broadcasts`.
 
-A client that reads too slowly is treated as on a member. Its watchers are paused while its queue is full, and catch up
+Slow clients are handled the same way as on a member. Its watchers are paused while its queue is full, and catch up
 from the member's history once the queue has drained.
 """
 
@@ -69,12 +69,12 @@ class Watches:
 
     @property
     def watchers_coalesced(self) -> int:
-        """The number of watches that the cluster currently saves."""
+        """The number of upstream watches currently avoided by coalescing."""
         return sum(broadcast.coalesced for one in self._broadcasters.values() for broadcast in one.broadcasts)
 
     @property
     def responses_coalesced(self) -> int:
-        """The number of responses that the cluster has saved so far."""
+        """The total number of upstream responses avoided by coalescing."""
         return self._coalesced_by_closed + sum(one.responses_coalesced for one in self._broadcasters.values())
 
 

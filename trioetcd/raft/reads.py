@@ -1,10 +1,10 @@
 """Linearizable reads without a log entry: ReadIndex (thesis 6.4), confirmed by a quorum or by the leader's lease.
 
-A read is safe if, after it began, a quorum was still in the leader's term. Two members show that without a heartbeat:
-the leader, by handling the request, and the requester, by accepting the response (it ignores those of earlier terms).
-If these are a quorum, as for a follower in a cluster of three, the leader responds immediately.
+A read is safe if, after it began, a quorum was still in the leader's term. Two members confirm this without a
+heartbeat: the leader, by handling the request, and the requester, by accepting the response (it ignores those of
+earlier terms). If these are a quorum, as for a follower in a cluster of three, the leader responds immediately.
 
-Otherwise the leader sends heartbeats. Only those to the members that confirmed the previous read are urgent
+Otherwise the leader sends heartbeats. Only heartbeats to the members that confirmed the previous read are urgent
 (`Message.may_wait`). If one of these members is slow, another confirms a moment later and takes its place.
 """
 

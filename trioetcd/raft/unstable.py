@@ -33,7 +33,7 @@ class Unstable:
 
     @property
     def last_entry(self) -> Entry | None:
-        """The last entry that storage does not have yet, if there is one."""
+        """The last unsaved entry, if any."""
         return self.entries[-1] if self.entries else None
 
     @property

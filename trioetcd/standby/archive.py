@@ -1,4 +1,4 @@
-"""The files of a continuous backup. Everything here blocks.
+"""The file format of a continuous backup. All functions in this module block.
 
     DIRECTORY/
       generation-000001/     one snapshot and the changes after it; independent of other generations
@@ -8,8 +8,8 @@
 
     record = 8 bytes length | 4 bytes CRC-32 of the payload | 4 bytes CRC-32 of the previous 12 | payload (`Changes`)
 
-Each record is synced before the next is written. The manifest has each segment's size as of its last update, which is
-final except for the last segment. Only beyond that size may a record be torn.
+Each record is synced before the next is written. The manifest records each segment's size; only the last segment can
+grow after that. A torn record is tolerated only beyond the recorded size.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _FS: Final = OsFileSystem()
 
 
 class BackupError(Exception):
-    """A backup cannot provide what was requested."""
+    """A backup is damaged or does not contain the requested state."""
 
 
 class Manifest(msgspec.Struct):
@@ -69,7 +69,7 @@ def number_of(path: Path) -> int:
 
 
 def staging_path(directory: Path) -> Path:
-    """Return the vacant place where generations are built and deleted, so that a crash never leaves a partial one."""
+    """Return an unused path for building or deleting a generation, so that a crash never leaves a partial one."""
     path = directory / "generation.tmp"
     if path.exists():
         shutil.rmtree(path)
@@ -111,7 +111,7 @@ class Generation:
         return self.path / f"{number:06}.changes"
 
     def changes(self) -> Iterator[Changes]:
-        """Yield the batches in order. Afterwards, the manifest in memory has the intact size of the last segment."""
+        """Yield the batches in order. This also updates the in-memory manifest with the last segment's valid size."""
         revision = self.manifest.position.revision
         for number in range(1, len(self.manifest.segment_bytes) + 1):
             try:

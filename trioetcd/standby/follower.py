@@ -1,7 +1,7 @@
 """Turns a source cluster's history into an ordered stream of `Changes`.
 
-One watch on the whole key space delivers every revision. Watches do not report lease TTLs, lease ends, compactions or
-auth, so these are polled. A poll's result is written only after every revision that preceded the poll.
+One watch on the whole key space delivers every revision. Watches do not report lease TTLs, lease expiry, compactions or
+auth changes, so these are polled. A poll's result is written only after every revision that preceded the poll.
 
 A follower does not reconnect. Any error ends it, and its successor starts by proving that the source still has the same
 history: same cluster ID, no lower revision, and the same content in the copy's last revision.
@@ -70,7 +70,7 @@ class Follower:
             yield
 
     async def catch_up(self) -> int:
-        """Wait until every revision that the source has committed so far is written. Return the newest of them."""
+        """Wait until all revisions that the source has committed so far are written, and return the latest."""
         revision = await self._read_revision()
         while self.position.revision < revision:
             with trio.move_on_after(_STALL_SECONDS) as timeout:

@@ -33,7 +33,7 @@ _RECOVERY: Final = "run `trioetcd standby promote` again, or `trioetcd standby u
 
 
 class PromotionFailed(Exception):
-    """The message gives the cause, and the state in which the source was left."""
+    """The promotion failed. The message gives the cause and the resulting state of the source."""
 
 
 class Promoted(NamedTuple):
@@ -182,7 +182,7 @@ async def force_promotion(*, source: Client | None, standby: Client, bump: int, 
 
 
 async def unfence(*, source: Client, standby: Client, runtime: Runtime) -> int:
-    """Lift the fences of interrupted promotions and return their number. Raises `NotStandby` if one has succeeded."""
+    """Lift the fences of interrupted promotions and return their number. Raises `NotStandby` if already promoted."""
     status = await read_status(standby)
     cluster = Source(source, runtime, status.source_id)
     # List first: the claim then ends the session of every attempt whose fence is in the list.

@@ -1,4 +1,4 @@
-"""Verifies a continuous backup, and rebuilds the state at a revision or time. Everything here blocks."""
+"""Verifies a continuous backup, and rebuilds the state at a revision or time. These functions block."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ class Coverage:
 
 
 class Target(NamedTuple):
-    """The point to restore: a revision, a time, or else the newest state."""
+    """The point to restore: a revision, a time or, by default, the latest state."""
 
     revision: int | None = None
     time_ms: int | None = None
 
 
 class Restored(NamedTuple):
-    """The state, and the last time at which the source is known to have had no later revision (0 if unknown)."""
+    """The restored state, and the last time at which it was known to be current (0 if unknown)."""
 
     machine: StateMachine
     synced_ms: int
@@ -85,7 +85,7 @@ def inspect(path: Path) -> Coverage:
 
 
 def choose(paths: list[Path], target: Target) -> Path:
-    """Return the generation to restore from. Raises `BackupError` rather than settling for an earlier point."""
+    """Return the generation to restore from. Raises `BackupError` if none contains the target."""
     path = paths[-1] if target == Target() else _newest_reaching(paths, target)
     if target.revision is not None or path == paths[0]:
         return path

@@ -22,7 +22,7 @@ _FIRST_TIMEOUT_SECONDS: Final = 2.0
 
 
 class NotStandby(Exception):
-    """The cluster never was a standby, or it has been promoted."""
+    """The cluster was never a standby, or it has been promoted."""
 
 
 async def read_status(standby: Client) -> StandbyResponse:
@@ -34,7 +34,7 @@ def header_of(status: StandbyResponse) -> m.ResponseHeader:
 
 
 class StandbySession:
-    """The right to write to a standby. Methods raise `EtcdError` with code ABORTED after another claim."""
+    """Exclusive write access to a standby. Methods raise `EtcdError` with code ABORTED after another claim."""
 
     def __init__(self, standby: Client, status: StandbyResponse) -> None:
         self.standby = standby

@@ -19,7 +19,7 @@ from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PRE
 
 
 class Position(NamedTuple):
-    """How far a copy has come: its last revision, that revision's checksum, and its auth revision and state."""
+    """The progress of a copy: its last revision, that revision's checksum, and its auth revision and state."""
 
     revision: int
     checksum: int
@@ -63,7 +63,7 @@ def _auth_of(database: BoltReader) -> Auth:
 
 
 def drop_unfollowed(machine: StateMachine) -> None:
-    """Drop a snapshot's alarms and remaining lease times. They are not followed, so they would become wrong."""
+    """Drop a snapshot's alarms and remaining lease TTLs. They are not replicated, so they would become stale."""
     for alarm in machine.alarms.get():
         machine.alarms.deactivate(alarm.memberID, alarm.alarm)
     leases = machine.leases

@@ -52,7 +52,7 @@ class Runtime(NamedTuple):
 
 
 def is_permanent(error: EtcdError) -> bool:
-    """Return whether a call would fail again until the operator changes something."""
+    """Return whether an error needs an operator's intervention, so that retrying is pointless."""
     return isinstance(error, AuthFailed | PermissionDenied | InvalidArgument | Unimplemented)
 
 

@@ -27,11 +27,11 @@ _Key = Annotated[bytes, msgspec.Meta(min_length=1)]
 
 
 class Diverged(Exception):
-    """The source's history does not continue the history of the copy."""
+    """The source's history has diverged from the copy's."""
 
 
 class _Strict(msgspec.Struct, forbid_unknown_fields=True):
-    """Unknown fields are errors, because ignoring them would lose changes."""
+    """A base class that rejects unknown fields, because ignoring them would lose changes."""
 
 
 class Put(_Strict, array_like=True, tag=0):
@@ -43,7 +43,7 @@ class Put(_Strict, array_like=True, tag=0):
 
 
 class Delete(_Strict, array_like=True, tag=1):
-    """A run of deletions in ascending key order, as a range deletion or the end of a lease produces."""
+    """A run of deletions in ascending key order, from a range deletion or a lease revocation."""
 
     keys: Annotated[list[_Key], msgspec.Meta(min_length=1)]
 
@@ -96,7 +96,7 @@ decode_changes: Final = msgspec.msgpack.Decoder(Changes).decode
 
 
 def revision_of(number: int, versions: Iterable[m.KeyValue]) -> Revision:
-    """Build a revision from its key versions, in which version 0 is a deletion."""
+    """Build a revision from its key-value pairs. A pair with version 0 is a deletion."""
     ops: list[Put | Delete] = []
     for kv in versions:
         if kv.version:
@@ -117,7 +117,7 @@ class State(Protocol):
 
 
 def apply_changes(state: State, changes: Changes) -> None:
-    """Apply a batch. Raises `Diverged` at the first revision that does not fit, without applying any part of it."""
+    """Apply a batch. Raises `Diverged` at the first inconsistent revision, which is not applied."""
     store, leases = state.store, state.leases
     for lease_id, ttl_seconds in changes.leases.items():
         if (lease := leases.find(lease_id)) is None:
@@ -148,7 +148,7 @@ def apply_changes(state: State, changes: Changes) -> None:
 
 
 def _check(store: MvccStore, revision: Revision) -> None:
-    """Check that the revision is the next one, and that it starts from the key versions in the store."""
+    """Check that the revision follows the store's, and that its key versions follow the stored versions."""
     if revision.number != store.revision + 1:
         raise Diverged(f"revision {revision.number} does not follow revision {store.revision}")
     changed: set[bytes] = set()
@@ -171,7 +171,7 @@ def _check(store: MvccStore, revision: Revision) -> None:
 
 
 def _delete(store: MvccStore, leases: Leases, keys: list[bytes]) -> None:
-    """Delete a run. Long runs become range or lease deletions again, which the store finishes in the background."""
+    """Delete a run of keys. A long run becomes a range or lease deletion, which finishes in the background."""
     if len(keys) <= _SHORT_RUN_KEYS:
         for key in keys:
             store.delete_range(key, b"")

@@ -238,7 +238,7 @@ class OsFileSystem:
         path.unlink()
 
     def sync_directory(self, path: Path, /) -> None:
-        """See `FileSystem`."""
+        """Make a directory's entries durable."""
         if sys.platform == "win32":  # cannot open directories; only client commands that save a file get here
             return
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -200,7 +200,7 @@ class Leases:
         return lease
 
     def revoke(self, lease_id: int) -> Sequence[bytes]:
-        """Drop a lease and return its keys, in order, which the caller deletes in one revision."""
+        """Remove a lease and return its sorted keys. The caller deletes them in one revision."""
         lease = self._leases.find(lease_id)
         if lease is None:
             raise ApiError.of(ErrorKind.LEASE_NOT_FOUND)
@@ -212,7 +212,7 @@ class Leases:
         return keys
 
     def listen_as(self, other: Leases) -> None:
-        """Take over the callbacks of the state that this one replaces."""
+        """Adopt the callbacks of the instance that a snapshot replaced."""
         self.on_granted = other.on_granted
         self.on_revoked = other.on_revoked
         self.on_checkpointed = other.on_checkpointed

@@ -193,7 +193,7 @@ class StateMachine:
     # -- apply, in slices
 
     def cost(self, proposal: Proposal) -> float:
-        """Estimate, in slices, the work of a proposal that its encoded size does not show."""
+        """Estimate the number of slices needed to apply a proposal, which its encoded size does not reflect."""
         keys = copies = 0
         for op, _, _ in proposal.requests:
             copies += copied_values(op)
@@ -256,7 +256,7 @@ class StateMachine:
         """Flush the engine's write buffer, and finish any large deletions. Entries may be applied between steps.
 
         Every write holds complete entries and their position. If the iteration is abandoned, the engine stays at an
-        earlier entry, and the log has the rest.
+        earlier entry, and later entries are replayed from the WAL.
         """
         if self.is_behind:
             yield from self._finish_deletions()
@@ -383,7 +383,7 @@ class StateMachine:
         return m.CompactionResponse(header=self._header())
 
     def _skip_revisions(self, count: int) -> None:
-        """Bump the revision, and cancel every watcher that has not reached it as compacted."""
+        """Bump the revision, and cancel all watchers at earlier revisions with a compaction error."""
         self.watch_hub.publish(self.store.take_changes())
         before = self.store.revision
         self.store.skip_revisions(count)

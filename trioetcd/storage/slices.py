@@ -48,7 +48,7 @@ class Allowance:
 
 
 class Unfinished(Generic[T]):
-    """Work that needs more steps. Dropping it closes the generator, which releases whatever it holds."""
+    """Work that needs more steps. Dropping it closes the generator, which releases its resources."""
 
     __slots__ = ("steps",)
 
@@ -57,7 +57,7 @@ class Unfinished(Generic[T]):
 
 
 def first_step(steps: Steps[T]) -> T | Unfinished[T]:
-    """Take one step, and return the result if that finished the work."""
+    """Run one step, and return the result if the work is complete."""
     try:
         next(steps)
     except StopIteration as end:
@@ -67,7 +67,7 @@ def first_step(steps: Steps[T]) -> T | Unfinished[T]:
 
 
 def run_to_completion(steps: Generator[Any, None, T]) -> T:
-    """Take all steps and return the result."""
+    """Run all steps and return the result."""
     while True:
         try:
             next(steps)
@@ -77,5 +77,5 @@ def run_to_completion(steps: Generator[Any, None, T]) -> T:
 
 
 def complete(result: T | Unfinished[T]) -> T:
-    """Take any remaining steps and return the result."""
+    """Run any remaining steps and return the result."""
     return run_to_completion(result.steps) if isinstance(result, Unfinished) else result

@@ -11,7 +11,7 @@ from trioetcd.storage.engine import Engine
 
 
 class PendingWrites:
-    """Writes that the engine does not have yet. The last write of a key wins."""
+    """Writes that are not yet committed to the engine. The last write to a key wins."""
 
     __slots__ = ("_engine", "_leaving", "values")
 
@@ -43,13 +43,13 @@ class PendingWrites:
         return len(self.values)
 
     def leave(self) -> list[tuple[bytes, bytes | None]]:
-        """Hand over all pending writes for a large batch. They remain readable here until `forget` is called."""
+        """Return all pending writes for use in a large batch. They remain readable here until `forget` is called."""
         self._leaving = self.values
         self.values = {}
         return list(self._leaving.items())
 
     def forget(self) -> None:
-        """Drop the writes returned by `leave`, once the engine has them."""
+        """Discard the writes that `leave` returned. Call this after they are committed to the engine."""
         self._leaving = {}
 
     def flush(self) -> None:

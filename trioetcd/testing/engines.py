@@ -98,7 +98,7 @@ class MemoryEngineFolder:
         return StoredEngine(folder=self, path=self._received(index), store=self._find(self._received(index)))
 
     def discard_copy(self) -> None:
-        """A store stays readable when it is renamed, so `open_received` makes no copy."""
+        """Do nothing, because `open_received` makes no copy: a store stays readable when it is renamed."""
 
     def swap_in(self, index: int) -> None:
         """Replace the current engine with a received snapshot, using the same steps as `LevelEngineFolder`."""
@@ -209,16 +209,16 @@ class StoredEngine:
         return self._live().range_bytes(start, end)
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """There is no disk space to reclaim."""
+        """Do nothing, because there is no disk space to reclaim."""
 
     def check_files(self) -> None:
-        """There are no files to check."""
+        """Do nothing, because there are no files to check."""
 
     def settle(self) -> None:
-        """There is no background work."""
+        """Do nothing, because there is no background work."""
 
     def release_removed(self) -> None:
-        """There are no files to release."""
+        """Return None, because there are no files to release."""
 
     let_go = release_removed  # its name in 0.1.0
 
@@ -252,4 +252,4 @@ class StoreReceiver:
         self._folder.put_aside(self._path, self._store)
 
     def abort(self) -> None:
-        """An incomplete store has no file to remove."""
+        """Do nothing, because an incomplete store has no file to remove."""

@@ -285,7 +285,7 @@ class MemoryMember:
         return START_OF_TIME + trio.current_time() + self.wall_offset_seconds
 
     def _stopwatch(self) -> float:
-        """Virtual time plus the latency of all syncs so far, because the clock cannot advance inside a call."""
+        """Return virtual time plus the total sync latency so far, because the clock cannot advance inside a call."""
         return trio.current_time() + self._syncs * self.disk_seconds
 
     async def _run_blocking(self, work: Callable[[], None]) -> None:

@@ -93,7 +93,7 @@ class MemoryServer:
         return {"credentials": self.credentials, "tls": self.tls}
 
     def connect(self, *members: int, **options: Any) -> blocking.Client:
-        """Open a blocking client of the given members, or of all members."""
+        """Open a blocking client connected to the given members, or to all members."""
         endpoints = [str(self._etcd.member(number).config.advertise_client_urls[0]) for number in members]
         return blocking.connect(endpoints or self.endpoints, **self.client_options | options)
 

@@ -70,7 +70,7 @@ class VirtualEtcd:
         return {"open_stream": self._dial, "transport": "grpc", "random": self.random, "credentials": self.credentials}
 
     def connect(self, *members: int, **options: Any) -> AbstractAsyncContextManager[Client]:
-        """Open a client of the given members, or of all members."""
+        """Open a client connected to the given members, or to all members."""
         endpoints = [self.member(number).client_url for number in members] or self.endpoints
         return connect(endpoints, **self.client_options | options)
 
@@ -150,7 +150,7 @@ class VirtualEtcd:
             return header.revision
 
     async def advance(self, seconds: float, *, jump: Callable[[float], None] | None = None) -> None:
-        """Let time pass, and wait until the leases that expired have been revoked.
+        """Advance time, and wait until the leases that expired have been revoked.
 
         `jump` moves the event loop's clock forward. Without it this sleeps, which takes no real time on a mock clock.
         """

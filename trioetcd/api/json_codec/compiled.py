@@ -1,6 +1,7 @@
 """Generates, for each message class, a function that builds the message from parsed JSON.
 
-The functions raise ValueError or TypeError for any input that Go might treat differently; `exact.py` then decides.
+The functions raise ValueError or TypeError for any input that Go might treat differently; the caller then uses
+`exact.py`.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ async def add(call: Invocation, name: str, more: tuple[str, ...], peer_urls: str
 
 
 def _double_quoted(text: str) -> str:
-    """Quote for a shell: scripts source these lines, and other members chose their own names."""
+    """Quote for a shell, because scripts source this output and member names are untrusted."""
     return '"' + re.sub(r'[\\"$`]', r"\\\g<0>", text) + '"'
 
 

@@ -59,7 +59,7 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 
 
 class Fish(FishComplete):
-    """Fish quotes candidates itself when it inserts them."""
+    """Completion for fish, which quotes candidates itself when it inserts them."""
 
     source_template = """\
 function %(complete_func)s

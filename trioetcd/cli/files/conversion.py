@@ -93,7 +93,7 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
 
 
 def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
-    """Exchange the old and new files, and return the directory of the old ones. Every step can be repeated."""
+    """Swap the old and new files, and return the directory of the old ones. Every step is idempotent."""
     work = data_dir / CONVERTED
     wal_work = wal_dir and wal_dir / _CONVERTING
     if not (work / "member").exists():

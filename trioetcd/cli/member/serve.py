@@ -81,7 +81,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
 
 
 def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
-    """Runs before the event loop, so that a signal ends a long conversion immediately."""
+    """Convert etcd's data before the event loop starts, so that a signal can interrupt a long conversion."""
     from trioetcd.node.startup.ownership import needs_conversion  # noqa: PLC0415 # invalid flags fail without it
     from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # as above
 

@@ -92,7 +92,7 @@ def _milliseconds(_: click.Context, __: click.Parameter, text: str | None) -> in
 def restore(directory: Path, file: Path, revision: int | None, time_ms: int | None, generation: int | None) -> None:
     """Write FILE, a snapshot that trioetcd and etcd can restore.
 
-    Without --revision or --time, it has the newest state in the backup.
+    Without --revision or --time, the latest state in the backup is restored.
     """
     from trioetcd.cli.files.etcd_files import write_snapshot  # noqa: PLC0415 # loads the storage engine
     from trioetcd.storage.engine.leveldb import LevelEngine  # noqa: PLC0415

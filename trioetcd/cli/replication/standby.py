@@ -1,4 +1,4 @@
-"""`trioetcd standby`: create, feed and promote a standby cluster."""
+"""`trioetcd standby`: create, update and promote a standby cluster."""
 
 from __future__ import annotations
 
@@ -194,7 +194,7 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
 @_source_options
 @unbounded
 async def unfence(call: Invocation, **options: str) -> None:
-    """Lift the fence that an interrupted promotion left."""
+    """Unfence the source after an interrupted promotion."""
     with explained_failures():
         async with _open_source(call, options) as source:
             count = await promotion.unfence(source=source, standby=call.client, runtime=real_runtime())

@@ -73,7 +73,7 @@ class Lease:
 
     @contextmanager
     def guarding(self, block: trio.CancelScope) -> Iterator[None]:
-        """Have each request from the current task check this lease first, in case the event loop was stalled."""
+        """Check this lease before each request from the current task, in case the event loop was stalled."""
         self._block = block
         HELD_LEASES.set((*HELD_LEASES.get(), self))
         try:

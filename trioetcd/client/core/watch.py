@@ -168,7 +168,7 @@ class Watch:
             self._messages = messages
 
     async def _check_rollback(self) -> None:
-        """Raise RolledBack if the cluster has lost revisions. A resumed watch would silently skip their successors."""
+        """Raise RolledBack if the cluster has lost revisions. A resumed watch would silently miss events."""
         seen = min(self._highest_revision, self._next_revision - 1)
         if not 0 < self.header.revision < seen:
             return

@@ -31,7 +31,7 @@ def _either(queue: KeyQueue | None, line: KeyQueue | None) -> KeyQueue:
 
 
 class Leadership(Turn):
-    """A won election. Fence writes with `guard` or `revision`."""
+    """The leadership of an election. Fence writes with `guard` or `revision`."""
 
     def __init__(
         self, *, queue: KeyQueue | None = None, place: Place, lease: Lease, line: KeyQueue | None = None

@@ -40,7 +40,7 @@ class Place(NamedTuple):
 
 
 class Turn:
-    """A held lock or a won election. It lasts as long as its key, which is attached to `lease`."""
+    """Ownership of a lock, or leadership of an election. It lasts as long as its key, which is attached to `lease`."""
 
     def __init__(self, *, place: Place, lease: Lease) -> None:
         self._place = place

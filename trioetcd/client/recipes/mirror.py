@@ -34,7 +34,7 @@ class Contents(Mapping[bytes, bytes]):
 
     def __init__(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
         self.revision = revision
-        """The cluster revision at which the mapping is exact."""
+        """The cluster revision that the mapping reflects."""
         self._pairs = pairs
         self._lock = threading.RLock()
         self._replicas: list[tuple[Contents, Schedule]] = []

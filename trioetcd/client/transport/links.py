@@ -41,7 +41,7 @@ class Links:
         self.preferred = order[1 % len(order)]
 
     def avoid(self, link: Link) -> None:
-        """Move on from an endpoint that failed. Any number of failures at one endpoint move the preference once."""
+        """Stop preferring an endpoint that failed. Repeated failures of one endpoint cause only one failover."""
         if link is self.preferred:
             self.prefer_next()
 

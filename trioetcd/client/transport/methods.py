@@ -1,4 +1,4 @@
-"""The table of RPCs, by the class of their request."""
+"""The table of RPCs, keyed by request class."""
 
 from __future__ import annotations
 

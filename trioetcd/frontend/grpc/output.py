@@ -86,7 +86,7 @@ class InlineOutput:
         return True
 
     async def finish_sending(self) -> None:
-        """Send the rest, waiting while the socket is full."""
+        """Send the remaining data, waiting while the socket's buffer is full."""
         while not self.flush():
             try:
                 await self._stream.wait_send_all_might_not_block()

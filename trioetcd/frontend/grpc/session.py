@@ -83,7 +83,7 @@ class StreamOwner:
         """Handle more of the request body."""
 
     def drained(self) -> None:
-        """Resume sending: no data is waiting for flow-control credit any more."""
+        """Resume sending, because all buffered data has been sent."""
 
     def tick(self, now: float) -> None:
         """Check the deadline. Called a few times per second."""
@@ -292,7 +292,7 @@ class GrpcSession:
         self._receiving.cancel()
 
     def abort(self, error: Exception) -> None:
-        """Close the connection and raise `error` from `run`. For calls that fail while running in another task."""
+        """Close the connection and raise `error` from `run`. Used by calls that fail in another task."""
         self._error = error if self._error is None or is_fatal(error) else self._error
         self.close()
 

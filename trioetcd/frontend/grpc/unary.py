@@ -200,7 +200,7 @@ class _InlineCall(InlineCall, StreamOwner):
         self._session.refuse(self._stream, error)
 
     def tick(self, now: float) -> None:
-        """Fail the call if its deadline has passed. Timing starts at the first tick, which few calls reach."""
+        """Fail the call if its deadline has passed. The timer starts at the first tick; most calls finish sooner."""
         try:
             if self._expires is None:
                 timeout = timeout_seconds(self._stream)

@@ -177,7 +177,7 @@ class ClientExchange:
                 return event  # type: ignore[return-value] # the two sentinels are handled above
 
     def _translated(self, error: h11.RemoteProtocolError) -> BadResponse | ServerGone:
-        """h11 raises the same exception for a closed connection and a malformed message."""
+        """Distinguish a closed connection from a malformed message. h11 raises the same exception for both."""
         if self._h11.trailing_data[1]:
             return ServerGone("the server closed the connection before sending a complete response")
         return BadResponse(f"the server's response is not HTTP/1.1: {error}")

@@ -1,4 +1,4 @@
-"""Requests, responses, their limits, and their errors."""
+"""HTTP/1.1 request and response types, limits and errors."""
 
 from __future__ import annotations
 

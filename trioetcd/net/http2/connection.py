@@ -183,7 +183,7 @@ class ServerConnection(Responses):
     # -- requests
 
     def _read_whole(self, stream_id: int, block: bytes, body: bytes, events: list[Event]) -> bool:
-        """Read a HEADERS frame and the final DATA frame after it; return False to have them read one at a time."""
+        """Parse a HEADERS frame and its final DATA frame together. Return False if they must be parsed separately."""
         if not self._last_id < stream_id <= _STREAM_MAX or not stream_id & 1 or len(self.streams) >= self._streams_max:
             return False
         head, varying = self._heads.known.get(block), None

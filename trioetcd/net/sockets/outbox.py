@@ -29,7 +29,7 @@ class Gathered(Protocol):
         ...
 
     def finish_sending(self) -> Awaitable[None]:
-        """Send the rest, waiting while the socket is full."""
+        """Send the remaining data, waiting while the socket's buffer is full."""
         ...
 
 

@@ -34,7 +34,7 @@ _ENCODINGS: Final = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}  # o
 
 
 class Certificate(NamedTuple):
-    """`subject` and `issuer` are DER-encoded. `usages` is empty if there is no extended key usage extension."""
+    """Certificate fields. `subject` and `issuer` are DER-encoded. `usages` lists any extended key usages."""
 
     subject: bytes
     issuer: bytes
@@ -49,7 +49,7 @@ class Certificate(NamedTuple):
 
 
 def parse_certificate(der: bytes) -> Certificate:
-    """Raises `TlsFailure` if a field is malformed."""
+    """Parse a DER certificate. Raises `TlsFailure` if a field is malformed."""
     try:
         fields = [field for field in _elements(_first(_first(der))) if field[0] != _VERSION]
         _serial, _algorithm, (_, issuer), _validity, (_, subject), _key, *optional = fields

@@ -23,7 +23,7 @@ class TlsClient:
     """Secures outgoing connections to members."""
 
     def __init__(self, config: TlsConfig, *, log: Logger, read: ReadFile = Path.read_bytes) -> None:
-        """Raises `BadFile`."""
+        """Load the TLS files. Raises `BadFile` if one cannot be used."""
         from trioetcd.net.tls.contexts import client_context  # noqa: PLC0415 # pyOpenSSL is slow to import
 
         self._config = config

@@ -57,7 +57,7 @@ class Handshake:
         self._cpu_lock = cpu_lock or trio.Lock()
 
     async def run(self, *, is_server: bool) -> SecureSocket:
-        """Raises `TlsFailure` if negotiation or verification fails, or another `OSError` if the connection breaks."""
+        """Complete the handshake. Raises `TlsFailure` if it fails, or another `OSError` if the connection breaks."""
         received = await self._receive_first() if is_server else b""
         received_bytes = len(received)
         while not await self._step(received):

@@ -79,7 +79,7 @@ def parse_address(host: str) -> IpAddress | None:
 
 
 def _matches_reverse_name(certificate: Certificate, name: str) -> bool:
-    """In this check, etcd lets a wildcard match any number of labels."""
+    """Match a name from a reverse lookup. As in etcd, a wildcard here matches any number of labels."""
     name = name.lower().removesuffix(".")
     patterns = map(str.lower, certificate.hosts)
     return any(name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern for pattern in patterns)

@@ -66,7 +66,7 @@ class Context:
         return self._session(connection, None)
 
     def connect(self, host: str) -> Session:
-        """Raises `TlsFailure` if `host` cannot be encoded as a server name."""
+        """Create a client session. Raises `TlsFailure` if `host` cannot be encoded as a server name."""
         connection = SSL.Connection(self._context)
         connection.set_connect_state()
         if parse_address(host) is None:  # SNI permits neither addresses nor a trailing dot (RFC 6066, section 3)

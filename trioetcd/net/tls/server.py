@@ -43,7 +43,7 @@ class TlsServer:
         read: ReadFile = Path.read_bytes,
         handshake_seconds: float = HANDSHAKE_SECONDS,
     ) -> None:
-        """Raises `BadFile`."""
+        """Load the TLS files. Raises `BadFile` if one cannot be used."""
         from trioetcd.net.tls.contexts import server_context  # noqa: PLC0415 # pyOpenSSL is slow to import
 
         assert config.own is not None, "a listener needs a certificate"

@@ -85,7 +85,7 @@ class Trust:
                 store.add_cert(crypto.load_certificate(crypto.FILETYPE_ASN1, der))
 
     def candidates(self, chain: Sequence[crypto.X509]) -> list[crypto.X509]:
-        """Return the CAs that, judging only by name, may be the leaf of `chain` or an issuer in it."""
+        """Return the CAs whose names match the leaf of `chain` or one of its issuers."""
         names = dict.fromkeys([*(_fields(certificate).issuer for certificate in chain), _fields(chain[0]).subject])
         return [authority for name in names for authority in self._by_subject.get(name, ())]
 
@@ -119,7 +119,7 @@ class Verification:
         return code in _RETRIED
 
     def finish(self, connection: SSL.Connection) -> tuple[Certificate, list[int]]:
-        """Return the verified certificate and the serial numbers of all that were sent. Raises `TlsFailure`."""
+        """Return the verified certificate and the serial numbers of its chain. Raises `TlsFailure`."""
         leaf = connection.get_peer_certificate()
         if leaf is None:
             raise TlsFailure(f"the {self._role} sent no certificate")

@@ -1,4 +1,4 @@
-"""Drops compacted history from the index in slices, so that requests are served in between."""
+"""Removes compacted history from the index in slices, without blocking requests."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Compactor:
         self._scheduled.set()
 
     async def wait_compacted(self, revision: int) -> None:
-        """Wait until the history before `revision` has left the index, the quota and any later snapshot."""
+        """Wait until the history before `revision` is no longer indexed, charged to the quota or in new snapshots."""
         self.wake()
         while self._machine.store.compaction.finished_revision < revision:
             await self._waiters.park()

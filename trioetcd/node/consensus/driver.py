@@ -44,7 +44,7 @@ _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
 
 class DriverStatus(NamedTuple):
-    """The position of this member's log."""
+    """This member's Raft state and log position."""
 
     term: int
     commit: int

@@ -44,7 +44,7 @@ class Handover:
         """Give up leadership once a WAL write or an engine write has blocked for an election timeout.
 
         Heartbeats do not depend on the disk, so the followers would never notice. If no follower has persisted the
-        whole log, their disks are no better, and an election would not help.
+        whole log, their disks are slow too, so a transfer would not help.
         """
         writing, applied_index = self._wal_writer.writing, self._applier.applied_index
         is_wal_stalled = writing is not None and writing is self._writing

@@ -32,7 +32,7 @@ _Reads = deque[tuple[Waiter, float]]
 
 
 class ReadIndexSource(Protocol):
-    """Source of read indexes: the core."""
+    """The part of the Raft core that provides read indexes."""
 
     def read_index(self, context: bytes) -> None:
         """Request a read index. Unless the request is lost, a `ReadState` with the same context follows."""

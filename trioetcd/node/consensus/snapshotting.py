@@ -1,8 +1,8 @@
 """Raft snapshots: taken periodically, sent to members that are too far behind, and received from the leader.
 
-The state is the engine itself. A snapshot *file* only records up to which entry the engine is durable, so that the log
-before it can be released. A snapshot that is *sent* is a consistent view of the engine at its applied index. One that
-is *received* is built as a separate engine and then swapped in:
+The state is the engine itself. A snapshot *file* only records the last entry that is durable in the engine, so that the
+log up to that entry can be released. A snapshot that is *sent* is a consistent view of the engine at its applied index.
+One that is *received* is built as a separate engine and then swapped in:
 
     built, verified, synced --> snapshot file, marker in the WAL --> swapped in, state rebuilt from it
 

@@ -1,4 +1,4 @@
-"""Group commit: everything that Raft asks to persist during one fsync is written by the next.
+"""Writes the WAL with group commit: all records that arrive during one fsync share the next.
 
 The event loop only collects the next batch. A thread writes and syncs it, however fast the disk is, because any fsync
 can stall.
@@ -42,7 +42,7 @@ class WalBatch:
     def hold(self, messages: Iterable[Message]) -> None:
         """Keep one message of each kind per recipient, which bounds the batch while the disk is stalled.
 
-        Acknowledgements are cumulative, so the highest is kept. Of other messages, the latest is.
+        Acknowledgements are cumulative, so the highest is kept. For other kinds, the latest message is kept.
         """
         for message in messages:
             kind = (message.type, message.to, message.term, message.reject, message.snapshot is None)

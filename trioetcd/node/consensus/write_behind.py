@@ -67,7 +67,7 @@ class WriteBehind:
             await self._wait_until(self._has_capacity)
 
     async def flush(self) -> None:
-        """Wait until the engine has everything applied or buffered before this call. It is not synced."""
+        """Wait until all changes applied before this call are written to the engine. This does not sync them."""
         machine, engine = self._machine, self._machine.engine
         index = machine.applied.index
         await self._wait_until(lambda: machine.written.index >= index)
@@ -76,7 +76,7 @@ class WriteBehind:
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """Wait for the write in progress, and start no other during the block."""
+        """Wait for the write in progress, and suspend further writes during the block."""
         async with self._writing:
             yield
 
@@ -102,7 +102,7 @@ class WriteBehind:
             self._may_be_due.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Write until cancelled. An engine error ends the task, and with it the member."""
+        """Write until cancelled. An engine error stops the member."""
         machine = self._machine
         machine.engine.on_write = self._note_write
         task_status.started()

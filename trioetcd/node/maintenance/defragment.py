@@ -1,7 +1,8 @@
 """Reclaims disk space by deleting obsolete records and rewriting the tables that held them, while requests continue.
 
-A pass rewrites all data in use, so it starts by itself only when it will free about as much as it writes. That bounds
-both the disk use (twice the data in use) and the write amplification. The Defragment RPC starts a pass immediately.
+A pass rewrites all data in use, so it starts automatically only when it will free about as much as it writes. That
+bounds both the disk use (twice the data in use) and the write amplification. The Defragment RPC starts a pass
+immediately.
 
 A pass works in pieces. That limits the extra disk space it needs, and how long snapshots wait for the engine lock.
 """
@@ -32,7 +33,7 @@ DISK_SLACK_BYTES: Final = 64 << 20
 
 
 class Defragmenter:
-    """`running` counts the Defragment requests in progress, and `observe` receives their durations."""
+    """Reclaims disk space. `running` counts the Defragment requests in progress; `observe` gets their durations."""
 
     def __init__(
         self,
@@ -101,7 +102,7 @@ class Defragmenter:
 
 
 def piece_end(engine: Engine, start: int, last: int) -> int:
-    """Return the revision, in (start, last + 1], at which the records from `start` on reach `PIECE_BYTES`."""
+    """Return the revision in (start, last + 1] that ends a piece of about `PIECE_BYTES` starting at `start`."""
 
     def size_bytes(end: int) -> int:
         return engine.range_bytes(first_record_of(start), first_record_of(end))

@@ -2,9 +2,9 @@
 
     request --> admit: does it fit? --> log --> apply, where only the alarm decides --> note_applied: still within?
 
-The quota charges live data and retained history, not file sizes, so a compaction is enough to make room. Members differ
-in their quotas and in the progress of compaction, so usage must not influence apply. Only the alarm does: it carries
-the ID of the member that raised it, and goes through the log like any request.
+The quota charges live data and retained history, not file sizes, so a compaction is enough to free space. Members
+differ in their quotas and in the progress of compaction, so usage must not influence apply. Only the alarm does: it
+carries the ID of the member that raised it, and goes through the log like any request.
 
 Releases before 0.3.0 charged the compressed size on disk, so their data may far exceed the quota without an alarm. Such
 data gets a credit that brings its usage down to half of the quota. The credit is stored in the engine, travels with
@@ -42,7 +42,7 @@ class Quota:
     Attributes:
         limit_bytes: the quota including any credit, or None for no limit.
         is_tight: whether the largest possible request might not fit. While False, `admit` may be skipped.
-        has_raised: whether the active alarm was raised by the quota, as far as is known, and not by an operator.
+        has_raised: whether the active alarm is believed to come from the quota rather than an operator.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Quota:
             )
 
     def load(self) -> None:
-        """Determine the credit of a state that was just opened or installed."""
+        """Compute the quota credit after the state is opened or a snapshot is installed."""
         engine, configured = self._machine.engine, self._configured_bytes
         stored = engine.get(META_QUOTA_CREDIT)
         credit = 0

@@ -1,6 +1,6 @@
 """Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
 
-An alarm that an operator raised to stop writes is left alone.
+An alarm that an operator raised to stop writes is not disarmed.
 """
 
 from __future__ import annotations

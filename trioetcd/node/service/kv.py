@@ -176,7 +176,7 @@ class KvService:
         return applied
 
     async def _continue_response(self, steps: Steps[Any]) -> object:
-        """Finish the response to an applied write. No error from here may suggest that retrying is safe."""
+        """Finish the response to an applied write. Errors raised here must not suggest that a retry is safe."""
         try:
             response = await run_slices(steps)
         except EngineClosed as error:

@@ -30,7 +30,7 @@ KEYS_LISTED_MAX: Final = 200_000
 
 
 class LeaseService:
-    """Serves leases on every member; calls about their remaining time are forwarded to the leader."""
+    """Implements the Lease RPCs. Keep-alives and TTL queries are forwarded to the leader."""
 
     def __init__(
         self,

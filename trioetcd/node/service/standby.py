@@ -1,4 +1,4 @@
-"""The Standby RPC, through which `trioetcd standby` feeds and promotes a standby cluster."""
+"""The Standby RPC, through which `trioetcd standby` updates and promotes a standby cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class StandbyService:
         self._headers = headers
 
     async def control(self, request: StandbyRequest, context: CallContext) -> StandbyResponse:
-        """Read the status linearizably, or propose the request. A normal cluster never proposes one."""
+        """Read the standby's status linearizably, or propose the request. Only a standby proposes these requests."""
         components, machine = self._components, self._components.machine
         if request.action not in list(Action):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")

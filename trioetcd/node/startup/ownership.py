@@ -92,7 +92,7 @@ def lock_out_etcd(filesystem: FileSystem, data_dir: Path) -> None:
 
 
 def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
-    """Raise `StartRefused` if etcd has emptied a WAL segment, and name the copy that it made first."""
+    """Raise `StartRefused` if etcd has emptied a WAL segment, and name etcd's backup of that segment."""
     for name in filesystem.list_directory(wal_dir):
         copy, segment = wal_dir / name, wal_dir / name.removesuffix(".broken")
         if name.endswith(".wal.broken") and filesystem.exists(segment) and not read_file(filesystem, segment, 1):

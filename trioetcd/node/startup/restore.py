@@ -53,7 +53,7 @@ def _identity_from_flags(config: MemberConfig) -> Identity:
 
 
 def _replay_nothing(_: StateMachine) -> None:
-    """Default: the stream is complete, so there is nothing to replay."""
+    """Do nothing. This is the default, for a stream that is already complete."""
 
 
 def restore(

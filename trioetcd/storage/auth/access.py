@@ -137,7 +137,7 @@ def _range(access: Access, info: AuthInfo, request: m.RangeRequest) -> None:
 
 
 def _put(access: Access, info: AuthInfo, request: m.PutRequest) -> None:
-    """Attaching a key to a lease needs permission to revoke the lease; `prev_kv` needs permission to read the key."""
+    """Check a put. Attaching a lease requires permission to revoke it, and `prev_kv` requires read permission."""
     access.write(info, request.key)
     if request.lease:
         access.write_lease(info, request.lease)

@@ -25,7 +25,7 @@ _KEY_WEIGHT: Final = 512
 class BufferedEngine:
     """An `Engine` that buffers writes once `on_write` is set, and passes them straight to `base` until then.
 
-    Reads and writes belong to one thread. The buffer does not limit itself: its owner watches `weight`.
+    All reads and writes must come from one thread. The buffer is unbounded, so its owner must monitor `weight`.
     """
 
     def __init__(self, base: Engine) -> None:

@@ -231,7 +231,7 @@ class LevelEngine:
             raise EngineDamage(self._path, _text_of(error)) from error
 
     def settle(self) -> None:
-        """Each flush queues behind the running merge, so the tables stop changing only once no merge is left."""
+        """Flush until the set of tables stops changing. Each flush waits for the running merge."""
         tables = None
         while tables != (tables := self._live_tables()):
             self.flush()

@@ -56,7 +56,7 @@ class MemoryEngine:
         """Do nothing, because there are no files."""
 
     def settle(self) -> None:
-        """There is no background work."""
+        """Do nothing, because there is no background work."""
 
     def release_removed(self) -> None:
         """Return None, because there are no files."""

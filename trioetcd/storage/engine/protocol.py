@@ -76,7 +76,7 @@ class Engine(Reader, Protocol):
         ...
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
-        """Estimate the disk space that [start, end) takes. Recent writes may not be counted."""
+        """Estimate the disk space used by [start, end). Recent writes may not be counted."""
         ...
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:

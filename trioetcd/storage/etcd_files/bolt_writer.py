@@ -52,7 +52,7 @@ class _Level:
         self._size_bytes = PAGE.size
 
     def add(self, child: _Child) -> list[_Child]:
-        """Add a page; return the children of a branch page once there are enough for it."""
+        """Add a page. If that fills a branch page, return the branch page's children."""
         self.children.append(child)
         self._size_bytes += BRANCH.size + len(child.key)
         if self._size_bytes <= PAGE_BYTES or len(self.children) < 2 * _CHILDREN_LEFT:

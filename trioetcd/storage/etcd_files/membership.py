@@ -17,14 +17,14 @@ _REMOVE_NODE: Final = 1
 
 
 def never_had_leader(source: Source) -> bool:
-    """True for a directory as `etcdutl snapshot restore` leaves it. The first election begins term 2."""
+    """True if no election has happened, as after `etcdutl snapshot restore`. The first election is in term 2."""
     return source.log.term == 1
 
 
 def members_of(source: Source) -> list[Member]:
     """Return the members, sorted by ID. Raises `StateDamage`.
 
-    A removal that only the WAL records may not have been committed, so that member is still listed.
+    A member whose removal appears only in the WAL is still listed, because the removal may not be committed.
     """
     assert source.wal_directory is not None, "a snapshot has no members"
     if never_had_leader(source):  # after a restore by etcd 3.4, the database still lists the old cluster

@@ -249,7 +249,7 @@ class _Work:
 
     @property
     def deletion_work(self) -> int:
-        """Large deletions stay pending during apply, and every later operation on a key has to search each of them."""
+        """Estimate the cost of large deletions, which stay pending and must be searched by every later operation."""
         if not (self._large_deletions or self._keys_deleted_inline):
             return 0
         return (_OPERATION_COST + self._large_deletions) * (self.operations + self._keys_deleted_inline)

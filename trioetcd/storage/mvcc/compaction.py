@@ -63,12 +63,12 @@ class Compaction:
 
     @property
     def is_recovering(self) -> bool:
-        """True until the records that were already obsolete when the engine was opened have been found again."""
+        """True until the list of obsolete records has been rebuilt after opening the engine."""
         return self.finished_revision < self._opened_revision
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Keep every revision that is readable now in the index during the block, for up to `HELD_STEPS_MAX`.
+        """Keep all currently readable revisions in the index during the block, for up to `HELD_STEPS_MAX` steps.
 
         The hold has expired once `kept_revision` is above the compact revision at the start of the block.
         """
@@ -130,7 +130,7 @@ class Compaction:
         self._counts.compacted_keys += 1
 
     def delete_obsolete(self, before: int, records_max: int = _DELETIONS_PER_WRITE) -> bool:
-        """Delete the oldest obsolete records in one write. Return False if none was left below revision `before`."""
+        """Delete the oldest obsolete records in one write. Return False if there were none below revision `before`."""
         revs = self.obsolete.take(before, records_max)
         if revs:
             self._engine.write([(record_key(rev), None) for rev in revs])

@@ -135,7 +135,7 @@ class KeyIndex:
         return self._revisions(live, dead, position), resume, lookups
 
     def _without_pending(self, run: list[bytes], _position: int, /) -> list[bytes]:
-        """Let `IndexInDeletion` hide keys from a run of consecutive live keys."""
+        """Filter a run of consecutive live keys. `IndexInDeletion` overrides this to hide deleted keys."""
         return run
 
     def lived_slices(self, key: bytes, end: bytes | None, main: int, keys_max: int) -> Iterator[list[int]]:

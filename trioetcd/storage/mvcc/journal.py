@@ -3,7 +3,7 @@
 Every page of a paged list reports how many keys remain, at the revision of the first page. The index knows the current
 count, and the journal knows the difference. Updates do not change a count and are not recorded.
 
-The journal is bounded, and starts empty after a restart or a large deletion. Reads further back scan their range.
+The journal is bounded, and starts empty after a restart or a large deletion. Reads at older revisions scan their range.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class _Log:
 
 
 class KeyJournal:
-    """Every creation and deletion from some position on."""
+    """A record of all key creations and deletions since a given position."""
 
     def __init__(self, position: int) -> None:
         self._start = position
@@ -64,7 +64,7 @@ class KeyJournal:
         return position < self._start or (bool(revs) and revs[-1] >= position)
 
     def net_change(self, key: bytes, end: bytes | None, position: int) -> tuple[int, int]:
-        """Return how many keys a range has gained since a covered position, and the cost in index lookups."""
+        """Return the change in a range's key count since a position in the journal, and the cost in index lookups."""
         created, deleted = self._created.since(position), self._deleted.since(position)
         cost = (len(created) + len(deleted)) // _ENTRIES_PER_LOOKUP
         return _count(created, key, end) - _count(deleted, key, end), cost

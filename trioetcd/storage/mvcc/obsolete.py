@@ -1,11 +1,11 @@
 """Records that compaction has dropped from the index but that are still in the engine.
 
 Deleting them right away would scatter tombstones over the whole key space, and LevelDB would rewrite every table after
-every compaction, however little it freed. So they are only listed here, at 8 bytes each, until there are enough to pay
-for a rewrite (`node/maintenance/defragment.py`). The list is not stored: a restart repeats the last compaction.
+every compaction, however little it freed. So they are only listed here, at 8 bytes each, until there are enough to
+justify a rewrite (`node/maintenance/defragment.py`). The list is not stored: a restart repeats the last compaction.
 
-A key's records must leave the engine oldest first. If its tombstone left before an older value, a restart would bring
-the key back.
+A key's records must be deleted oldest first. If its tombstone were deleted before an older value, a restart would
+resurrect the key.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ObsoleteRecords:
         self.size_bytes += size_bytes
 
     def take(self, before: int, count_max: int) -> list[int]:
-        """Remove and return the next revisions to delete, or none if none is left below main revision `before`."""
+        """Remove and return the next revisions to delete. The result is empty if none are below revision `before`."""
         taken: list[int] = []
         while self._buckets and len(taken) < count_max:
             number, offsets = self._buckets.peekitem(0)
@@ -58,7 +58,7 @@ class ObsoleteRecords:
         return taken
 
     def hide_from(self, view: View) -> View:
-        """Wrap a view that was just taken so that it omits the records that are obsolete now."""
+        """Wrap a newly created view so that it omits the currently obsolete records."""
         buckets = {number: (offsets, len(offsets)) for number, offsets in self._buckets.items()}
         return _FilteredView(view, buckets) if buckets else view
 

@@ -2,7 +2,7 @@
 
     scan the index --> filter --> sort --> limit --> read the records
 
-A read is a generator that sees the store as of one position (`revision.py`), whatever is written meanwhile. It yields
+A read is a generator that sees the store as of one position (`revision.py`), regardless of concurrent writes. It yields
 only when it has used up a slice, so a small read finishes in its first step and returns plain lists. A read that has
 yielded returns `StoredKvs` instead, which loads records while the response is sent. A suspended read delays compaction;
 `StoredKvs` does not, because it proceeds at the client's pace.
@@ -71,7 +71,7 @@ def read_range(
 
 
 def start_read(store: Versions, steps: Steps[T]) -> T | Unfinished[T]:
-    """Take the first step of a read. If more remain, delay compaction until they are taken or dropped."""
+    """Run the first step of a read. If it needs more steps, delay compaction until it finishes or is dropped."""
     try:
         next(steps)
     except StopIteration as end:
@@ -112,7 +112,7 @@ class Reader:
         self._view: RecordView | None = None  # None during the first step
 
     def range(self, request: m.RangeRequest, position: int, encoding: Encoding | None = None) -> Steps[m.RangeResponse]:
-        """Read a range as a request at `position` sees it. The header contains only the revision."""
+        """Read a range as of `position`. The header contains only the revision."""
         header = m.ResponseHeader(0, 0, main_of(position - 1))
         if request.revision > 0:
             position = position_after(request.revision)
@@ -212,7 +212,7 @@ class Reader:
         return kept
 
     def _sort(self, revs: list[int], request: m.RangeRequest, limit: int) -> Steps[list[int]]:
-        """Sort revisions that are in key order. With a `limit`, the rest may be dropped."""
+        """Sort revisions, which are given in key order. Revisions beyond `limit` may be dropped."""
         target, descending = request.sort_target, request.sort_order == _DESCEND
         if target == _KEY:
             if descending:
@@ -274,7 +274,7 @@ class Reader:
 
 
 def _needed(request: m.RangeRequest) -> int | None:
-    """Return how many leading keys of the range decide the response, or None if all of them do."""
+    """Return the number of leading keys needed to build the response, or None if all are needed."""
     if request.count_only:
         return 0
     if request.limit <= 0 or has_filters(request):

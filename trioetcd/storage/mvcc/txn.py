@@ -201,12 +201,12 @@ def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Steps
 
 
 def _holds_for_missing(compare: m.Compare) -> bool:
-    """A missing key compares as zeros, except that any comparison of its value fails."""
+    """Evaluate a comparison for a missing key. Its fields count as zero, and value comparisons always fail."""
     return compare.target != _VALUE and _holds(compare, _ZERO)
 
 
 def _holds(compare: m.Compare, kv: m.KeyValue) -> bool:
-    """As in etcd, an unknown operator always holds and an unknown target compares as equal."""
+    """Evaluate a comparison. As in etcd, an unknown operator holds and an unknown target compares as equal."""
     field = _FIELDS.get(compare.target)
     holds = _OPERATORS.get(compare.result)
     if holds is None:
@@ -276,7 +276,7 @@ def _delete_range(store: Versions, request: m.DeleteRangeRequest) -> None:
 def _txn_response(
     reader: Reader, request: m.TxnRequest, revision: int, decisions: Iterator[bool], spans: Iterator[tuple[int, int]]
 ) -> Steps[m.TxnResponse]:
-    """Follow the path of `_decide`. `spans` has the positions before and after each operation."""
+    """Build the response for the branches that `_decide` chose. `spans` has each operation's start and end."""
     succeeded = next(decisions)
     responses: list[m.ResponseOp] = []
     for op in request.success if succeeded else request.failure:

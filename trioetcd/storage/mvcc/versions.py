@@ -187,7 +187,7 @@ class Versions:
             self._delete_now(keys)
 
     def _defer_deletion(self, keys: SortedKeys, *, is_of_lease: bool = False) -> None:
-        """Hide keys from readers; `finish_deletions` does the rest."""
+        """Hide keys from readers until `finish_deletions` writes their tombstones."""
         if self._in_deletion is None:
             self.index = self._in_deletion = IndexInDeletion(self.index)
             self._leases.without_deleted = self._in_deletion.left_of_lease

@@ -348,7 +348,7 @@ class _Replay:
         return None
 
     def _add(self, kv: m.KeyValue, watchers: list[Watcher]) -> int:
-        """Give a change to the watchers that want it, and return the size of the previous value loaded for them."""
+        """Add a change to the matching watchers' events, and return the size of any previous value that was loaded."""
         revision, loaded_bytes = kv.mod_revision, 0
         shared: SharedEvent | None = None
         for watcher in watchers:
