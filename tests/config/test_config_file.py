@@ -71,7 +71,7 @@ def test_flags_and_variables_have_no_effect_beside_it(tmp_path: Path) -> None:
     settings = gather({"name": "of-the-flag"}, {"ETCD_CONFIG_FILE": str(file), "ETCD_SNAPSHOT_COUNT": "7"})
     assert settings.given() == {"name": "of-the-file"}
     (warning,) = settings.warnings
-    assert warning.endswith("is given, so these have no effect: --name, ETCD_SNAPSHOT_COUNT")
+    assert warning.endswith("is set, so these are ignored: --name, ETCD_SNAPSHOT_COUNT")
 
 
 def test_the_flag_of_the_file_wins_over_the_variable() -> None:

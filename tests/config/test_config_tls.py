@@ -70,8 +70,8 @@ def test_a_file_is_named_by_who_gave_it() -> None:
         (HTTPS, "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:2379"),
         (PEERS, "--listen-peer-urls=https://127.0.0.1:2380: cannot listen on TLS without --peer-cert-file"),
         ({"listen-metrics-urls": "https://127.0.0.1:1"}, "must be provided for metrics url https://127.0.0.1:1"),
-        ({"cert-file": "c"}, "--cert-file=c is given without --key-file"),
-        ({"peer-key-file": "k"}, "--peer-key-file=k is given without --peer-cert-file"),
+        ({"cert-file": "c"}, "--cert-file=c is set without --key-file"),
+        ({"peer-key-file": "k"}, "--peer-key-file=k is set without --peer-cert-file"),
         ({"tls-min-version": "1.2"}, "--tls-min-version=1.2: expected TLS1.2 or TLS1.3"),
         (
             {"tls-min-version": "TLS1.3", "tls-max-version": "TLS1.2"},

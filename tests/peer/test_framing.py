@@ -112,7 +112,7 @@ def test_refusals_name_what_was_wrong(frame: bytes, reason: str) -> None:
 
 def test_a_frame_over_the_limit_is_refused_unread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(framing, "FRAME_BYTES_MAX", 10)
-    with pytest.raises(DamagedFrame, match="larger than the 10 bytes"):
+    with pytest.raises(DamagedFrame, match="exceeds the limit of 10"):
         decode_frame(encode_frame([Message(MessageType.APP, entries=(Entry(1, 1, data=b"x" * 50),))]))
 
 

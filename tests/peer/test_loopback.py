@@ -110,6 +110,6 @@ async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch
 )
 async def test_urls_that_no_resolver_takes(url: str) -> None:
     """Member add and update may name any URL, and every member dials it, after every start."""
-    with pytest.raises(OSError, match="cannot be dialled"):
+    with pytest.raises(OSError, match="cannot be dialed"):
         await TcpDialer().dial(url)
     assert await HashFetcher(dialer=TcpDialer(), cluster_id=1).fetch([url], 0) is None

@@ -45,7 +45,7 @@ async def test_what_cannot_be_posted_is_reported_and_logged_once(autojump_clock,
         one.transport.send([make.beat(1)])
         await trio.sleep(1)
     assert one.handler.unreachable == [2] * 5
-    assert len(cluster.messages(1, "cannot be posted")) == 1
+    assert len(cluster.messages(1, "failed to post")) == 1
     [counters] = one.transport.counters()
     assert counters.sent_failures == 5
 
@@ -56,5 +56,5 @@ async def test_a_peer_that_takes_the_connection_and_is_silent_is_given_up(autoju
     one.transport.send([make.beat(1)])
     await trio.sleep(6)
     assert one.handler.unreachable == [2]
-    [entry] = [e for e in cluster.capture.entries if "cannot be posted" in e["event"]]
+    [entry] = [e for e in cluster.capture.entries if "failed to post" in e["event"]]
     assert entry["reason"] == "no data received for 5 s"

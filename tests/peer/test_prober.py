@@ -52,7 +52,7 @@ async def test_a_clock_that_differs_is_logged_once_each_way(autojump_clock, clus
     two.clock_offset[0] = 0.0
     await trio.sleep(60)
     assert len(cluster.messages(1, "clock difference")) == 1
-    assert len(cluster.messages(1, "agree again")) == 1
+    assert len(cluster.messages(1, "back in sync")) == 1
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"Now":5}', b'{"Now":"2023-11-14T22:13:20"}', b"[" * 4000])

@@ -86,7 +86,7 @@ CLUSTERING: Final = (
     ),
     Flag("initial-cluster-token", "etcd-cluster", "Distinguishes clusters whose members have the same names and URLs."),
     Flag("strict-reconfig-check", "true", "Reject membership changes that would cause quorum loss.", Kind.BOOLEAN),
-    Flag("experimental-max-learners", "1", "The maximum number of learners in the cluster.", Kind.INTEGER),
+    Flag("experimental-max-learners", "1", "Maximum number of learners in the cluster.", Kind.INTEGER),
     Flag("advertise-client-urls", "http://localhost:2379", "URLs to advertise to clients.", Kind.URLS),
     Flag("discovery-srv", "", "Discover the initial cluster from the SRV records of this domain."),
     Flag("discovery-srv-name", "", "Suffix of the SRV service name: _etcd-server-SUFFIX."),

@@ -269,7 +269,7 @@ def contradictions(own_name: str, members: Sequence[InitialMember]) -> Iterator[
     for name, urls in members:
         for url in urls:
             if (owner := owners.setdefault(url.comparable, name)) != name:
-                yield f"--initial-cluster gives {url} to both {owner} and {name}; each needs its own"
+                yield f"--initial-cluster gives {url} to both {owner} and {name}; each member needs its own URL"
 
 
 def _check_names(config: MemberConfig) -> Iterator[str]:

@@ -55,7 +55,7 @@ def _pair(settings: Settings, certificate: str, key: str) -> KeyPair | None:
     if files[0] is None or files[1] is None:
         for file, missing in zip(files, (key, certificate), strict=True):
             if file is not None:
-                raise ConfigError(f"{file} is given without --{missing}; expected both, a certificate and its key")
+                raise ConfigError(f"{file} is set without --{missing}; a certificate and its key must be used together")
         return None
     return KeyPair(files[0], files[1])
 

@@ -146,7 +146,7 @@ def _of_file(
         raise ConfigError(f"{file.origin}={file.text} cannot be read: {error.strerror or error}") from error
     ignored = sorted({setting.origin for flag, setting in others if flag.name != "config-file"})
     if ignored:
-        warnings.append(f"{file.origin}={file.text} is given, so these have no effect: {', '.join(ignored)}")
+        warnings.append(f"{file.origin}={file.text} is set, so these are ignored: {', '.join(ignored)}")
     from trioetcd.config.file import read_config_file  # noqa: PLC0415 # PyYAML is slow to import
 
     settings = read_config_file(content, path=file.text, warnings=warnings)

@@ -13,7 +13,7 @@ from trioetcd.config.flag import Flag, Kind, Standing
 
 _BBOLT: Final = "The storage engine is LevelDB, not bbolt."
 _NO_PROXY: Final = "There is no v2 proxy."
-_GO_FLAG: Final = "etcd ignores it, too."
+_GO_FLAG: Final = "Also ignored by etcd."
 
 
 _SWITCHES: Final = frozenset({"true", "false"})
@@ -31,10 +31,10 @@ REFUSED: Final = tuple(
         (
             "discovery",
             "",
-            "Discovery over etcd's v2 API was removed in etcd 3.7; name the members in --initial-cluster.",
+            "Discovery over etcd's v2 API was removed in etcd 3.7; list the members in --initial-cluster.",
         ),
         ("discovery-proxy", "", "It applies to --discovery, which was removed in etcd 3.7."),
-        ("proxy", "off", "etcd's v2 proxy was removed in etcd 3.6; clients can be given all members' URLs."),
+        ("proxy", "off", "etcd's v2 proxy was removed in etcd 3.6; use `trioetcd grpc-proxy` or `trioetcd gateway`."),
         # Flags from etcd 2.3 to 3.4, which etcd 3.5 also rejects.
         ("addr", "", "Removed in etcd 3.0; use --advertise-client-urls."),
         ("bind-addr", "", "Removed in etcd 3.0; use --listen-client-urls."),

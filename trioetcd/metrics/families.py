@@ -132,7 +132,7 @@ PROCESS_GAUGES: Final = (
 # Per-peer counters, as (label name, row) pairs.
 PEER_COUNTERS: Final = (
     ("To", Row("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", lambda p: p.sent_bytes)),
-    ("From", Row("etcd_network_peer_received_bytes_total", "Bytes from a peer.", lambda p: p.received_bytes)),
+    ("From", Row("etcd_network_peer_received_bytes_total", "Bytes received from a peer.", lambda p: p.received_bytes)),
     ("To", Row("etcd_network_peer_sent_failures_total", "Send failures to a peer.", lambda p: p.sent_failures)),
     ("From", Row("etcd_network_peer_received_failures_total", "Receive failures.", lambda p: p.received_failures)),
     ("To", Row("etcd_network_snapshot_send_success", "Snapshots sent.", lambda p: p.snapshots_sent)),

@@ -91,7 +91,7 @@ def decode_frame(data: bytes) -> list[Message]:
     """Decode the messages in one frame, or raise `DamagedFrame`."""
     size = len(data)
     if size > FRAME_BYTES_MAX:
-        raise DamagedFrame(f"a frame of {size} bytes is larger than the {FRAME_BYTES_MAX} bytes that are allowed")
+        raise DamagedFrame(f"a frame of {size} bytes exceeds the limit of {FRAME_BYTES_MAX}")
     try:
         version, messages = _decode(data)
     except msgspec.DecodeError as error:

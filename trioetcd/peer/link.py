@@ -99,7 +99,7 @@ class Link:
         url = self._urls[0]
         if not is_peer_url(url):  # a member update may contain any URL
             self._put_last(url)
-            raise PeerFailure(f"{url!r} cannot be dialled: expected http://HOST:PORT")
+            raise PeerFailure(f"{url!r} cannot be dialed: expected http://HOST:PORT")
         try:
             with trio.fail_after(DIAL_SECONDS):
                 stream = await self._dialer.dial(url)

@@ -189,7 +189,7 @@ class PeerListener:
             stream = await open_accepted(raw, listener=tls)
             await self._serve_until_closed(stream)
         except OSError as error:
-            self._log.debug("a connection from a peer broke before it was served", reason=str(error))
+            self._log.debug("peer connection failed during setup", reason=str(error))
         except Exception as error:
             if not self._contains_defects or is_fatal(error):
                 raise
@@ -203,7 +203,7 @@ class PeerListener:
         try:
             await self._serve_requests(guard)
         except (trio.BrokenResourceError, trio.ClosedResourceError, HttpError, OSError) as error:
-            self._log.debug("a connection from a peer ended", reason=guard.failure or str(error))
+            self._log.debug("a connection from a peer closed", reason=guard.failure or str(error))
         finally:
             await trio.aclose_forcefully(stream)
 

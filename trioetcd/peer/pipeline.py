@@ -39,5 +39,5 @@ class Pipeline:
     def _failed(self, failure: PeerFailure, count: int) -> None:
         if not self._failing:
             self._failing = True
-            self._link.log.warning("dropping messages that cannot be posted to a peer", reason=str(failure))
+            self._link.log.warning("failed to post messages to a peer; dropping them", reason=str(failure))
         self._link.lost(count)

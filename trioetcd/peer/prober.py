@@ -67,11 +67,11 @@ class Prober:
         self._clock_differs = differs
         if differs:
             self._link.log.warning(
-                "the clock difference against a peer is too high: synchronize the members' clocks",
+                "the clock difference from a peer is too high: synchronize the members' clocks",
                 clock_difference_seconds=round(difference, 3),
             )
         else:
-            self._link.log.info("the clocks of a peer and this member agree again")
+            self._link.log.info("a peer's clock is back in sync")
 
 
 def format_time(seconds: float) -> str:

@@ -161,7 +161,9 @@ class SnapshotReceiver:
         Any failure or cancellation discards the partial snapshot. Network errors propagate.
         """
         if not self._slots.take():
-            return Refusal(503, "too many concurrent snapshots", f"{SNAPSHOTS_MAX} are being received")
+            return Refusal(
+                503, "too many concurrent snapshots", f"{SNAPSHOTS_MAX} snapshots are already being received"
+            )
         try:
             return await self._receive(_Body(connection), sender)
         except DamagedFrame as damage:
@@ -212,7 +214,7 @@ class _Body:
         """Read the leading frame, or raise `DamagedFrame`."""
         length = int.from_bytes(await self._exactly(_LENGTH_BYTES), "big")
         if length > FRAME_BYTES_MAX:
-            raise DamagedFrame(f"a frame of {length} bytes is announced, at most {FRAME_BYTES_MAX} are allowed")
+            raise DamagedFrame(f"a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")
         return await self._exactly(length)
 
     async def chunk(self) -> bytes:

@@ -147,7 +147,7 @@ class StreamWriter:
             with self._scope:
                 await run_server_stream(stream, headers=headers, use=self._serve)
         except PeerFailure as failure:
-            self._link.log.debug("a stream to a peer ended", reason=str(failure))
+            self._link.log.debug("a stream to a peer closed", reason=str(failure))
         finally:
             self._frames = None
         if lost := self._in_flight + self.mailbox.clear():
@@ -170,7 +170,7 @@ class StreamWriter:
         try:
             rest = frames.send_nowait(frame)
         except PeerFailure as failure:
-            self._link.log.debug("a frame could not be sent to a peer", reason=str(failure))
+            self._link.log.debug("failed to send a frame to a peer", reason=str(failure))
             self._in_flight = len(batch)  # `run` reports the loss later, because this may be inside a Raft round
             self.stop()
             return
@@ -188,7 +188,7 @@ class StreamWriter:
             nursery.start_soon(self._write, frames)
             nursery.start_soon(self._beat)
             await frames.receive()  # raises when the peer disconnects
-            raise PeerFailure("the reader of a stream sent a frame")
+            raise PeerFailure("received an unexpected frame on an outgoing stream")
 
     async def _write(self, frames: FrameStream) -> None:
         self._frames = frames

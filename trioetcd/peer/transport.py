@@ -87,7 +87,7 @@ class Transport:
             self._handler.report_unreachable(member_id)
 
     def reconcile(self, peers: Sequence[PeerInfo], removed: Collection[int]) -> None:
-        """Update the connections to match the membership. `peers` are the other members; `removed` are former members."""
+        """Update the connections to match the membership. `peers` are the other members, `removed` the former ones."""
         wanted = {info.id: info for info in peers if info.id != self.local.member_id}
         for member_id, peer in list(self._peers.items()):
             if member_id in removed or (peer.is_member and member_id not in wanted):

@@ -190,7 +190,7 @@ async def _handshake(stream: GuardedStream, open_connection: Open, side: Connect
     except* Exception as group:  # noqa: BLE001 # trio-websocket leaks h11 and wsproto exceptions on bad peer input
         failure = _failure(_first(group, Exception), stream)
     if failure is None and not lent.is_over:
-        failure = PeerFailure("the WebSocket handshake did not succeed: the headers do not end with CR LF CR LF")
+        failure = PeerFailure("the WebSocket handshake failed: the headers do not end with CR LF CR LF")
     if failure is not None:
         raise failure
     return FrameStream(stream, response_headers=fields, received=lent.beyond, side=side)
@@ -249,7 +249,7 @@ async def _within_handshake(stream: GuardedStream, handshake: Awaitable[_T]) -> 
         stream.on_end = None
         return opened
     reason = stream.failure or "the connection was closed or timed out"
-    raise PeerFailure(f"the WebSocket handshake did not succeed: {reason}")
+    raise PeerFailure(f"the WebSocket handshake failed: {reason}")
 
 
 def _refusal(rejected: ConnectionRejected) -> PeerRefused:

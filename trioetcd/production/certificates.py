@@ -67,7 +67,7 @@ class CertificateMaker:
         if config.own is not None:
             if config.is_automatic:
                 self._log.warning(
-                    f"{flag} has no effect, since a certificate was given", certificate=str(config.own[0])
+                    f"{flag} has no effect, because a certificate is configured", certificate=str(config.own[0])
                 )
             return replace(config, is_automatic=False)
         pair = KeyPair(NamedFile(flag, folder / "cert.pem"), NamedFile(flag, folder / "key.pem"))

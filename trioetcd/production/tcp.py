@@ -101,7 +101,7 @@ class TcpDialer:
         try:
             return await self._dial(url)
         except ValueError as error:  # an invalid URL or port, or a DNS label longer than 63 bytes
-            raise OSError(f"{url!r:.100} cannot be dialled: {error}") from error
+            raise OSError(f"{url!r:.100} cannot be dialed: {error}") from error
 
     async def _dial(self, url: str) -> trio.abc.Stream:
         parts = urlsplit(url)

@@ -53,7 +53,7 @@ class Registry:
                     self._log.info("registered this proxy", key=key, lease_seconds=self._lease_seconds)
                     await trio.sleep_forever()
             except EtcdError as error:  # not fatal: the proxy can still serve clients
-                self._log.warning("cannot register this proxy", key=key, error=error.message)
+                self._log.warning("failed to register this proxy", key=key, error=error.message)
             await trio.sleep(_RETRY_SECONDS)
 
     async def list_members(self, _: m.MemberListRequest, __: CallContext) -> m.MemberListResponse:
@@ -66,7 +66,7 @@ class Registry:
         try:
             found = await self._upstream.client.get(f"{self._prefix}/", prefix=True)
         except EtcdError as error:
-            self._log.warning("cannot list the registered proxies", error=error.message)
+            self._log.warning("failed to list the registered proxies", error=error.message)
             return ()
         return [place for pair in found.kvs if (place := _place_of(pair.value)) is not None]
 

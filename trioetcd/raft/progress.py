@@ -96,7 +96,7 @@ class Progress:
                 self.probe_sent = self.probe_sent or count > 0
             case _:
                 raise RaftInvariantError(
-                    f"{count} entries are sent from index {self.next} while a snapshot is under way"
+                    f"{count} entries are sent from index {self.next} while a snapshot is in flight"
                 )
 
     def can_bump_commit(self, commit: int) -> bool:

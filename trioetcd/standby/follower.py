@@ -138,7 +138,9 @@ class Follower:
                 if await self._has_events(last):
                     received = await self._receive(watch)
                     if received[0][0].checksum != checksum and await self._has_events(last):
-                        raise Diverged(f"revision {last} has different content in the source: it has another history")
+                        raise Diverged(
+                            f"revision {last} has different content in the source: the histories have diverged"
+                        )
                 elif await self.source.is_compacted(last):
                     raise _compacted_past(last)
                 task_status.started()

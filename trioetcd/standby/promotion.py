@@ -140,7 +140,7 @@ class Promotion:
             try:
                 await StandbySession.claim(self._standby)
             except NotStandby:
-                return "the standby is open nevertheless, and the source stays fenced"
+                return "the standby has opened anyway, and the source stays fenced"
             except EtcdError:
                 return f"the standby may have opened, so the source stays fenced: {_RECOVERY}"
         try:

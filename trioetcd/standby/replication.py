@@ -124,7 +124,7 @@ async def compare_hashes(source: Source, standby: Client, align: Callable[[], Aw
         has_differed = True
         await trio.sleep(_RETRY_SECONDS)
     raise _Inconclusive(
-        Code.UNAVAILABLE, "the hashes could not be compared, because the compact revisions kept differing"
+        Code.UNAVAILABLE, "the hashes could not be compared, because the compact revisions differed in every attempt"
     )
 
 

@@ -202,7 +202,7 @@ def _decode_requests(requests: Any) -> tuple[RaftRequest, ...]:
 
 
 def _wrong(cls: type, name: str, value: object, expected: str) -> TypeError:
-    return TypeError(f"{cls.__name__} has a wrong value: {name} is {value!r:.200}, not {expected}")
+    return TypeError(f"{cls.__name__} has an invalid field: {name} is {value!r:.200}, not {expected}")
 
 
 def _decoder_source(cls: type) -> Iterator[str]:

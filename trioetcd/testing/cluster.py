@@ -244,7 +244,9 @@ class MemoryCluster:
             self._is_converged, "all members to apply the leader's log", timeout_seconds=timeout_seconds
         )
         digests = {member.name: member.digest() for member in self.running}
-        assert len(set(digests.values())) == 1, f"members that have applied the same log differ: {digests}"
+        assert len(set(digests.values())) == 1, (
+            f"members that have applied the same log have different state: {digests}"
+        )
         return digests.popitem()[1]
 
     async def wait_for(self, look: Callable[[], T | None], what: str, *, timeout_seconds: float = 30.0) -> T:

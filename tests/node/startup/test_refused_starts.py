@@ -121,7 +121,7 @@ async def test_an_engine_that_is_ahead_of_the_log(autojump_clock: MockClock) -> 
         message = await refusal(member)
         assert "/data/member/wal" in message
         assert "/data/member" in message
-        assert "do not belong together" in message
+        assert "do not match" in message
 
 
 async def test_files_of_something_else_stay(autojump_clock: MockClock) -> None:

@@ -111,5 +111,5 @@ def test_what_is_missing_is_named(log: Log) -> None:
         read_log(log.folder, -5)
     log.begin(6)
     sorted(log.folder.iterdir())[1].unlink()
-    with pytest.raises(RaftLogDamage, match="lacks the file before"):
+    with pytest.raises(RaftLogDamage, match="is missing the WAL file before"):
         read_log(log.folder, 0)

@@ -33,7 +33,9 @@ def decode(text: bytes, *, padded: bool = True) -> bytes:
 
 
 def decode_any(text: bytes) -> bytes:
-    """Decode any base64 variant that etcd accepts. Raises Base64Error. Since 3.6, etcd uses protojson, which also allows the URL-safe alphabet and missing padding.
+    """Decode any base64 variant that etcd accepts. Raises Base64Error.
+
+    Since 3.6, etcd uses protojson, which also allows the URL-safe alphabet and missing padding.
     """
     try:
         return _decode_padded(text)

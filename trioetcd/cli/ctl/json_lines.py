@@ -72,7 +72,7 @@ def read_line(text: str) -> LeaseLine | KeyLine:
     if not is_lease:
         return KeyLine(_bytes_of(fields, "key"), _bytes_of(fields, "value"), lease)
     if type(fields["ttl"]) is not int or fields["ttl"] < 1 or not lease:
-        raise LineError("a lease needs a nonzero ID and a ttl of at least 1 second")
+        raise LineError("a lease needs a nonzero ID and a TTL of at least 1 second")
     return LeaseLine(lease, fields["ttl"])
 
 

@@ -62,7 +62,7 @@ class _Sample(NamedTuple):
 
 
 @command("top")
-@click.option("--interval", type=Duration(), default="1s", show_default=True, help="The time between samples.")
+@click.option("--interval", type=Duration(), default="1s", show_default=True, help="Time between samples.")
 @click.option("--once", is_flag=True, help="Print once and exit. Implied by -w json and by redirected output.")
 @unbounded
 async def top(call: Invocation, interval: float, *, once: bool) -> None:

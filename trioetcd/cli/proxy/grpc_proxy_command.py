@@ -34,7 +34,10 @@ _SWITCHES: Final = (
     ("auto-tls", "Enable TLS for clients with a self-signed certificate."),
     ("insecure-discovery", "Accept SRV records of members that do not use TLS."),
     ("insecure-skip-tls-verify", "Do not verify the members' certificates."),
-    ("experimental-serializable-ordering", "Never let a serializable read go back to an older revision."),
+    (
+        "experimental-serializable-ordering",
+        "Prevent serializable reads from returning older revisions than earlier responses.",
+    ),
     ("enable-pprof", "Serve CPU profiles for `go tool pprof` at /debug/pprof/."),
     ("debug", "Enable debug logging, which includes every call."),
     ("experimental-enable-grpc-logging", "Same as --debug."),

@@ -58,7 +58,7 @@ def verify(directory: Path) -> None:
     history = 0
     for coverage in map(restoring.inspect, paths):
         if history and coverage.history and history != coverage.history:
-            click.echo("gap: the backup had to start over from a new snapshot")
+            click.echo("gap: the backup restarted from a new snapshot")
         history = coverage.history
         click.echo(str(coverage))
         keys, revision = coverage.largest_deletion

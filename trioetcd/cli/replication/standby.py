@@ -33,7 +33,7 @@ _SOURCE_OPTIONS = {
     "user": "NAME[:PASSWORD] of a source user with the root role. Defaults to --user.",
     "cacert": "CA bundle for verifying the source. Defaults to --cacert.",
     "cert": "Client certificate for the source. Defaults to --cert.",
-    "key": "Private key of --source-cert.",
+    "key": "Private key for --source-cert.",
 }
 
 
@@ -119,19 +119,23 @@ async def status(call: Invocation) -> None:
 
 @standby.command()
 @_source_options
-@click.option("--fence-source", is_flag=True, help="Consent to making the source reject all writes.")
+@click.option("--fence-source", is_flag=True, help="Make the source reject all writes before the standby opens.")
 @click.option("--switch", metavar="COMMAND", help="Shell command that redirects clients before the standby opens.")
 @click.option(
-    "--max-pause", type=PositiveDuration(), default="30s", show_default=True, help="Give up this long after fencing."
+    "--max-pause",
+    type=PositiveDuration(),
+    default="30s",
+    show_default=True,
+    help="Abort if writes are paused for longer than this.",
 )
 @click.option(
     "--max-hash-pause",
     type=Duration(),
     default="500ms",
     show_default=True,
-    help="If hashing takes longer, hash the final revision after opening.",
+    help="If hashing takes longer than this, verify the final revision after opening.",
 )
-@click.option("--force", is_flag=True, help="The source is gone: open without its latest writes.")
+@click.option("--force", is_flag=True, help="Promote without the source. Its latest writes may be lost.")
 @click.option(
     "--bump-revision",
     type=click.IntRange(1, BUMP_MAX // 2),

@@ -91,7 +91,7 @@ class JsonMessages:
         while (end := self._buffer.find(b"\n", searched)) < 0:
             searched = len(self._buffer)
             if searched > _LINE_BYTES_MAX:
-                raise ProtocolError(Code.UNKNOWN, f"a line of the stream has more than {_LINE_BYTES_MAX} bytes")
+                raise ProtocolError(Code.UNKNOWN, f"a line in the stream exceeds {_LINE_BYTES_MAX} bytes")
             data = await self._exchange.receive_some()
             if not data:
                 if self._buffer:

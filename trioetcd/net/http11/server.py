@@ -198,7 +198,7 @@ class ServerConnection:
     def data_received(self, data: bytes) -> bool:
         """Try to start a request inline. Return True if the connection's task must take over."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader"
+        assert stream is not None, "inline calls require a reader"
         if self.on_activity is not None and data:
             self.on_activity()
         if not data:
@@ -222,7 +222,7 @@ class ServerConnection:
     def respond_inline(self, head: bytes, body: bytes) -> None:
         """Respond to the request that `begin` accepted, buffering any data that cannot be sent immediately."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader"
+        assert stream is not None, "inline calls require a reader"
         stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
         self._request = None
         self._end_inline(stream)
@@ -230,7 +230,7 @@ class ServerConnection:
     def respond_inline_as_stream(self, head: bytes, data: bytes) -> None:
         """Like `respond_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader"
+        assert stream is not None, "inline calls require a reader"
         stream.send_whole(self._encode_stream(head, data))
         self._end_inline(stream)
 
@@ -240,7 +240,7 @@ class ServerConnection:
         `next_request` returns the request with its `started_call` attribute set to the given value.
         """
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader"
+        assert stream is not None, "inline calls require a reader"
         self._request = self._current_request().again(self._body)
         self._request.started_call = started_call
         self._returned = True
@@ -249,7 +249,7 @@ class ServerConnection:
     def abort_inline(self, error: Exception) -> None:
         """Stop serving because an inline request failed unexpectedly. `aclose` raises `error`."""
         stream = self._shared_stream
-        assert stream is not None, "inline calls need a reader"
+        assert stream is not None, "inline calls require a reader"
         self._error, self._last, self._request = error, True, None
         self._end_inline(stream)
         stream.stop_receiving()

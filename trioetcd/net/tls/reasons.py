@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 _NO_TLS: Final = "the remote side does not use TLS on this port: use http:// for it"
-_NO_VERSION: Final = "the two sides have no TLS version in common"
+_NO_VERSION: Final = "the client and server have no TLS version in common"
 _REJECTED: Final = "the remote side rejected our certificate"
 # Keyed by the end of the reason, because the prefix of alerts ("sslv3", "ssl/tls") varies between OpenSSL versions.
 _EXPLANATIONS: Final = {
@@ -23,7 +23,7 @@ _EXPLANATIONS: Final = {
     "alert unknown ca": f"{_REJECTED} because it does not trust the CA that signed it",
     "alert protocol version": _NO_VERSION,
     "unsupported protocol": _NO_VERSION,
-    "no shared cipher": "the two sides have no cipher suite in common that works with the server's certificate",
+    "no shared cipher": "the client and server share no cipher suite that works with the server's certificate",
     "alert handshake failure": (
         "the remote side refused the handshake: it may require a client certificate or a different cipher suite"
     ),

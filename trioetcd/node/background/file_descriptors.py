@@ -90,7 +90,7 @@ class DescriptorMonitor:
         self._last = status = self._read()
         if status.is_short:
             self._log.warning(
-                "80% of the file descriptors are used; raise the limit (ulimit -n) or connect fewer clients",
+                "80% of the file descriptors are used; raise the limit (ulimit -n) or reduce client connections",
                 used=status.used,
                 limit=status.limit,
             )

@@ -69,7 +69,7 @@ class LeaseExpiry:
         try:
             await self._proposals.submit(RaftRequest(LeaseExpired(term=term, lease_id=lease.id)), bounded=False)
         except ApiError as error:  # either a client already revoked it, or the lessor will retry
-            self._log.debug("an expired lease was not revoked", lease_id=lease_text(lease.id), error=error.message)
+            self._log.debug("failed to revoke an expired lease", lease_id=lease_text(lease.id), error=error.message)
         else:
             self._lessor.count_expired()
 

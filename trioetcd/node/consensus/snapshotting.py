@@ -262,7 +262,7 @@ class Snapshotter:
                 if machine.applied.index != index:
                     raise RuntimeError(
                         f"the installed engine is at index {machine.applied.index}, its snapshot at {index}: "
-                        "the state and the log do not belong together"
+                        "the database and the log do not match"
                     )
                 on_loaded()
                 await self._run_blocking(partial(folder.swap_in, index))

@@ -35,7 +35,7 @@ async def tick_loop(
         next_tick += tick_seconds
         if now > next_tick + tick_seconds:
             log.warning(
-                "the event loop was held up", behind_seconds=round(now - next_tick, 3), tick_seconds=tick_seconds
+                "the event loop was blocked", behind_seconds=round(now - next_tick, 3), tick_seconds=tick_seconds
             )
             next_tick = now + tick_seconds
             note_late()

@@ -45,11 +45,13 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
     own = await hash_keys(machine, 0)
     peers = await fetch_peer_hashes(machine, member_id, source, own.revision)
     different = [f"{one:x}" for one, peer in peers.items() if _contradicts(own, peer)]
-    log.info("compared keys with the other members", revision=own.revision, members=len(peers), different=different)
+    log.info(
+        "compared key hashes with the other members", revision=own.revision, members=len(peers), different=different
+    )
     if different:
         raise StartRefused(
             f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
-            f"from those of {', '.join(different)}; find out which member is wrong; then, {how_to_replace('MEMBER')}"
+            f"from those of {', '.join(different)}; identify the corrupt member; then, {how_to_replace('MEMBER')}"
         )
 
 
@@ -92,7 +94,7 @@ class CorruptionCheck:
                 try:
                     await self.check()
                 except ApiError as error:
-                    self._log.warning("corruption check could not be completed", error=error.message)
+                    self._log.warning("failed to complete the corruption check", error=error.message)
 
     @property
     def _is_due(self) -> bool:

@@ -38,7 +38,7 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
         digest.update(blob)
         remaining -= len(blob)
         yield m.SnapshotResponse(remaining_bytes=remaining, blob=blob, version=version)
-    assert not remaining, f"the database was measured wrongly: {remaining} bytes of it are missing"
+    assert not remaining, f"the snapshot stream is {remaining} bytes shorter than its computed size"
     yield m.SnapshotResponse(blob=digest.digest(), version=version)
 
 

@@ -74,7 +74,7 @@ class Collector:
         return self._tracer.dropped + self._undelivered - self._reported
 
     def _report(self) -> None:
-        error = self._error or "the spans could not be exported in time"
+        error = self._error or "the export timed out"
         self._log.warning("dropped trace spans", address=self._address, dropped=self._unreported, error=error)
         self._reported += self._unreported
         self._error = ""

@@ -338,6 +338,6 @@ def _check_position(
     if not snapshot.index <= applied.index <= last_index:
         raise StartRefused(
             f"the database in {config.data_dir / 'member'} is at entry {applied.index}, the write-ahead log in "
-            f"{config.wal_directory} has {snapshot.index} to {last_index}: they do not "
-            f"belong together: restore both from the same backup; or, {how_to_replace(config.name)}"
+            f"{config.wal_directory} has {snapshot.index} to {last_index}: they do not match; "
+            f"restore both from the same backup; or, {how_to_replace(config.name)}"
         )

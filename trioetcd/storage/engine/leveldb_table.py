@@ -102,7 +102,7 @@ def _uncompress(data: bytes) -> bytes:
             length &= 7
         length += length_min
         if not 0 < distance <= len(out):
-            raise Broken("its index cannot be uncompressed")
+            raise Broken("its index cannot be decompressed")
         for _ in range(length):
             out.append(out[-distance])
     return bytes(out)

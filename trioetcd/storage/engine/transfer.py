@@ -138,7 +138,7 @@ class TransferReader:
         keys = flat[::2]
         before = [self._last_key, *keys] if self._last_key is not None else keys
         if any(map(ge, before, before[1:])):
-            raise TransferDamage(f"the keys of the slice after {self._pairs} pairs do not ascend")
+            raise TransferDamage(f"the keys of the slice after {self._pairs} pairs are not in ascending order")
         self._last_key = keys[-1] if keys else self._last_key
         self._digest.update(frame)
         self._pairs += len(keys)

@@ -119,7 +119,7 @@ def _files(directory: Path, after: int) -> list[Path]:
         raise RaftLogDamage(f"{directory} contains no WAL files")
     for (before, _, _), (sequence, _, path) in pairwise(numbered):
         if sequence != before + 1:
-            raise RaftLogDamage(f"{directory} lacks the file before {path.name}")
+            raise RaftLogDamage(f"{directory} is missing the WAL file before {path.name}")
     first = max((place for place, (_, index, _) in enumerate(numbered) if index <= after + 1), default=0)
     return [path for _, _, path in numbered[first:]]
 

@@ -319,7 +319,7 @@ class Versions:
 
 def _missing(rev: int) -> LookupError:
     return LookupError(
-        f"revision {main_of(rev)}.{sub_of(rev)} is in the index and not in the engine: "
+        f"revision {main_of(rev)}.{sub_of(rev)} is in the index but not in the database: "
         "the data directory is damaged; replace this member"
     )
 
