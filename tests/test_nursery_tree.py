@@ -1,4 +1,4 @@
-"""The tree of tasks of a running member: what is in it, how it starts, and in which order it ends."""
+"""A running member's task tree: its contents, and the order of startup and shutdown."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LEVELS = (
 
 
 class Endings(trio.abc.Instrument):
-    """The names of the tasks that ended, in order."""
+    """Records the names of tasks in the order in which they exit."""
 
     def __init__(self) -> None:
         self.names: list[str] = []
@@ -39,7 +39,7 @@ class Endings(trio.abc.Instrument):
         self.names.append(task.name)
 
     def of_level(self, names: tuple[str, ...]) -> list[int]:
-        """Return the times at which the tasks of a level ended."""
+        """Return the times at which the tasks of a level exited."""
         return [when for when, name in enumerate(self.names) if name.endswith(names)]
 
 
@@ -54,7 +54,7 @@ def endings() -> Iterator[Endings]:
 
 
 async def debug_tasks(cluster: MemoryCluster, member: MemoryMember, query: str = "") -> bytes:
-    """Return the answer of the member's `/debug/tasks`."""
+    """Return the member's `/debug/tasks` response."""
     stream = await cluster.network.host("client").dial(member.client_url)
     connection = ClientConnection(stream, host=member.name)
     response = await connection.request("GET", f"/debug/tasks{query}", [], b"")

@@ -1,4 +1,4 @@
-"""A single member behind real sockets: a request's round runs in the turn of the task that found it readable."""
+"""A single in-memory member that serves requests inline over real sockets."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ DRIVER_TASK = "trioetcd.node.consensus.driver.RaftDriver.run"
 
 
 class AnyPort:
-    """A `Network` of free ports on 127.0.0.1."""
+    """A `Network` that listens on free ports of 127.0.0.1."""
 
     def __init__(self) -> None:
         self.last_port = 0
@@ -49,13 +49,13 @@ class AnyPort:
         return listeners
 
     async def connect(self) -> ClientConnection:
-        """To the listener that was opened last, which is that of clients."""
+        """Connect to the client listener, which is opened last."""
         return ClientConnection(await trio.open_tcp_stream("127.0.0.1", self.last_port), host="localhost")
 
 
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> AnyPort:
-    """The network of all members: their disks stay in memory."""
+    """Give all members a real network. Their disks stay in memory."""
     network = AnyPort()
     in_memory = MemoryMember._environment
 
@@ -81,7 +81,7 @@ async def test_the_driver_syncs_a_put_and_a_failed_sync_is_not_acknowledged(netw
         (member,) = cluster.members
         member.may_fail = True
         connection = await network.connect()
-        for _ in range(3):  # the first ones of a connection are not begun, but served by its task
+        for _ in range(3):  # a connection's first requests are served by its task, not inline
             await put(connection, b"old")
         synced_by: list[str] = []
 
@@ -115,7 +115,7 @@ async def answer_to(connection: ClientConnection, path: str, body: bytes, *field
 
 
 def garbled(random: Random, body: bytes) -> bytes:
-    """Mostly of the same size, so that it is taken for one like the last."""
+    """Corrupt a body, usually keeping its size so that the request hits the header cache."""
     place = random.randrange(len(body))
     other = random.choice([b"=", b"====", b'"', b"\\", b" ", b"\n", b"A", b"R", b"-", b"}", b"\xff", b'","value":"'])
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
@@ -137,7 +137,7 @@ async def test_inline_calls_respond_like_calls_with_a_task(network: AnyPort) -> 
         requests += [(path, garbled(random, body) if number % 2 else body) for number in range(120)]
     requests.append(("range", b'{"key":"AA==","range_end":"AA=="}'))
     outcomes = []
-    for fields in ([], [(b"Grpc-Timeout", b"60S")]):  # a deadline takes a task
+    for fields in ([], [(b"Grpc-Timeout", b"60S")]):  # a deadline requires a task
         async with MemoryCluster(1, max_request_bytes=1500):
             connection = await network.connect()
             answers = [await answer_to(connection, *request, *fields) for request in requests]
@@ -211,7 +211,7 @@ async def test_a_whole_burst_shares_one_fsync_and_a_part_of_one_is_not_forgotten
 
 @pytest.fixture
 def no_collector() -> Iterator[None]:
-    """Objects go with their last reference, or stay. `gc` does not tell of those that were there before."""
+    """Disable the collector, so that only reference counting frees objects, and hide existing objects from `gc`."""
     gc.collect()
     gc.freeze()
     gc.disable()
@@ -222,7 +222,7 @@ def no_collector() -> Iterator[None]:
 
 @pytest.mark.usefixtures("no_collector")
 async def test_connections_leave_nothing_to_the_garbage_collector(network: AnyPort) -> None:
-    """Of thousands that ended it had half a million objects to free, which held up everybody for a second."""
+    """Otherwise, thousands of closed connections leave half a million objects, whose collection takes a second."""
     watch = b'POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: 33\r\n\r\n{"create_request":{"key":"aw=="}}'
     async with MemoryCluster(1):
         for opening, answer in (

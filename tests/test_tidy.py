@@ -1,4 +1,4 @@
-"""The source checks itself: docstrings, calls that are their owners' alone, words that no file should hold."""
+"""Checks on the source itself: docstrings, calls restricted to certain modules, and forbidden words."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ PACKAGE = ROOT / "trioetcd"
 
 
 class Ban(NamedTuple):
-    """A name that modules of the package do not use, but for those that own it. A trailing dot stands for all below."""
+    """A name that only its owning modules may use. A trailing dot matches every name with that prefix."""
 
     name: str
     reason: str
     owners: tuple[str, ...] = ()
 
 
-# The file system of the machine, and what LevelDB, which writes past it, has to have synced for it.
+# The real file system, and the syncs needed for LevelDB, which bypasses that interface.
 DISK = ("storage/filesystem.py", "storage/engine/leveldb_log.py")
-LIVE_FILES = "storage/engine/live_files.py"  # looks at LevelDB's files, and writes none
+LIVE_FILES = "storage/engine/live_files.py"  # only reads LevelDB's files
 
-# Clock, chance, threads, files and sockets are given to the parts, so that the whole tree runs in a simulation.
-# (The time of day in http11 is the default of the Date field; a member's client listeners are given their own.)
+# Clocks, randomness, threads, files and sockets are injected, so that a whole member can run in a simulation.
+# (http11 uses the wall clock only as the default for the Date header. A member's listeners override it.)
 BANS = (
     Ban(
         "time.",
@@ -97,10 +97,10 @@ BANS = (
     Ban("pickle.", "what comes from the network or the disk is never executed"),
 )
 
-# `Random` as a type, and `Random(seed)`, are how chance is passed in.
+# Randomness is injected with `Random` as a type and with `Random(seed)`.
 ALLOWED = frozenset({"random.Random"})
 
-# Built from parts, so that this file does not hold what it looks for.
+# Assembled from parts, so that this file does not match its own patterns.
 FORBIDDEN_TEXT = tuple(
     re.compile(pattern)
     for pattern in (
@@ -115,7 +115,7 @@ FORBIDDEN_TEXT = tuple(
 
 
 class Module(NamedTuple):
-    """A source file and what it says."""
+    """A source file and its text."""
 
     path: Path
     text: str
@@ -142,7 +142,7 @@ def test_what_has_an_owner_is_used_by_nobody_else() -> None:
 
 
 def test_every_owner_uses_what_it_owns() -> None:
-    """A row that nobody needs any more is deleted."""
+    """An exemption that is no longer needed must be deleted."""
     used = {(str(module), name) for module in package() for name, _ in uses(module.tree)}
     idle = [
         f"{owner} does not use {ban.name}"
@@ -191,9 +191,9 @@ def package() -> list[Module]:
 
 
 def uses(tree: ast.Module) -> Iterator[tuple[str, int]]:
-    """The full dotted names of what a module's code refers to, and the lines; `name()` for a call without arguments.
+    """Return the dotted names that a module uses, with their lines. A call without arguments appears as `name()`.
 
-    Annotations are types, and so no use.
+    Annotations do not count as uses.
     """
     imported = _imported_names(tree)
     for node in _code(tree):
@@ -204,7 +204,7 @@ def uses(tree: ast.Module) -> Iterator[tuple[str, int]]:
 
 
 def tracked_files() -> list[Path]:
-    """List the files that git tracks; outside of a clone, all Python files."""
+    """List the files that git tracks or, outside a clone, all Python files."""
     listing = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=False)
     names = [name for name in listing.stdout.split("\0") if name]
     return [path for name in names if (path := ROOT / name).is_file()] or [module.path for module in sources()]
@@ -227,7 +227,7 @@ def _owns(module: Module, ban: Ban) -> bool:
 
 
 def _imported_names(tree: ast.Module) -> dict[str, str]:
-    """Return the full name that each imported name stands for."""
+    """Map each imported name to its full name."""
     names = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -240,7 +240,7 @@ def _imported_names(tree: ast.Module) -> dict[str, str]:
 
 
 def _code(node: ast.AST) -> Iterator[ast.AST]:
-    """Every node but those of annotations."""
+    """Yield every node outside annotations."""
     yield node
     for field, value in ast.iter_fields(node):
         if field in {"annotation", "returns"}:
@@ -256,7 +256,7 @@ def _full_name(node: ast.expr, imported: dict[str, str]) -> str:
 
 
 def _dotted(node: ast.expr) -> str:
-    """`a.b.c` of such an expression; "" before what is no name."""
+    """Return `a.b.c` for an attribute chain. A base that is not a name becomes ""."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):

@@ -1,6 +1,6 @@
 """Members embedded in Trio, asyncio and blocking programs."""
 
-# ruff: noqa: PT012 # what raises is the end of a whole block
+# ruff: noqa: PT012 # the exception is raised when a block exits
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients of real processes: calls as JSON, and the events of a watch, however it breaks."""
+"""JSON calls and watches against real member processes."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from tests.harness.servers import Server
 from tests.harness.wire import BodyStream, Connection
 
 ANSWER_SECONDS_MAX = 30.0
-"""No answer takes nearly that long, on a busy machine either."""
+"""Far longer than any response takes, even on a busy machine."""
 WRITER_SECONDS_MAX = 3.0
-"""After this a writer that goes on through faults gives up a write, and begins the next."""
+"""The timeout after which a writer abandons a write during a fault and starts the next."""
 
 ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 
 
 class Refused(RuntimeError):
-    """A member answered with an error."""
+    """A member returned an error."""
 
 
 class Event(NamedTuple):
-    """A change as a watch tells it; `value` is None for a delete."""
+    """A watch event. `value` is None for a deletion."""
 
     revision: int
     key: str
@@ -30,17 +30,17 @@ class Event(NamedTuple):
 
 
 def b64(text: str) -> str:
-    """Text as the JSON gateway wants it."""
+    """Encode text as base64 for the JSON gateway."""
     return base64.b64encode(text.encode()).decode()
 
 
 def text(encoded: str) -> str:
-    """The reverse."""
+    """Decode base64 text from the JSON gateway."""
     return base64.b64decode(encoded).decode()
 
 
 def call(server: Server, path: str, body: dict[str, Any], *, seconds_max: float = ANSWER_SECONDS_MAX) -> dict[str, Any]:
-    """One request; raises OSError when there is no answer, `Refused` when it is an error."""
+    """Send one request. Raises OSError if there is no response, and `Refused` for an error response."""
     connection = Connection(server.address, seconds_max=seconds_max)
     with connection:
         answer = connection.request("POST", path, json.dumps(body).encode())
@@ -51,25 +51,25 @@ def call(server: Server, path: str, body: dict[str, Any], *, seconds_max: float 
 
 
 def revision_of(answer: dict[str, Any]) -> int:
-    """The revision in an answer's header."""
+    """Return the revision in a response's header."""
     return int(answer["header"]["revision"])
 
 
 def put(server: Server, key: str, value: str, *, seconds_max: float = ANSWER_SECONDS_MAX) -> int:
-    """Put; the revision that it got."""
+    """Put a key and return the new revision."""
     body = {"key": b64(key), "value": b64(value)}
     return revision_of(call(server, "/v3/kv/put", body, seconds_max=seconds_max))
 
 
 def everything(server: Server) -> tuple[int, dict[str, tuple[str, int]]]:
-    """Revision, and every key with its value and mod revision, as this member alone has them."""
+    """Return the member's local revision, and every key with its value and mod revision."""
     answer = call(server, "/v3/kv/range", {**ALL_KEYS, "serializable": True})
     kvs = {text(kv["key"]): (text(kv.get("value", "")), int(kv["mod_revision"])) for kv in answer.get("kvs", [])}
     return revision_of(answer), kvs
 
 
 def open_watch(server: Server, start_revision: int) -> BodyStream:
-    """A watch of all keys; raises OSError when the member does not answer."""
+    """Watch all keys. Raises OSError if the member does not respond."""
     body = json.dumps({"create_request": {**ALL_KEYS, "start_revision": start_revision}}).encode()
     stream = BodyStream(server.address, "/v3/watch", [body])
     try:
@@ -83,7 +83,7 @@ def open_watch(server: Server, start_revision: int) -> BodyStream:
 
 
 def events_of(message: bytes) -> list[Event]:
-    """The events in one message; `Refused` when the member ends the watch."""
+    """Return the events in one message. Raises `Refused` if the member cancels the watch."""
     result = json.loads(message).get("result")
     if result is None or result.get("canceled"):
         raise Refused(message.decode())

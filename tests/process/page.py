@@ -1,4 +1,4 @@
-"""Runs the commands of a page of the manual as they are there, with free ports, in a folder of the test's."""
+"""Runs the commands on a page of the manual as written, with free ports, in a temporary directory."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.harness.servers import REPOSITORY, free_ports, healthy
 SECONDS_MAX = 100.0
 _PORT = re.compile(r"(?<=:)[2-6]?23(?:79|80)\b")
 _VARIABLES = {"TRIOETCD_STRICT_RECONFIG_CHECK": "false", "TRIOETCD_LOG_LEVEL": "warn"}
-"""So that changes of the members need not wait until all have been connected for five seconds."""
+"""Lets membership changes skip the wait until all members have been connected for five seconds."""
 
 
 class Page:
-    """The blocks of commands below the page's headings; members that were started are ended by `stop_all`."""
+    """The command blocks of a page, by heading. `stop_all` stops the members that they start."""
 
     def __init__(self, name: str, folder: Path) -> None:
         self._name = name
@@ -35,7 +35,7 @@ class Page:
             **os.environ,
             **_VARIABLES,
             "ETCDCTL_ENDPOINTS": client,
-            # For a member that is started without flags for it: the ports that are its defaults.
+            # Replaces the default ports for a member that is started without URL flags.
             "TRIOETCD_LISTEN_CLIENT_URLS": f"http://{client}",
             "TRIOETCD_ADVERTISE_CLIENT_URLS": f"http://{client}",
             "TRIOETCD_LISTEN_PEER_URLS": f"http://{peer}",
@@ -44,7 +44,7 @@ class Page:
         self._talking: list[subprocess.Popen[str]] = []
 
     def blocks(self, heading: str, of: str = "") -> list[str]:
-        """The commands of a section, maybe of another page."""
+        """Return the commands in a section of this page or another one."""
         text = (REPOSITORY / "docs" / (of or self._name)).read_text()
         (section,) = re.findall(rf"^## {heading}\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
         found = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
@@ -52,18 +52,18 @@ class Page:
         return [self.here(block) for block in found]
 
     def here(self, command: str) -> str:
-        """A command with the ports of this run."""
+        """Return the command with this run's ports."""
         return _PORT.sub(lambda match: self._ports[match[0]], command)
 
     def there(self, command: str, number: str) -> str:
-        """The same command for another member, with the name and ports of that number."""
+        """Adapt a command to the name and ports of another member."""
         own = re.findall(r"--name m(\d)", command)[0]
         for port in ("2379", "2380"):
             command = command.replace(self._ports[f"{own}{port}"], self._ports[f"{number}{port}"])
         return command.replace(f"--name m{own}", f"--name m{number}")
 
     def run(self, command: str) -> str:
-        """Run a command to its end; its output. It must succeed."""
+        """Run a command, check that it succeeds, and return its output."""
         done = subprocess.run(
             ["bash", "-ec", command],
             cwd=self.folder,
@@ -77,14 +77,14 @@ class Page:
         return done.stdout
 
     def talk(self, command: str) -> subprocess.Popen[str]:
-        """Start a command that says something and goes on."""
+        """Start a long-running command whose output the test reads."""
         words = ["bash", "-c", f"exec {command}"]
         process = subprocess.Popen(words, cwd=self.folder, env=self.environment, stdout=subprocess.PIPE, text=True)
         self._talking.append(process)
         return process
 
     def start(self, command: str) -> str:
-        """Start a member, and do not wait for it; its name."""
+        """Start a member without waiting for it, and return its name."""
         name = next(iter(re.findall(r"--name (\w+)", command)), "default")
         with (self.folder / f"{name}.log").open("ab") as log:
             self.members[name] = subprocess.Popen(
@@ -93,26 +93,26 @@ class Page:
         return name
 
     def wait_serving(self, command: str) -> None:
-        """Return once the member that a command has started serves clients."""
+        """Wait until the member that a command started serves clients."""
         (port,) = re.findall(r"--listen-client-urls http://127.0.0.1:(\d+)", command)
         self.wait_for(lambda: healthy(("127.0.0.1", int(port))), command)
 
     def wait_for(self, look: Callable[[], bool], what: str) -> None:
-        """Return once something is so."""
+        """Wait until a condition holds."""
         deadline = time.monotonic() + SECONDS_MAX
         while not look():
             assert time.monotonic() < deadline, f"{what}\n{self.logs()}"
             time.sleep(0.1)
 
     def kill(self, *names: str) -> None:
-        """End members as a power cut would."""
+        """Kill members with SIGKILL."""
         for name in names:
             self.members[name].kill()
         for name in names:
             self.members.pop(name).wait()
 
     def stop_all(self) -> None:
-        """End what runs."""
+        """Stop all running processes."""
         for process in (*self.members.values(), *self._talking):
             process.kill()
             process.wait()
@@ -120,5 +120,5 @@ class Page:
                 process.stdout.close()
 
     def logs(self) -> str:
-        """The end of each member's log."""
+        """Return the last lines of each member's log."""
         return "\n".join(f"{file.name}: {file.read_text()[-500:]}" for file in sorted(self.folder.glob("*.log")))

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.process
 
 
 def save(server: Server, path: Path) -> None:
-    """Do as `curl | jq -r .result.blob | base64 -d` does."""
+    """Save a snapshot like `curl | jq -r .result.blob | base64 -d`."""
     stream = BodyStream(server.address, "/v3/maintenance/snapshot", [b"{}"])
     data, received = b"", b""
     try:

@@ -1,4 +1,4 @@
-"""One configuration for etcd and for trioetcd: the sample's settings, IPv6, a socket in the file system, systemd."""
+"""etcd and trioetcd behave the same with the sample configuration, IPv6, Unix sockets and systemd."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SECONDS_MAX = 60.0
 
 
 class UnixConnection(http.client.HTTPConnection):
-    """HTTP at a path."""
+    """HTTP over a Unix socket."""
 
     def __init__(self, path: Path) -> None:
         super().__init__("localhost")
@@ -45,7 +45,7 @@ def ask(connection: http.client.HTTPConnection, path: str, body: dict[str, Any] 
 
 
 def sample_at(directory: Path, client_port: int, peer_port: int) -> Path:
-    """The sample's file with places of its own."""
+    """Write the sample configuration with this test's paths and ports."""
     urls = f"http://[::1]:{client_port},unix://{directory}/client.sock"
     peer = f"http://127.0.0.1:{peer_port}"
     changed = {
@@ -64,7 +64,7 @@ def sample_at(directory: Path, client_port: int, peer_port: int) -> Path:
 
 
 def run(kind: str, directory: Path) -> list[Any]:
-    """Return the answers of a member of this kind, and its notices to the service manager."""
+    """Return the responses of a member of this kind, and its notifications to the service manager."""
     directory.mkdir()
     client_port, peer_port = free_ports(2)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

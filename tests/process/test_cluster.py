@@ -1,4 +1,4 @@
-"""Three real processes: written through all, killed in turn, one left behind until it needs a snapshot, all killed."""
+"""Three real members under load: killed in turn, one down until it needs a snapshot, and all killed together."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from tests.process.client import (
 pytestmark = pytest.mark.process
 
 SNAPSHOT_FLAGS = ("--snapshot-count=100", "--experimental-snapshot-catchup-entries=20", "--log-level=info")
-ENTRIES_BEHIND = 400  # more than a snapshot and what is kept behind it
+ENTRIES_BEHIND = 400  # more than the snapshot interval plus the entries retained after it
 KEYS_EACH = 40
-BROKEN = (OSError, Refused)  # a member that is away, or says no: expected here, and counted as "not acknowledged"
+BROKEN = (OSError, Refused)  # expected while a member is down or rejects the write; counted as unacknowledged
 
 
 @dataclass
 class Writer:
-    """Writes its own keys through one member. Only what was acknowledged is held against the cluster."""
+    """Writes its own keys through one member. Only acknowledged writes are checked."""
 
     name: str
     server: Server
@@ -58,7 +58,7 @@ class Writer:
 
 @dataclass
 class Watcher:
-    """Watches everything, first at one member; when that breaks, at the next, from the revision after the last seen."""
+    """Watches all keys. If the stream breaks, it resumes on the next member after the last revision that it saw."""
 
     servers: list[Server]
     stop: threading.Event
@@ -84,12 +84,12 @@ class Watcher:
 
     @property
     def next_revision(self) -> int:
-        """Messages are whole revisions, so the one after the last is where to go on."""
+        """Return the revision to resume from. Each message contains complete revisions."""
         return self.events[-1].revision + 1 if self.events else 1
 
 
 def wait_until(what: str, condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
-    """Poll a condition that other processes bring about; fail with its name when time is up."""
+    """Poll a condition that depends on other processes. On timeout, fail with its description."""
     deadline = time.monotonic() + seconds_max
     while not condition():
         assert time.monotonic() < deadline, f"not within {seconds_max} s: {what}"
@@ -97,7 +97,7 @@ def wait_until(what: str, condition: Callable[[], bool], seconds_max: float = 60
 
 
 def raft_index(servers: list[Server]) -> int:
-    """The highest index that any of them knows."""
+    """Return the highest Raft index among the members."""
     indexes = [0]
     for server in servers:
         with contextlib.suppress(*BROKEN):
@@ -106,14 +106,14 @@ def raft_index(servers: list[Server]) -> int:
 
 
 def wait_for_entries(servers: list[Server], count: int) -> None:
-    """Wait until the log of these has grown by so many entries."""
+    """Wait until the members' log has grown by the given number of entries."""
     target = raft_index(servers) + count
     wait_until(f"{count} entries more", lambda: raft_index(servers) >= target)
 
 
 @contextlib.contextmanager
 def load(servers: list[Server]) -> Iterator[tuple[list[Writer], list[Watcher]]]:
-    """A writer through each member and a watcher at each, until the block ends. Watchers end after the writers."""
+    """Run a writer and a watcher on each member during the block. The writers stop first."""
     stop_writing, stop_watching = threading.Event(), threading.Event()
     writers = [Writer(f"w{number}", server, stop_writing) for number, server in enumerate(servers)]
     turns = [servers[number:] + servers[:number] for number in range(len(servers))]
@@ -137,7 +137,7 @@ def load(servers: list[Server]) -> Iterator[tuple[list[Writer], list[Watcher]]]:
 
 
 def progress(writers: list[Writer], count: int) -> None:
-    """Wait until each of these writers has had so many more writes acknowledged."""
+    """Wait until each writer has had the given number of additional writes acknowledged."""
     marks = [len(writer.acknowledged) + count for writer in writers]
     wait_until(
         f"{count} more writes through each of {[writer.server.name for writer in writers]}",
@@ -146,7 +146,7 @@ def progress(writers: list[Writer], count: int) -> None:
 
 
 def check_everything_is_there(servers: list[Server], writers: list[Writer], watchers: list[Watcher]) -> None:
-    """The members agree, and nothing that was acknowledged is missing, changed, or told twice."""
+    """Check that the members agree, and that no acknowledged write is missing, altered or delivered twice."""
     wait_until("the members have one revision", lambda: len({everything(server)[0] for server in servers}) == 1)
     states = [everything(server) for server in servers]
     assert states[0] == states[1] == states[2]
@@ -168,7 +168,7 @@ def check_everything_is_there(servers: list[Server], writers: list[Writer], watc
 
 
 def first_difference(got: list[Event], expected: list[Event]) -> str:
-    """Return the first difference of two histories."""
+    """Return the first difference between two histories."""
     for number, (one, other) in enumerate(zip(got, expected, strict=False)):
         if one != other:
             return f"event {number}: {one}, the others saw {other}"

@@ -1,6 +1,6 @@
-"""The commands of contrib/docker and contrib/kubernetes, as processes on loopback; no image is built.
+"""Runs the commands in contrib/docker and contrib/kubernetes as loopback processes, without building an image.
 
-Each pod has an address of 127.0.0.0/8 in place of its name, and ports that are free in place of those of etcd.
+Each pod's host name is replaced with an address in 127.0.0.0/8, and etcd's ports with free ports.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SECONDS_MAX = 60.0
 
 
 def dockerfile() -> dict[str, list[str]]:
-    """The last stage's instructions, and what follows each."""
+    """Return the instructions of the Dockerfile's last stage, with their arguments."""
     text = (REPOSITORY / "contrib" / "docker" / "Dockerfile").read_text().rpartition("\nFROM ")[2]
     found: dict[str, list[str]] = {}
     for line in text.splitlines()[1:]:
@@ -44,7 +44,7 @@ def placed(text: str, places: dict[str, str]) -> str:
 
 
 def process_of(words: Sequence[str]) -> list[str]:
-    """The command of a container, with the program of this work tree."""
+    """Return a container's command, using trioetcd from this work tree."""
     assert words[0] == "trioetcd"
     return [sys.executable, "-m", "trioetcd", *words[1:]]
 
@@ -154,7 +154,7 @@ def test_the_pods_of_the_stateful_set_are_a_cluster(tmp_path: Path) -> None:
 
 
 class PodServer(Server):
-    """A member at an address of its own."""
+    """A member with its own loopback address."""
 
     host = ""
 

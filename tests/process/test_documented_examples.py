@@ -37,8 +37,10 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert ADDRESS in program
     here = program.replace(ADDRESS, f"127.0.0.1:{server.client_port}")
-    for _ in range(2):  # the second run finds what the first one left
-        exec(compile(here, "<example>", "exec"), {"__name__": "__main__"})  # a process each would take most of the time
+    for _ in range(2):  # the second run sees the data from the first
+        exec(
+            compile(here, "<example>", "exec"), {"__name__": "__main__"}
+        )  # starting one process per example would dominate the run time
         assert capsys.readouterr().out, "an example prints something"
 
 

@@ -1,4 +1,4 @@
-"""etcd's snapshots and data directories become members of trioetcd, and the other way round, with all their history."""
+"""etcd's snapshots and data directories convert to trioetcd's and back, with their full history."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LEASES = (7, 8, 9)
 
 @pytest.fixture(scope="module", params=["etcd", "newest-etcd"])
 def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A member of etcd with history, leases and users; `SNAPSHOT` is of it, and some requests came after that."""
+    """An etcd member with history, leases and users. It received further requests after `SNAPSHOT` was saved."""
     server = lone_member(request.param, tmp_path_factory.mktemp(request.param), extra=["--snapshot-count=200"])
     with running(server):
         fill(server)
@@ -60,7 +60,7 @@ def fill(server: Server) -> None:
 
 
 def state_of(server: Server) -> dict[str, Any]:
-    """All that clients can ask: the keys at every revision, leases with their keys, users with their roles."""
+    """Return all state visible to clients: the keys at every revision, leases with their keys, and users with roles."""
     state: dict[str, Any] = {}
     newest = revision_of(ask(server, "/v3/kv/range", key=b64("none")))
     for revision in range(1, newest + 2):
@@ -91,7 +91,7 @@ def utl(*arguments: object) -> bytes:
 
 
 def imported(source: Path, folder: Path) -> Server:
-    """A member that is made from etcd's files; not started yet."""
+    """Create a member from etcd's files, without starting it."""
     member = lone_member("trioetcd", folder)
     utl("import", source, *new_member(member))
     return member
@@ -114,7 +114,7 @@ def test_a_data_directory_is_imported_with_what_only_its_log_has(etcd: Server, t
 
 
 def test_keys_of_the_v2_api_are_imported(tmp_path: Path) -> None:
-    """Some are in a snapshot file and some in the log alone; both have events that clients can still ask for."""
+    """Some v2 keys are in a snapshot file and others only in the WAL. The events of both remain available."""
     etcd = lone_member("etcd", tmp_path / "etcd", extra=["--enable-v2", "--snapshot-count=20"])
     with running(etcd):
         for number in range(30):
@@ -134,7 +134,7 @@ V2_READS = ("?recursive=true&sorted=true", "n/3?wait=true&waitIndex=5", "n?recur
 
 
 def v2(server: Server, path: str, body: str | None = None, *, method: str = "GET") -> Any:
-    """The answer without the time left."""
+    """Return the response without the remaining TTL."""
     request = Request(f"http://127.0.0.1:{server.client_port}/v2/keys/{path}", body and body.encode(), method=method)
     request.add_header("Content-Type", "application/x-www-form-urlencoded")
     with urlopen(request, timeout=60) as answer:
@@ -142,7 +142,7 @@ def v2(server: Server, path: str, body: str | None = None, *, method: str = "GET
 
 
 def test_snapshots_go_to_and_from_etcd(etcd: Server, tmp_path: Path) -> None:
-    """etcd's becomes a member of ours, and the one that is saved there a member of etcd, with its own tools."""
+    """An etcd snapshot restores to trioetcd, and a snapshot of that member restores to etcd with etcd's tools."""
     member = imported(etcd.directory / "snapshot", tmp_path / "imported")
     with running(member):
         save(member, tmp_path / "saved")
@@ -156,7 +156,7 @@ def test_snapshots_go_to_and_from_etcd(etcd: Server, tmp_path: Path) -> None:
     theirs = json.loads(subprocess.run(status, check=True, capture_output=True).stdout)
     ours = json.loads(utl("snapshot", "status", tmp_path / "saved", "--write-out=json"))
     if etcd.kind == "etcd":
-        del theirs["totalKey"], ours["totalKey"]  # 3.5 counts all that is in the database
+        del theirs["totalKey"], ours["totalKey"]  # 3.5 counts every record in the database
         assert ours.pop("version") == "3.6.0", "which 3.5 does not print"
     assert theirs | ours == theirs
     subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)

@@ -1,4 +1,4 @@
-"""Seeded noise at both ports of a real member: it answers afterwards, and holds no more memory or sockets for it."""
+"""A real member survives seeded garbage on both ports, and leaks no memory or sockets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SECONDS = 1.5
 REQUESTS_MIN = 150
 HELD_MAX = 24
 GROWTH_BYTES_MAX = 64 << 20
-"""Of which some is what a fresh process takes with its first requests."""
+"""Includes the memory that a new process allocates for its first requests."""
 
 NUMBERS = (b"0", b"-1", b"9223372036854775807", b"-9223372036854775808", b"9" * 400, b"1e400", b"\xc2\xb2")
 PIECES = (
@@ -62,7 +62,7 @@ def frame(opcode: int, payload: bytes) -> bytes:
 
 
 def for_clients() -> list[bytes]:
-    """Return valid requests of clients. None changes the cluster, so that noise cannot either."""
+    """Return valid client requests. None changes the membership, so their mutations cannot either."""
     watch = b'{"create_request":{"key":"AA==","range_end":"AA==","start_revision":"1","prev_kv":true,"fragment":true}}'
     put_op = b'{"request_put":{"key":"YQ==","value":"Yg=="}}'
     txn = b'{"compare":[{"key":"YQ==","target":"MOD","mod_revision":"3"}],"success":[%s],"failure":[%s]}'
@@ -87,7 +87,7 @@ def for_clients() -> list[bytes]:
 
 
 def for_peers(server: Server) -> list[bytes]:
-    """Return valid messages of members, from this member itself so that they get past the rules, and to another one."""
+    """Return valid peer messages. They come from this member, to pass the sender checks, and name another recipient."""
     with urllib.request.urlopen(f"http://127.0.0.1:{server.peer_port}/members", timeout=60) as answer:
         cluster_id, (own,) = answer.headers["X-Etcd-Cluster-Id"], json.load(answer)
     fields = (
@@ -143,14 +143,14 @@ def mutated(random: Random, samples: list[bytes]) -> bytes:
 
 
 class Hostile:
-    """Sends, and goes away as it likes: in order, by a reset, or not for a while."""
+    """Sends data, then closes the connection, resets it or leaves it open, at random."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
         self._held: list[socket.socket] = []
 
     def send(self, port: int, data: bytes) -> None:
-        with contextlib.suppress(OSError):  # refused in the middle: that is the member's good right
+        with contextlib.suppress(OSError):  # the member may reject the request before it is complete
             one = socket.create_connection(("127.0.0.1", port), timeout=2)
             self._held.append(one)
             one.settimeout(0.02)
@@ -209,7 +209,7 @@ def test_noise_at_both_ports_does_no_lasting_harm(tmp_path: Path) -> None:
         hostile.close()
         put(server, "after", "value")
         _, kvs = everything(server)
-        assert "after" in kvs  # what was there before, noise may have deleted in due form
+        assert "after" in kvs  # a mutated request may have been a valid deletion of earlier keys
         assert call(server, "/v3/lease/leases", {})["header"]
         assert wait_until(lambda: descriptors(server.pid) <= open_before + 2, 60), "connections are not let go"
         assert resident_bytes(server.pid) < before + GROWTH_BYTES_MAX

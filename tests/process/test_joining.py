@@ -1,4 +1,4 @@
-"""`trioetcd join` where it fails; test_operating_page has it where it works."""
+"""Failure cases of `trioetcd join`. test_operating_page covers the successful case."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ pytestmark = pytest.mark.process
 
 SECONDS_MAX = 60.0
 TRIOETCD = [sys.executable, "-m", "trioetcd"]
-AT_ONCE = "--strict-reconfig-check=false"  # or each change would wait until all have been connected for 5 s
+AT_ONCE = "--strict-reconfig-check=false"  # otherwise each membership change waits for 5 s of stable connections
 
 
 def joiner(directory: Path, name: str, first: Server) -> Server:
-    """A member that joins by itself; not started."""
+    """Configure a member that runs `trioetcd join`, without starting it."""
     client_port, peer_port = free_ports(2)
     client, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
     flags = {
@@ -47,7 +47,7 @@ def joiner(directory: Path, name: str, first: Server) -> Server:
 
 
 def members(server: Server) -> dict[str, bool]:
-    """Name and whether it votes."""
+    """Return each member's name and whether it is a voter."""
     listed = call(server, "/v3/cluster/member/list", {})["members"]
     return {one.get("name", ""): not one.get("isLearner", False) for one in listed}
 

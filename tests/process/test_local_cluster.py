@@ -1,4 +1,4 @@
-"""`trioetcd cluster`: real members in a folder, which end with the command."""
+"""`trioetcd cluster` runs real members in a directory, and stops them when it exits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of docs/OPERATING.md by its own commands; those that change the members are taken under writes."""
+"""Runs the commands in docs/OPERATING.md. Membership changes run under a write load."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def page(tmp_path: Path) -> Iterator[Page]:
 
 @pytest.fixture
 def first(page: Page) -> Server:
-    """The member that the page's commands talk to. The page starts it."""
+    """The member that the page's commands start and connect to."""
     (port,) = re.findall(r"\d+$", page.here("http://127.0.0.1:2379"))
     return Server(
         kind="trioetcd",
@@ -39,7 +39,7 @@ def first(page: Page) -> Server:
 
 
 def alone(page: Page) -> str:
-    """The first member's command, for a cluster of its own."""
+    """Return the first member's command, adapted to a single-member cluster."""
     return re.sub(r"\\\n +--initial-cluster .*", "", page.blocks("Three members")[0])
 
 
@@ -51,18 +51,18 @@ def writing(page: Page, server: Server) -> Writer:
 
 
 def wait_for_more(page: Page, writer: Writer) -> None:
-    """Return once something is written that was not yet."""
+    """Wait for another write to be acknowledged."""
     before = len(writer.acknowledged)
     page.wait_for(lambda: len(writer.acknowledged) > before, "a write")
 
 
 def wait_for_voters(page: Page, server: Server, *names: str) -> None:
-    """Return once these are the members that vote."""
+    """Wait until exactly these members are voters."""
 
     def look() -> bool:
         try:
             listed = call(server, "/v3/cluster/member/list", {})["members"]
-        except (OSError, Refused):  # between two leaders
+        except (OSError, Refused):  # during an election
             return False
         return sorted(one.get("name", "") for one in listed if not one.get("isLearner")) == [*names]
 
@@ -70,7 +70,7 @@ def wait_for_voters(page: Page, server: Server, *names: str) -> None:
 
 
 def remove(page: Page, *names: str) -> None:
-    """Remove members, each of which then ends by itself."""
+    """Remove members, and wait for each to exit."""
     for name in names:
         id_of_it = f"$(.venv/bin/trioetcd member list | sed -n 's/, started, {name},.*//p')"
         page.run(f".venv/bin/trioetcd member remove {id_of_it}")
@@ -90,7 +90,7 @@ def test_one_member_grows_to_five_and_back(page: Page, first: Server) -> None:
             page.start(command)
         wait_for_voters(page, first, "m1", "m2", "m3", "m4", "m5")
         at_its_own_place = page.talk(page.here(".venv/bin/trioetcd member replace m4 http://127.0.0.1:42380"))
-        assert at_its_own_place.wait() == 1  # it runs: nobody removes it by a slip
+        assert at_its_own_place.wait() == 1  # a running member must not be removed by mistake
         replace(page, "m5")
         wait_for_voters(page, first, "m1", "m2", "m3", "m4", "m6")
         remove(page, "m4", "m6")
@@ -102,7 +102,7 @@ def test_one_member_grows_to_five_and_back(page: Page, first: Server) -> None:
 
 
 def replace(page: Page, name: str) -> None:
-    """Kill a member, and have the page's command replace it by the next."""
+    """Kill a member, and replace it using the page's command."""
     (command,) = page.blocks("Replacing a member")
     page.kill(name)
     replacing = page.talk(command)
@@ -132,7 +132,7 @@ def test_a_lost_quorum_comes_back_with_the_members_or_without(page: Page, first:
             page.start(command)
         wait_for_more(page, writer)
     assert everything(first)[1].keys() >= set(writer.acknowledged)
-    page.kill("m1", "m2", "m3")  # the last two for good
+    page.kill("m1", "m2", "m3")  # the last two permanently
     advice = page.run(".venv/bin/trioetcd recover m1.trioetcd")
     assert "1 of 3 voters survive, which is not a majority" in advice
     copy, start, setting = (line.strip() for line in advice.splitlines() if line.startswith("  "))
@@ -149,7 +149,7 @@ def test_a_lost_quorum_comes_back_with_the_members_or_without(page: Page, first:
 
 
 def fill(server: Server) -> int:
-    """Write the same key until the database is full; the last value that was taken."""
+    """Overwrite one key until the database is full, and return the last accepted value."""
     for number in range(100):
         try:
             put(server, "history", f"{number:1000000}")

@@ -1,4 +1,4 @@
-"""A table that became shorter under a running member, whose reads of it the system answers by ending the process."""
+"""A table is truncated under a running member, so that reading it raises SIGBUS."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def server(tmp_path: Path) -> Server:
 
 
 def cut_table(server: Server) -> str:
-    """Write keys into one table, cut that short under the process, and return its name."""
+    """Write keys to one table, truncate it while the member runs, and return its name."""
     for number in range(KEYS):
         put(server, f"key{number}", f"{number}" * 50_000)
     call(server, "/v3/maintenance/defragment", {}, seconds_max=30)
-    server.stop()  # what was written lately is read from memory
+    server.stop()  # recent writes are read from memory
     server.spawn()
     server.wait_ready()
     table = max(server.data_dir.glob("member/db/*.ldb"), key=lambda file: file.stat().st_size)
@@ -37,7 +37,7 @@ def cut_table(server: Server) -> str:
 
 
 def read_until_it_ends(server: Server) -> int:
-    """Ask for every key, and return the exit code."""
+    """Read every key, and return the member's exit code."""
     assert server.process is not None
     with contextlib.suppress(OSError):
         for number in range(KEYS):

@@ -1,4 +1,4 @@
-"""Real processes at their beginning and end: exit codes, one clear line for what cannot start, nothing as if empty."""
+"""Startup and shutdown of real processes: exit codes, one-line errors, and no start with silently empty state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ EXIT_SECONDS_MAX = 60.0
 
 
 def start_and_wait_for_exit(server: Server) -> tuple[int, list[str]]:
-    """Start what is expected not to come up: its exit code, and what it said about that (log lines are JSON)."""
+    """Start a member that must fail. Return its exit code and its output, without the JSON log lines."""
     server.log_path.unlink(missing_ok=True)
     server.spawn()
     assert server.process is not None
@@ -32,7 +32,7 @@ def start_and_wait_for_exit(server: Server) -> tuple[int, list[str]]:
 
 
 def assert_refused(server: Server, *words: str) -> None:
-    """It ends with exit 1 and one line that says why."""
+    """Check that the member exits with status 1 and a one-line reason."""
     code, lines = start_and_wait_for_exit(server)
     assert code == 1, lines
     assert len(lines) == 1, "\n".join(lines)
@@ -42,13 +42,13 @@ def assert_refused(server: Server, *words: str) -> None:
 
 @pytest.fixture
 def server(tmp_path: Path) -> Server:
-    """A lone member that was not started yet."""
+    """A single member that has not been started."""
     return lone_member("trioetcd", tmp_path, extra=("--log-level=info",))
 
 
 @pytest.fixture
 def filled(server: Server) -> Server:
-    """A member that has been up, holds keys, and was stopped."""
+    """A stopped member that has stored keys."""
     with running(server):
         for number in range(FILL):
             put(server, f"key{number}", "v" * 200)
@@ -57,7 +57,7 @@ def filled(server: Server) -> Server:
 
 @contextlib.contextmanager
 def started(server: Server) -> Iterator[Server]:
-    """A member that runs, and ends one way or the other."""
+    """A running member, which is stopped after the test if necessary."""
     with running(server):
         yield server
 
@@ -85,14 +85,14 @@ def test_a_signal_stops_it_while_clients_are_connected(server: Server) -> None:
 
 
 def test_a_second_signal_ends_it_at_once(server: Server) -> None:
-    """A stop in order gives requests in flight five seconds: here to one that waits for a lock."""
+    """A graceful shutdown gives requests in flight five seconds. Here, one is waiting for a lock."""
     with started(server):
         lease = call(server, "/v3/lease/grant", {"TTL": 60})["ID"]
         call(server, "/v3/lock/lock", {"name": b64("door"), "lease": lease})
         with socket.create_connection(server.address) as waiting:
             body = b'{"name":"%s"}' % b64("door").encode()
             waiting.sendall(b"POST /v3/lock/lock HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
-            wait_for(lambda: everything(server)[0] == 3)  # it stands in line
+            wait_for(lambda: everything(server)[0] == 3)  # the request is queued for the lock
             assert server.process is not None
             server.process.send_signal(signal.SIGTERM)
             wait_for(lambda: "shutting down" in server.log_path.read_text())
@@ -109,7 +109,7 @@ def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
         time.sleep(0.02)
 
 
-# ---- starting again
+# ---- restarting
 
 
 def test_everything_is_there_after_a_restart(filled: Server) -> None:
@@ -141,7 +141,7 @@ def test_everything_is_there_after_a_kill(server: Server) -> None:
         assert len(everything(server)[1]) == FILL
 
 
-# ---- what cannot start
+# ---- startup failures
 
 
 def last_segment(server: Server) -> Path:
@@ -185,7 +185,7 @@ def test_a_name_that_is_not_in_the_cluster(server: Server) -> None:
 
 
 def damage(path: Path, share: float) -> None:
-    """Flip the bits of some bytes inside what is written of a file."""
+    """Flip some bytes in the written part of a file."""
     data = bytearray(path.read_bytes())
     written = len(bytes(data).rstrip(b"\0"))
     position = int(written * share)
@@ -206,7 +206,7 @@ def test_a_log_that_is_gone(filled: Server) -> None:
 
 
 def engine_files(server: Server) -> list[Path]:
-    """Files of the database that hold data."""
+    """Return the database files that contain data."""
     member = server.data_dir / "member"
     return sorted(
         path
@@ -219,7 +219,7 @@ def engine_files(server: Server) -> list[Path]:
 
 
 def test_a_damaged_database(filled: Server) -> None:
-    """The database has what the log no longer has to repeat; damage of it must not pass as an older state."""
+    """The WAL can no longer replay what is in the database, so corruption must not look like an older state."""
     files = engine_files(filled)
     assert files, sorted(filled.data_dir.rglob("*"))
     for path in files:
@@ -236,7 +236,7 @@ def test_a_database_that_lost_a_file(filled: Server, name: str) -> None:
 
 
 def check_not_as_if_empty(server: Server) -> None:
-    """Either it refuses in one line, or what it serves is complete: the log has it all."""
+    """The member either refuses to start with a one-line error, or recovers all data from the WAL."""
     server.log_path.unlink(missing_ok=True)
     server.spawn()
     try:
@@ -252,7 +252,7 @@ def check_not_as_if_empty(server: Server) -> None:
 
 
 def test_it_says_what_it_is_about_to_do(server: Server) -> None:
-    """Operators of etcd look for these lines in the log of a start."""
+    """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):
         call(server, "/v3/maintenance/status", {})
     log = server.log_path.read_text()

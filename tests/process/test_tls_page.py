@@ -1,4 +1,4 @@
-"""The steps of docs/TLS.md by its own commands: a cluster whose certificates are renewed while clients write."""
+"""Runs the commands in docs/TLS.md, renewing a cluster's certificates while clients write."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def page(tmp_path: Path) -> Iterator[Page]:
 
 
 def commands(page: Page) -> list[str]:
-    """Those for three members, with TLS between them and for clients."""
+    """Return the commands for three members, with client and peer TLS."""
     secured = [page.blocks("Client connections")[0], page.blocks("Peer connections")[0]]
     files = " ".join(re.findall(r"--\S+-(?:file|cn) \S+|--(?:cert|key)-file \S+", " ".join(secured)))
     three = page.blocks("Three members", of="OPERATING.md")[:3]
@@ -36,7 +36,7 @@ def commands(page: Page) -> list[str]:
 
 
 def is_served(client: Client) -> bool:
-    """Return true if a client gets an answer."""
+    """Return True if a client gets a response."""
     try:
         client.within(1.0).get("any")
     except (EtcdError, TimeoutError):
@@ -56,7 +56,7 @@ def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
         page.wait_for(lambda: is_served(standing), "a first write")
 
         def write(key: str) -> None:
-            """Over a connection that stands, and over a new one."""
+            """Write over both an existing connection and a new one."""
             standing.put(f"standing/{key}", "x")
             with connect(urls, tls=tls) as new:
                 new.put(f"new/{key}", "x")
@@ -73,7 +73,7 @@ def test_certificates_are_renewed_while_clients_are_served(page: Page) -> None:
             page.wait_for(lambda: len(writer.acknowledged) > before + 5, "writes")
         assert writer.failures == []
         page.kill("m3")
-        page.start(serving[2])  # the others take its new certificate, and it takes theirs
+        page.start(serving[2])  # the members accept each other's new certificates
         with connect(urls[2:], tls=tls) as restarted:
             page.wait_for(lambda: is_served(restarted), "the restarted member")
             for kind in ("standing", "new"):

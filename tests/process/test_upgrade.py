@@ -1,4 +1,4 @@
-"""Members of the earlier version and of this one in one cluster, while it is upgraded member by member under load."""
+"""A rolling upgrade under load, with members of an earlier release and this one in the same cluster."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ def earlier(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
 
 
 def start_as(server: Server, command: list[str]) -> None:
-    """Start a member with the same flags and data as another version, or the same."""
+    """Start a member with the given version, keeping its flags and data."""
     server.use_program(command)
     server.spawn()
     server.wait_ready()
 
 
 def restart_as(server: Server, command: list[str]) -> None:
-    """Stop a member in order, and start it as another version."""
+    """Stop a member gracefully, and restart it with another version."""
     assert server.stop() == 0, server.log_tail()
     start_as(server, command)
 
 
 def let_lead(server: Server, servers: list[Server]) -> None:
-    """Hand the leadership to a member; it has it when this returns."""
+    """Transfer leadership to a member, and wait until it is the leader."""
     own_id = call(server, "/v3/maintenance/status", {})["header"]["member_id"]
 
     def leads() -> bool:
@@ -62,14 +62,14 @@ def let_lead(server: Server, servers: list[Server]) -> None:
 
 
 def applied_snapshots(server: Server) -> int:
-    """Count the snapshots of a leader that a member has installed so far."""
+    """Count the snapshots that a member has received and installed."""
     return server.log_path.read_text().count('"applied snapshot"')
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[str]) -> None:
-    """Each version leads the other and sends it a snapshot; one member goes back to the earlier one for a while."""
+    """Each version acts as leader and sends a snapshot to the other. One member is temporarily rolled back."""
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)
     for server in servers:
         server.use_program(earlier)
@@ -93,7 +93,7 @@ def test_a_cluster_is_upgraded_member_by_member(tmp_path: Path, earlier: list[st
 
 
 def put_v2(server: Server) -> tuple[int, str]:
-    """Write a key of the v2 API; status and body of the answer."""
+    """Write a v2 key, and return the response's status and body."""
     with Connection(server.address) as connection:
         answer = connection.request("PUT", "/v2/keys/a?value=1")
     return answer.status, answer.body.decode()
@@ -101,7 +101,7 @@ def put_v2(server: Server) -> tuple[int, str]:
 
 @pytest.mark.parametrize("earlier", ["0.1.0"], indirect=True)
 def test_the_v2_api_waits_for_the_last_member(tmp_path: Path, earlier: list[str]) -> None:
-    """The earlier version would end on the first entry of that API; so there is none before it is gone."""
+    """The earlier version would exit on a v2 entry, so v2 writes are rejected until the upgrade is complete."""
     first, second = servers = cluster_of("trioetcd", tmp_path, count=2, extra=("--enable-v2",))
     second.use_program(earlier)
     with running(*servers):

@@ -1,4 +1,4 @@
-"""Writes while a test does something to the cluster, and remembers what was acknowledged."""
+"""Writes in the background during a test, and records the acknowledged writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trioetcd.client import EtcdError
 
 
 class Writer:
-    """Puts keys "1", "2", ... in a thread, by `put`. `failures` has the errors of those that are not acknowledged."""
+    """Calls `put` with keys "1", "2", ... in a thread. `failures` has the errors of unacknowledged writes."""
 
     def __init__(self, put: Callable[[str], object]) -> None:
         self._put = put

@@ -1,4 +1,4 @@
-"""The TCP gateway: bytes pass both ways, members that are gone are passed over, and the command runs until a signal."""
+"""The TCP gateway relays bytes in both directions, skips unreachable members, and runs until a signal arrives."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ENDPOINTS = [Endpoint("a", 1), Endpoint("b", 2), Endpoint("c", 3)]
 
 
 class Members:
-    """Members in memory that answer with their name, and then send back what they get."""
+    """In-memory members that send their name and then echo their input."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.down: set[str] = set()
@@ -38,7 +38,7 @@ class Members:
 
     async def _serve(self, host: str, stream: trio.StapledStream) -> None:  # type: ignore[type-arg]
         self.served[host] += 1
-        with suppress(trio.BrokenResourceError):  # the gateway only looked whether somebody is there
+        with suppress(trio.BrokenResourceError):  # the gateway's probe, which closes immediately
             await stream.send_all(host.encode())
             while data := await stream.receive_some(10):
                 await stream.send_all(data)
@@ -57,7 +57,7 @@ def gateway(members: Members, endpoints: list[Endpoint] | None = None) -> Gatewa
 
 
 async def talk(under_test: Gateway, text: bytes = b"hello, all of you") -> bytes:
-    """Connect, send, end the sending side, and read to the end."""
+    """Connect, send, half-close, and read until EOF."""
     client, accepted = trio.testing.memory_stream_pair()
     received = b""
     async with trio.open_nursery() as nursery:

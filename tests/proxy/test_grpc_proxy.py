@@ -1,4 +1,4 @@
-"""The gRPC proxy over a cluster in memory: what clients share, what they do not notice, and the command."""
+"""The gRPC proxy on an in-memory cluster: coalescing, transparency to clients, and the command."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def receive(session: WatchSession) -> m.WatchResponse:
 
 
 async def values(session: WatchSession, count: int) -> list[bytes]:
-    """The values of the next events."""
+    """Return the values of the next events."""
     found: list[bytes] = []
     while len(found) < count:
         found += [event.kv.value for event in (await receive(session)).events]
@@ -153,7 +153,7 @@ async def test_a_watch_whose_token_has_expired_is_to_begin_anew(autojump_clock: 
         async with services.watches.open(alice) as session:
             session.handle(create())
             assert (await receive(session)).created
-            await trio.sleep(5)  # a watch that goes on needs no token
+            await trio.sleep(5)  # an established watch needs no token
             await member.kill()
             await member.start()
             with pytest.raises(ApiError, match="invalid auth token") as ended, trio.fail_after(20):
@@ -201,7 +201,7 @@ async def test_serializable_reads_are_kept_for_a_second(autojump_clock: MockCloc
 
 
 class LaggingCluster:
-    """Stands for an upstream whose nearest member is behind; `asked` has whether each read was serializable."""
+    """A fake upstream whose preferred member lags. `asked` records whether each read was serializable."""
 
     def __init__(self) -> None:
         self.header = m.ResponseHeader(revision=9)
@@ -217,7 +217,7 @@ async def test_serializable_reads_in_order(is_ordered: bool, revision: int, aske
     cluster: Any = LaggingCluster()
     async with trio.open_nursery() as nursery:
         services = ProxyServices(upstream=cluster, nursery=nursery, is_ordered=is_ordered)
-        for _ in range(2):  # the second is answered with what the first one found
+        for _ in range(2):  # the second read is served from the cache
             found = await ask(services, "Range", m.RangeRequest(key=b"a", serializable=True))
             assert (found.header.revision, cluster.asked) == (revision, asked)
 

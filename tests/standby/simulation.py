@@ -1,6 +1,8 @@
-"""A standby and its promotion, while both clusters, the follower and the promotion itself suffer faults.
+"""A standby and its promotion, with faults in both clusters, the follower and the promotion itself.
 
-python -m tests.standby.simulation 100 200     runs other seeds than the test suite
+To run other seeds than those in the test suite:
+
+    python -m tests.standby.simulation 100 200
 """
 
 from __future__ import annotations

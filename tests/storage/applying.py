@@ -1,4 +1,4 @@
-"""Requests to a state machine, applied as entries of its log."""
+"""Helpers that apply requests to a state machine as log entries."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from trioetcd.storage.slices import complete
 
 
 def entry(machine: StateMachine, *ops: object, term: int = 1) -> Committed:
-    """The machine's next entry, from the bytes that a log has of it. An operation may be a `RaftRequest`."""
+    """Build the machine's next entry by encoding and decoding it. An operation may be a `RaftRequest`."""
     index = machine.applied.index + 1
     requests = tuple(op if isinstance(op, RaftRequest) else RaftRequest(op) for op in ops)
     return Committed(index, term, decode_proposal(encode_proposal(Proposal(index, requests))))
 
 
 def do(machine: StateMachine, *ops: object, term: int = 1) -> list[Any]:
-    """The results of requests in one entry."""
+    """Apply requests as one entry, and return their results."""
     results: list[Any] = []
     machine.apply([entry(machine, *ops, term=term)], tell=lambda _, found: results.extend(found))
     return [*map(finish, results)]

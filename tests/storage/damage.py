@@ -1,9 +1,9 @@
-"""A small data directory on a real disk, every way to damage one of its files, and what a member makes of it.
+"""Damages each file of a small data directory on a real disk, and checks how a member responds.
 
-    python -m tests.storage.damage --stride 20      every 20th byte; a few files: --only MANIFEST
+    python -m tests.storage.damage --stride 20      # every 20th byte; add --only MANIFEST to select files
 
-A member that finds a damaged file may refuse to start, with a line that names the file and says why, or it serves every
-key that was acknowledged: nothing in between.
+A member that finds a damaged file must either refuse to start, with a message that names the file and the problem, or
+serve every acknowledged key.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Damage(NamedTuple):
 
 @asynccontextmanager
 async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES) -> AsyncIterator[MemoryMember]:
-    """A member that is a cluster of its own, with its files on a real disk and all else simulated; not started."""
+    """Create a single-member cluster with files on a real disk and everything else simulated. It is not started."""
     async with MemoryCluster(
         1,
         start=False,
@@ -68,12 +68,12 @@ async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES) -> As
 
 
 async def read_all(member: MemoryMember) -> Keys:
-    """Every key with its value."""
+    """Return every key with its value."""
     return {kv.key: kv.value for kv in (await member.client.get("", prefix=True)).kvs}
 
 
 def write_directory(folder: Path) -> Directory:
-    """Let a member write one below `folder`: several tables, log segments and snapshots, and an unsynced tail."""
+    """Create a data directory under `folder` with several tables, WAL segments and snapshots, and an unsynced tail."""
     return simulate(_write_directory, folder)
 
 
@@ -89,7 +89,7 @@ async def _write_directory(folder: Path) -> Directory:
                 await member.client.call(m.DefragmentRequest())
             if number in (75, 135, 155):
                 await member.parts.write_behind.flush()
-                member.parts.machine.engine.compact(b"\xfe", b"\xff")  # writes what is in memory, and merges nothing
+                member.parts.machine.engine.compact(b"\xfe", b"\xff")  # flushes the memtable without merging
             if number in (45, 100, 150):
                 older.append(folder / f"older-{number}")
                 shutil.copytree(data_dir, older[-1])
@@ -101,7 +101,7 @@ async def _write_directory(folder: Path) -> Directory:
 
 
 def all_damages(directory: Directory, *, stride: int) -> Iterator[Damage]:
-    """Every file: missing, as it was earlier, a bit of every `stride`th byte flipped, and cut to as many lengths."""
+    """For each file: delete it, restore an older copy, and flip a bit or truncate at every `stride`th byte."""
     chance = Random(stride)
     for path in sorted(path for path in directory.path.rglob("*") if path.is_file()):
         name = path.relative_to(directory.path)
@@ -126,13 +126,13 @@ def flip(path: Path, offset: int, bit: int = 4) -> None:
 
 
 def cut(path: Path, size: int) -> None:
-    """Cut a file short."""
+    """Truncate a file."""
     with path.open("r+b") as file:
         file.truncate(size)
 
 
 def fault_of(directory: Directory, damage: Damage | None, copy: Path) -> str | None:
-    """Start a member on a copy with the damage in it; what is wrong with the outcome, None if nothing is."""
+    """Start a member on a damaged copy. Describe what is wrong with the outcome, or return None."""
     shutil.copytree(directory.path, copy)
     try:
         if damage is not None:
@@ -157,14 +157,14 @@ async def _fault_of(data_dir: Path, keys: Keys, damage: Damage | None) -> str | 
 
 
 def _names(refusal: str, path: Path) -> bool:
-    """True if a refusal leads to the file: by its name, or by its folder where the file itself is gone or another."""
+    """True if the error names the file, or its directory if the file is missing or was replaced."""
     return path.name in refusal or re.search(re.escape(str(path.parent)) + r"\b", refusal) is not None
 
 
 def main() -> int:
-    """Walk through all damages; tell of what is served in part, or refused without a name."""
+    """Try every kind of damage, and report partial data and errors that do not name the file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--stride", type=int, default=20, help="look at every so many-th byte (20)")
+    parser.add_argument("--stride", type=int, default=20, help="damage every Nth byte (default: 20)")
     parser.add_argument("--only", default="", help="only files with this in their path")
     options = parser.parse_args()
     tried = failed = 0

@@ -1,4 +1,4 @@
-"""Snapshots in files of the former format: what they hold, and what is not taken for one."""
+"""Snapshot files in the legacy format: their contents, and the rejection of other files."""
 
 from __future__ import annotations
 

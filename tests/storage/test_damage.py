@@ -1,4 +1,4 @@
-"""A data directory with one damaged file is refused by name, or served whole. `damage.py` can try every byte."""
+"""A member with one damaged file either names it and exits, or serves all data. `damage.py` can try every byte."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_an_undamaged_directory_is_served(directory: Directory, tmp_path: Path) 
 def test_a_manifest_that_lost_its_last_bytes_does_not_hide_a_part_of_the_keys(
     directory: Directory, tmp_path: Path
 ) -> None:
-    """LevelDB alone opens it as it was some tables ago, and replays its newest log behind that."""
+    """LevelDB by itself would open an older set of tables, and replay its newest log on top."""
     (manifest,) = directory.path.glob("member/db/MANIFEST-*")
     size = manifest.stat().st_size
     for length in (*range(size - 8, size), size // 2, 74):
@@ -56,12 +56,12 @@ def test_flipped_bits_and_cut_ends(directory: Directory, tmp_path: Path) -> None
 
 
 def test_a_manifest_that_a_crash_cut_while_it_was_written_is_no_damage(tmp_path: Path) -> None:
-    """The tables and logs that the edit gives up are there until it is on the disk: nothing is missing without it."""
+    """The tables and logs that an edit drops still exist until it is durable, so a torn edit loses nothing."""
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(50):
         engine.write([(b"%02d" % number, bytes(100))])
     engine.close()
-    database = plyvel.DB(str(tmp_path / "db"))  # writes a table of its own at the open, and then one more
+    database = plyvel.DB(str(tmp_path / "db"))  # writes one table when it opens, and then another
     database.put(b"50", bytes(100))
     before = shutil.copytree(tmp_path / "db", tmp_path / "before")
     database.compact_range(start=b"\xff", stop=b"\xff")
@@ -82,7 +82,7 @@ def test_a_manifest_that_a_crash_cut_while_it_was_written_is_no_damage(tmp_path:
 
 
 def test_an_older_log_that_is_empty_leaves_no_hole(tmp_path: Path) -> None:
-    """Two log files are live while a memory table is written out; a crash may take all of the first."""
+    """Two log files are live during a memtable flush, and a crash may lose all of the first."""
     database = plyvel.DB(str(tmp_path / "db"), create_if_missing=True)
     database.put(b"a", b"1")
     before = shutil.copytree(tmp_path / "db", tmp_path / "image")
@@ -136,7 +136,7 @@ for n in range(start, 1 << 30):
 
 @pytest.mark.process
 def test_what_kill_leaves_is_opened_whole(tmp_path: Path) -> None:
-    """A process that writes, flushes and compacts without a pause is killed, a few times."""
+    """Repeatedly kill a process that writes, flushes and compacts continuously."""
     chance = Random(2)
     written = 0
     for _ in range(KILLS):
@@ -149,5 +149,5 @@ def test_what_kill_leaves_is_opened_whole(tmp_path: Path) -> None:
             for _ in range(chance.randrange(1, 30)):
                 writer.stdout.readline()
                 written += 20
-            written -= 20  # the last line came before its writes
+            written -= 20  # the last line was printed before its writes
             writer.kill()

@@ -1,4 +1,4 @@
-"""A data directory of format 1 opens whole. `write_earlier_data.py` made it with the version that had that format."""
+"""A format 1 data directory, created by `write_earlier_data.py` with an earlier release, opens without data loss."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def written(tmp_path: Path) -> Path:
 
 @asynccontextmanager
 async def client_of(member: MemoryMember, name: str) -> AsyncIterator[etcd.Client]:
-    """A client that logs in: the password's hash is part of the data."""
+    """Open a client that logs in, which checks that the password hash was preserved."""
 
     async def open_stream(endpoint: etcd.Endpoint) -> trio.abc.Stream:
         return await member._network.host("client").dial(endpoint.url)
@@ -42,7 +42,7 @@ async def test_data_of_format_1_opens_whole(written: Path, autojump_clock: MockC
     assert len(list((written / "data/member/snap").iterdir())) > 1
     assert not (written / "data/member/wal/0000000000000000-0000000000000000.wal").exists(), "the log was cut"
     async with member_on(written / "data") as member:
-        for _ in range(2):  # as it was, and as this version leaves it
+        for _ in range(2):  # both before and after this version has written to it
             await member.start()
             async with client_of(member, "root") as root, client_of(member, "alice") as alice:
                 assert await describe_keys(root, 0) == told["now"]

@@ -1,4 +1,4 @@
-"""Both engines agree; LevelDB's own defaults are not in force; damage is named."""
+"""Both engines behave the same, LevelDB's unsafe defaults are overridden, and corruption is reported."""
 
 from __future__ import annotations
 
@@ -242,7 +242,7 @@ def test_files_and_directory_are_the_owners_alone(tmp_path: Path) -> None:
 def test_a_compaction_gives_back_the_room_of_what_was_only_in_memory(
     tmp_path: Path, bounds: tuple[bytes | None, ...]
 ) -> None:
-    """LevelDB's own leaves the last level as it is, and that is where it flushes to when there is no other."""
+    """LevelDB's compaction does not rewrite the last level, which receives flushes when there is no other level."""
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         for number in range(100):
@@ -263,7 +263,7 @@ def test_files_are_checked_beside_a_compaction(tmp_path: Path) -> None:
             while compaction.is_alive():
                 engine.check_files()
             compaction.join()
-        (tmp_path / "db" / "999999.ldb").symlink_to("gone")  # as one that LevelDB removes after it was listed
+        (tmp_path / "db" / "999999.ldb").symlink_to("gone")  # like a file that LevelDB removes after it was listed
         engine.check_files()
         (tmp_path / "db" / "999999.ldb").unlink()
         (table,) = (tmp_path / "db").glob("*.ldb")

@@ -1,4 +1,4 @@
-"""Engines on their way in: several at once, and what is left of those that nobody waits for."""
+"""Receiving engines: concurrent transfers, and cleanup of abandoned ones."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_a_state_on_its_way_out_ends_when_another_takes_the_place_of_its_engine(
 
 
 class FixedDirectories(OsFileSystem):
-    """Directories of these names cannot be renamed."""
+    """A file system on which directories with the given names cannot be renamed."""
 
     def __init__(self, number: int, *names: str) -> None:
         self.number = number
@@ -208,7 +208,7 @@ assert value_in_use(folder) == b"7"
 
 @pytest.mark.process
 def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
-    """The directories in use come with the lower layer, as in a container whose image has a data directory."""
+    """The active directories are in the lower overlayfs layer, as when a container image includes a data directory."""
     for name in ("lower", "upper", "work", "merged"):
         (tmp_path / name).mkdir()
     folder = LevelEngineFolder(directory=tmp_path / "lower", filesystem=OsFileSystem(), log=null_logger())

@@ -1,4 +1,4 @@
-"""An engine arrives as it was sent, or not at all."""
+"""An engine transfer is either exact or rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operating system's files, as the log uses them; both file systems answer alike."""
+"""The real and the in-memory file system behave the same for the operations that the WAL uses."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_writes_to_a_preallocated_file_are_read_back(fs: FileSystem, tmp_path: P
 
 
 def test_a_failed_sync_raises() -> None:
-    reader, writer = os.pipe()  # no such thing can be synced
+    reader, writer = os.pipe()  # this cannot be synced
     os.close(reader)
     file = OsFile(writer)
     with pytest.raises(OSError, match="Invalid argument"):

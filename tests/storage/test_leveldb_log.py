@@ -1,6 +1,6 @@
-"""LevelDB's log is cut after a crash, and refused after damage.
+"""LevelDB's log is truncated after a crash, and rejected after corruption.
 
-The batches are numbered and each sets the index, as the state machine's do; after a cut the database must hold
+Each batch is numbered and sets the index, like the state machine's batches. After truncation, the database must hold
 exactly the batches up to its index.
 """
 
@@ -30,7 +30,7 @@ def batch(n: int) -> list[tuple[bytes, bytes | None]]:
 
 
 def filled(path: Path, batches: int = BATCHES, synced: int | None = None) -> Path:
-    """A database with numbered batches, killed, not closed; returns its log file."""
+    """Write numbered batches, leave the database as after a crash, and return its log file."""
     engine = LevelEngine.open(path, create=True)
     for n in range(batches):
         engine.write(batch(n), sync=n == synced)
@@ -43,7 +43,7 @@ def filled(path: Path, batches: int = BATCHES, synced: int | None = None) -> Pat
 
 
 def index_of(path: Path) -> int:
-    """Open the database, hold it to be a prefix of what was written, and return its last batch's number."""
+    """Open the database, check that it holds a prefix of the batches, and return the last batch's number."""
     engine = LevelEngine.open(path, create=False)
     last = int(engine.get(b"index") or b"-1")
     pairs = list(engine.range(b"", b"index"))
@@ -130,11 +130,13 @@ def newest_log(path: Path) -> Path:
 
 
 def two_live_logs(path: Path) -> tuple[Path, Path]:
-    """A database killed when its memory table was full, so that it needs its old log file and the new one."""
+    """Create a database that crashed with a full memtable, so that it needs both its old and its new log file."""
     database = plyvel.DB(str(path), create_if_missing=True, write_buffer_size=64 << 10)
     old = newest_log(path)
     n = 0
-    while newest_log(path) == old:  # Before the old table is on disk, all is as it was, and there is a new log.
+    while (
+        newest_log(path) == old
+    ):  # Until the flushed table is durable, the old files are unchanged and there is a new log.
         killed = {file.name: file.read_bytes() for file in path.iterdir()}
         changes = database.write_batch()
         for key, value in batch(n):
@@ -163,7 +165,7 @@ def test_leveldb_itself_leaves_a_hole_where_an_older_log_lost_its_end_and_this_d
     assert database.get(b"index") == b"%d" % written
     present = sum(1 for _ in database.iterator(stop=b"index"))
     database.close()
-    assert present < written + 1  # The index says that all is there.
+    assert present < written + 1  # The index suggests that no batch is missing.
     assert index_of(tmp_path / "db") < present
     assert not new.exists()
 

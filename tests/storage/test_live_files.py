@@ -1,4 +1,4 @@
-"""The disk begins with a table while it grows, and what LevelDB removes is let go by another."""
+"""Writeback starts while a table grows, and files that LevelDB deletes are closed in another thread."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 
 @pytest.fixture
 def begun(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int, int]]:
-    """File, offset and size of what the disk was told to begin with."""
+    """Record the file, offset and size of each writeback request."""
     told: list[tuple[str, int, int]] = []
 
     def begin(descriptor: int, offset: int, size: int) -> None:
@@ -30,19 +30,19 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, int, int]]:
 
 
 def make(path: Path, data: bytes = b"x") -> None:
-    """A new file."""
+    """Create a file."""
     path.write_bytes(data)
     let_time_pass(path.parent)
 
 
 def let_time_pass(directory: Path) -> None:
-    """As if the directory had changed some time after it was looked at."""
+    """Make the directory appear to have changed after it was last listed."""
     later_ns = directory.stat().st_mtime_ns + 8_000_000
     os.utime(directory, ns=(later_ns, later_ns))
 
 
 def descriptors(directory: Path) -> list[str]:
-    """The files in a directory that this process has open."""
+    """Return the files in a directory that this process has open."""
     targets = []
     for link in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):  # the listing's own descriptor
@@ -168,7 +168,7 @@ def test_only_the_newest_files_are_held(tmp_path: Path) -> None:
     for number in range(999_990, 999_990 + HELD_MAX + 5):
         make(tmp_path / f"{number:06d}.ldb")
         files.note_written(LOOK_BYTES)
-    assert len(descriptors(tmp_path)) == HELD_MAX + 5  # until they are let go
+    assert len(descriptors(tmp_path)) == HELD_MAX + 5  # until they are released
     close = files.release_removed()
     assert close is not None
     close()
@@ -216,6 +216,6 @@ def test_an_engine_that_is_received_holds_no_removed_files(tmp_path: Path, monke
     with source.view() as view:
         for piece in write_engine(view):
             receiver.feed(piece)
-            assert len(descriptors(tmp_path / "db")) <= HELD_MAX + 10  # of which some are of LevelDB itself
+            assert len(descriptors(tmp_path / "db")) <= HELD_MAX + 10  # including some that LevelDB holds
     receiver.finish()
     assert descriptors(tmp_path / "db") == []

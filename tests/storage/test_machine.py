@@ -1,4 +1,4 @@
-"""The state machine: one write a batch, refusals that change nothing, leases, alarms, what survives a restart."""
+"""The state machine: one write per batch, rejected requests, leases, alarms and restarts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trioetcd.storage.schema import FORMER_POSITION, POSITION
 
 
 class CountingEngine(MemoryEngine):
-    """Knows what was written to it, and how."""
+    """An engine that records its writes and their options."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -260,7 +260,7 @@ def test_a_full_cluster_grows_no_more(machine: StateMachine) -> None:
         put(b"x"),
         m.LeaseGrantRequest(ID=2, TTL=9),
         m.TxnRequest(success=puts),
-        m.TxnRequest(failure=puts),  # whichever branch it would have been
+        m.TxnRequest(failure=puts),  # regardless of the branch
     ]
     assert do(machine, *refused) == [of(ErrorKind.NO_SPACE)] * len(refused)
     delete = m.DeleteRangeRequest(key=b"k")

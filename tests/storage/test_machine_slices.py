@@ -1,4 +1,4 @@
-"""Entries that delete very many keys, applied in slices: nothing but the time they take tells them from others."""
+"""Applying a large deletion in slices has the same effect as applying it in one step."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def random_request(random: Random) -> Any:
 
 
 class Member:
-    """One of two that apply the same, in one go or in slices, and a watcher of everything and of one key."""
+    """A state machine that applies in one step or in slices, with watchers of all keys and of one key."""
 
     def __init__(self, slice_size: SliceSize) -> None:
         self.machine = StateMachine.open(engine=MemoryEngine(), slice_size=slice_size)
@@ -76,7 +76,7 @@ class Member:
             self.events.setdefault(delivery.watch_id, []).extend(delivery.response(m.ResponseHeader()).events)
 
     def take_told(self) -> tuple[dict[int, list[Any]], dict[int, list[m.Event]]]:
-        """Return the results by the ID of the proposal, and the events by that of the watcher, since the last call."""
+        """Return the results by proposal ID and the events by watcher ID, since the last call."""
         self.hear()
         told = {number: [*map(finish, results)] for number, results in self.results.items()}, self.events
         self.results, self.events = {}, {}
@@ -84,7 +84,7 @@ class Member:
 
 
 def read_both(one: StateMachine, other: StateMachine, random: Random) -> None:
-    """Compare random ranges of both."""
+    """Compare random ranges in both state machines."""
     assert one.store.revision == other.store.revision
     first = max(1, one.store.compact_revision)
     for _ in range(3):
@@ -99,7 +99,7 @@ def read_both(one: StateMachine, other: StateMachine, random: Random) -> None:
 
 
 def apply_whole(machine: StateMachine, entry: Committed, tell: Tell = lambda *_: None) -> None:
-    """Apply an entry as the node does, with nothing in between."""
+    """Apply an entry as the node does, with no other work between steps."""
     assert entry.proposal is not None
     if machine.is_large(entry.proposal):
         for _ in machine.apply_in_slices(entry, tell=tell):
@@ -109,7 +109,7 @@ def apply_whole(machine: StateMachine, entry: Committed, tell: Tell = lambda *_:
 
 
 def write_behind(machine: StateMachine) -> Iterator[None]:
-    """Take the steps of what is written behind, whenever there is something."""
+    """Run the write-behind steps whenever there is work."""
     while True:
         for work in machine.write_behind() if machine.is_behind else ():
             yield
@@ -126,7 +126,7 @@ def write_all(machine: StateMachine) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_slices_come_to_the_same_as_one_go(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SortedKeys, "DEFAULT_LOAD_FACTOR", 4)  # so that a deletion shares many parts with the index
+    monkeypatch.setattr(SortedKeys, "DEFAULT_LOAD_FACTOR", 4)  # so that a deletion shares many sublists with the index
     monkeypatch.setattr(leases, "_LISTED_MAX", 3 + 40 * (seed % 2))
     random = Random(f"{seed} slices")
     plain, sliced = Member(SliceSize()), Member(SMALL)
@@ -203,7 +203,7 @@ def test_a_deletion_counts_at_once_however_many_keys_it_has(request_: Any) -> No
 
 
 def machine_of(*requests: Any) -> StateMachine:
-    """A machine to which one entry was applied."""
+    """Return a state machine that has applied one entry."""
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     machine.apply([Committed(1, 1, Proposal(1, tuple(map(RaftRequest, requests))))])
     return machine
@@ -270,7 +270,7 @@ def test_watchers_that_are_too_many_to_be_told_at_once_outlive_a_compaction(monk
 
 
 def test_no_progress_is_told_ahead_of_an_event() -> None:
-    """A client that resumes from there would miss it."""
+    """A client that resumed from there would miss the deletion."""
     machine = machine_of(*PUTS)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"other"))
@@ -353,7 +353,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() 
     results = []
     large = m.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[5], prev_kv=True)
     long = next_entry(machine, large, *(m.DeleteRangeRequest(key=key) for key in KEYS[5:]))
-    writing = machine.write_behind()  # as it runs for an earlier entry
+    writing = machine.write_behind()  # as it would for an earlier entry
     for _ in machine.apply_in_slices(long, tell=lambda _, found: results.extend(found)):
         next(writing)
     for write in filter(None, writing):
@@ -362,7 +362,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() 
 
 
 def test_a_revocation_leaves_the_keys_of_a_later_deletion_alone() -> None:
-    """Short parts of the index are joined, one after the other, up to those that the deletion shares."""
+    """Short sublists of the index are merged one by one, until they reach those shared with the deletion."""
     machine = StateMachine.open(engine=MemoryEngine())
     keys = [b"%05d" % number for number in range(7000)]
     do(machine, m.LeaseGrantRequest(ID=1, TTL=99))

@@ -1,4 +1,4 @@
-"""Members: etcd's IDs, its rules for changes, and what is kept of them."""
+"""Membership: etcd's IDs, its rules for changes, and persistence."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ADD, REMOVE, UPDATE, ADD_LEARNER = ConfChangeType
 
 
 def test_ids_are_those_of_etcd() -> None:
-    """As a real etcd 3.5.1 named itself, with one member and the default token."""
+    """The expected IDs come from a single etcd 3.5.1 member with the default token."""
     member_id = compute_member_id(["http://127.0.0.1:41380"], "etcd-cluster")
     assert member_id == 17010963214147749224
     assert compute_cluster_id([member_id]) == 16128400632968936350
@@ -81,7 +81,7 @@ def test_members_come_change_and_go_for_ever() -> None:
     assert cluster.try_change(change(UPDATE, member(7))) == of(ErrorKind.MEMBER_NOT_FOUND)
     assert cluster.try_change(ConfChange(REMOVE, 2)) == (member(1),)
     assert cluster.try_change(ConfChange(REMOVE, 2)) == of(ErrorKind.MEMBER_NOT_FOUND)
-    assert cluster.try_change(change(ADD, member(2))) == of(ErrorKind.MEMBER_NOT_FOUND)  # as etcd words it
+    assert cluster.try_change(change(ADD, member(2))) == of(ErrorKind.MEMBER_NOT_FOUND)  # etcd's wording
     assert cluster.machine.members.is_removed(2)
     assert not cluster.machine.members.knows(2)
 

@@ -1,4 +1,4 @@
-"""The disk in memory forgets and fails as real ones do."""
+"""The in-memory disk loses data and fails as real disks do."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Proposals as bytes: there and back, and nothing else than `MalformedProposal` for other bytes."""
+"""Proposals round-trip, and invalid bytes raise only `MalformedProposal`."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_proposal_has_a_greatest_size(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_the_format_stays() -> None:
-    """Entries on disk and members of other versions hold these bytes."""
+    """The encoding must not change: logs on disk and members of other versions use it."""
     proposal = Proposal(
         7,
         (

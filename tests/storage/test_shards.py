@@ -1,4 +1,4 @@
-"""No change of one key moves the others: what a step allocates tells of that, where its time would not be exact."""
+"""Changing one key never moves all the others. The tests measure allocations, which are more exact than time."""
 
 from __future__ import annotations
 

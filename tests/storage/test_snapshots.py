@@ -1,4 +1,4 @@
-"""Snapshot files: the newest that is marked and whole, after damage and after crashes."""
+"""Recovery selects the newest intact snapshot file with a WAL marker, after corruption and after crashes."""
 
 from __future__ import annotations
 

@@ -22,5 +22,5 @@ def test_parts_split_and_places_stay_right(seed, monkeypatch) -> None:
         assert list(keys) == model
         start, end, limit = bytes([random.randrange(20)]), bytes([random.randrange(40)]), random.randrange(50)
         assert keys.between(start, end, limit) == [key for key in model if start <= key < end][:limit]
-        if added and random.random() < 0.3:  # from now on places are counted
+        if added and random.random() < 0.3:  # builds the positional index
             assert keys.bisect_left(added[0]) == model.index(added[0])

@@ -1,4 +1,4 @@
-"""The log returns what was written, and refuses what is damaged."""
+"""The WAL returns what was written, and rejects corruption."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_record_takes_zeros_along_into_blocks_that_nothing_was_written_to() ->
     for index, size in enumerate((100, 1000, 70_000, 100, 20_000, 100), 1):
         log.append(None, [entry(index, size=size)])
         ends.append(log.status().written_bytes)
-    records = written[1:]  # the first write was the segment's head
+    records = written[1:]  # the first write was the segment header
     assert [start for start, _ in records[1:]] == ends[:-1]
     assert records[0][1] == slice_bytes
     assert records[1][1] == ends[1], "there were zeros already"
@@ -120,7 +120,7 @@ def test_later_entries_replace_earlier_ones() -> None:
 
 
 def overwritten() -> tuple[MemoryFileSystem, WriteAheadLog]:
-    """The log of a leader whose entries 6 to 20 were never committed; the next one overwrote 6 to 10."""
+    """Write the log of a leader whose entries 6 to 20 were never committed. The next leader overwrote 6 to 10."""
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 5))
@@ -144,7 +144,7 @@ def test_overwritten_entries_do_not_come_back_behind_a_snapshot() -> None:
 
 
 def test_a_log_that_went_on_behind_overwritten_entries_is_read_whole() -> None:
-    """Earlier versions did that, after a restart from such a snapshot."""
+    """Earlier versions wrote such logs after restarting from such a snapshot."""
     fs, log = overwritten()
     log.append(HardState(4, 1, 20), [])
     _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(10, 3))
@@ -342,7 +342,7 @@ def refused(fs: MemoryFileSystem, match: str) -> WalDamage:
 
 
 def test_a_missing_last_segment_is_refused() -> None:
-    """A follower may have acknowledged what was in it, and applied nothing of that."""
+    """A follower may have acknowledged the entries in the segment without applying any of them."""
     fs = MemoryFileSystem()
     log = created(fs)
     for index in range(1, 200):

@@ -1,8 +1,8 @@
-"""The log after a crash at every operation, in every mode, and after a flip of every byte.
+"""The WAL after a crash at every operation in every crash mode, and after flipping each byte.
 
-One scenario is run once on the disk in memory. Before each operation that changes something the disk is copied, with
-what had been promised by then; each copy is crashed in every mode and opened. What was synced must be there, nothing
-but a prefix of what was not synced may follow it, and a crash alone must never make the log refuse.
+One scenario runs on the in-memory disk. Before each modifying operation, the disk is copied together with the state
+that had been synced. Each copy is crashed in every mode and opened. All synced data must be present, followed by at
+most a prefix of the unsynced data. A crash by itself must never make the WAL fail to open.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ RUNS = {CrashMode.DROP: 1, CrashMode.KEEP: 1, CrashMode.TORN: 6, CrashMode.SUBSE
 
 
 class State(NamedTuple):
-    """Content of the log after an append: hard state and entries, by index."""
+    """The WAL's contents after an append: the hard state, and the entries by index."""
 
     hard_state: HardState
     entries: tuple[Entry, ...]
 
 
 class Image(NamedTuple):
-    """A copy of the disk before an operation, and what had been promised by then."""
+    """A copy of the disk before an operation, and the state that had been synced by then."""
 
     fs: MemoryFileSystem
     operation: str
@@ -44,7 +44,7 @@ class Image(NamedTuple):
 
 
 class Scenario:
-    """Runs a log and keeps book of what it promised."""
+    """Runs a WAL and records which state must be durable."""
 
     def __init__(self, disk: type[MemoryFileSystem] = MemoryFileSystem, *, scale: int = 1) -> None:
         self._scale = scale
@@ -113,7 +113,7 @@ class Scenario:
 
 @pytest.fixture(autouse=True)
 def _zeros_at_the_end_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Read these small segments as those of a member are read: without most of the zeros at their end."""
+    """Read these small segments like full-size ones, skipping most trailing zeros."""
     monkeypatch.setattr(segment, "_CHUNK_BYTES", 64)
     monkeypatch.setattr(segment, "_ZEROS", bytes(64))
 
@@ -222,7 +222,7 @@ def go_on(log: WriteAheadLog, fs: MemoryFileSystem, case: str) -> None:
 
 
 def small_log() -> tuple[MemoryFileSystem, Path, list[State], list[int]]:
-    """A log of five synced records: the disk, its one segment, the states, and where each record ends."""
+    """Write five synced records. Return the disk, its segment, the states and each record's end offset."""
     fs = MemoryFileSystem()
     log = WriteAheadLog.create(fs=fs, directory=WAL, metadata=b"m", segment_bytes=4 * SECTOR_BYTES)
     states, ends = [State(HardState(), ())], [log.status().written_bytes]
@@ -255,7 +255,7 @@ def test_a_tail_torn_at_every_byte_of_the_last_record_is_cut_off() -> None:
         image = fs.clone()
         image.overwrite(path, torn_at, bytes(len(whole) - torn_at))
         contents = opened(image)
-        # The padding behind the end mark is zero anyway.
+        # The padding after the end mark is already zero.
         kept = 5 if image.content(path) == whole else 4
         assert (contents.hard_state, contents.entries) == as_read(states[kept], 0), torn_at
         if kept == 4:

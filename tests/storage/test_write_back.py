@@ -1,4 +1,4 @@
-"""A barrier writes the engine's log back in steps, and loses no failure by that."""
+"""A barrier writes back the engine's log in steps, and still reports every error."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trioetcd.storage.write_back import STEP_BYTES
 
 
 def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> list[object]:
-    """The steps and syncs of the log, in their order; each step ends with `error`."""
+    """Record the log's writeback steps and syncs in order. Each step fails with `error`."""
     calls: list[object] = []
 
     def step(_descriptor: int, offset: int, size: int, _flags: int) -> int:

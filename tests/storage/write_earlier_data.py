@@ -1,9 +1,9 @@
-"""Writes `earlier_data.zip`, the data directory that `test_earlier_data.py` opens, with the version that had format 1.
+"""Creates `earlier_data.zip`, the data directory for `test_earlier_data.py`, with the release that used format 1.
 
     python -m tests.storage.write_earlier_data
 
-The directory is as `kill -9` leaves it: state in tables and in LevelDB's log, a snapshot, log segments that were given
-up, entries behind the snapshot. `told.json` in the archive is what its member had told of it.
+The directory is in the state that `kill -9` leaves: data in tables and in LevelDB's log, a snapshot, released WAL
+segments, and entries after the snapshot. `told.json` in the archive holds the member's responses for that data.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ SEGMENT_BYTES = 8192
 SECONDS_UNTIL_PURGE = 60
 PASSWORD = "secret"
 COMPACTED = 30
-OLD_REVISION = 100  # behind the compaction
+OLD_REVISION = 100  # after the compact revision
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Without an argument, make the archive; with a folder, be the earlier version and write the directory there."""
+    """Create the archive. With a directory argument, run as the earlier release and write the data there."""
     if arguments:
         write_directory(Path(arguments[0]))
         return
@@ -44,12 +44,15 @@ def main(arguments: Sequence[str]) -> None:
             for path in sorted(
                 path for part in ("data", "told.json") for path in (folder / part, *(folder / part).rglob("*"))
             ):
-                if path.is_file() and path.name not in ("LOG", "lock"):  # they name this machine's paths and process
+                if path.is_file() and path.name not in (
+                    "LOG",
+                    "lock",
+                ):  # they contain this machine's paths and process ID
                     archive.write(path, path.relative_to(folder))
 
 
 def write_directory(folder: Path) -> None:
-    """Run a member of the earlier version, and leave what it had on the disk in `folder`/data."""
+    """Run a member of the earlier release, and copy its files to `folder`/data."""
     import trio
     import trio.testing
 
@@ -114,7 +117,7 @@ async def _write_directory(folder: Path) -> dict[str, Any]:
 
 
 async def describe_keys(client: Any, revision: int) -> list[list[Any]]:
-    """Every key as of a revision, 0 being now: key and value, its revisions, and its lease."""
+    """Return every key with its value, revisions and lease, at a revision (0 for the latest)."""
     kvs = (await client.get("", prefix=True, revision=revision)).kvs
     return [
         [kv.key.decode(), kv.value.decode(), kv.create_revision, kv.mod_revision, kv.version, kv.lease] for kv in kvs

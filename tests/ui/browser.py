@@ -1,4 +1,4 @@
-"""A headless Chromium, driven through its DevTools protocol as a person drives it: pointer, keys, and what is seen."""
+"""Drives a headless Chromium through the DevTools protocol, with real pointer and keyboard events."""
 
 from __future__ import annotations
 
@@ -33,28 +33,28 @@ FLAGS = (
 
 
 def chromium() -> str:
-    """The browser: $CHROMIUM, or the one on the path."""
+    """Return the browser's path from $CHROMIUM or PATH."""
     return require(os.environ.get("CHROMIUM") or "chromium", "chromium-browser", "google-chrome")
 
 
-# An element that is not there yet is no failure, and one that is has no value to send.
+# A missing element is not an error, because it may appear later. An element cannot be returned by value.
 _FOUND = "(() => { try { const found = %s; return found instanceof Node || found } catch { return null } })()"
 
 
 class PageError(AssertionError):
-    """The page threw, or did not become what it was to become."""
+    """The page threw an exception, or did not reach the expected state."""
 
 
 class Page:
-    """One tab. Expressions are JavaScript; `find(text)` in them is the first element of a selector."""
+    """One tab. Expressions are JavaScript, in which `find(selector)` returns the first matching element."""
 
     def __init__(self, socket: WebSocketConnection) -> None:
         self._socket = socket
         self._ids = count(1)
-        self.problems: list[str] = []  # what the page logged as an error: exceptions, refusals of its policy
+        self.problems: list[str] = []  # errors that the page logged: exceptions and policy violations
 
     async def send(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """One command, and its result. Events that come before it are looked through for problems."""
+        """Send a command and return its result. Events that arrive first are checked for errors."""
         number = next(self._ids)
         await self._socket.send_message(json.dumps({"id": number, "method": method, "params": parameters}))
         while True:
@@ -75,20 +75,20 @@ class Page:
             self.problems.append(f"{parameters['entry']['text']} {parameters['entry'].get('url', '')}")
 
     async def open(self, url: str) -> None:
-        """Go to an address."""
+        """Navigate to a URL."""
         for domain in ("Runtime", "Log", "Page"):
             await self.send(f"{domain}.enable")
         await self.send("Page.navigate", url=url)
 
     async def value(self, expression: str) -> Any:
-        """The value of an expression."""
+        """Return the value of an expression."""
         answer = await self.send("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         if "exceptionDetails" in answer:
             raise PageError(f"{expression}: {answer['exceptionDetails']['exception']['description']}")
         return answer["result"].get("value")
 
     async def wait(self, expression: str, seconds_max: float = WAIT_SECONDS_MAX) -> Any:
-        """The value of an expression, once it is true."""
+        """Wait until an expression is truthy, and return its value."""
         with trio.move_on_after(seconds_max):
             while True:
                 if found := await self.value(_FOUND % expression):
@@ -98,7 +98,7 @@ class Page:
         raise PageError(f"not within {seconds_max} s: {expression}\nthe page said {self.problems}\nand shows:\n{text}")
 
     async def click(self, element: str) -> None:
-        """Click in the middle of an element, which an expression finds."""
+        """Click the center of the element that an expression returns."""
         await self.wait(element)
         await self.value(f"{element}.scrollIntoView({{block: 'nearest'}})")
         place = await self.value(f"{element}.getBoundingClientRect().toJSON()")
@@ -107,7 +107,7 @@ class Page:
             await self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
 
     async def write(self, text: str) -> None:
-        """Type text where the focus is, in place of what is there."""
+        """Replace the text of the focused element by typing."""
         await self.value("document.activeElement.select()")
         await self.send("Input.insertText", text=text)
 
@@ -120,21 +120,21 @@ class Page:
             await self.send("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code, **more)
 
     async def look(self, *, width: int = 1360, height: int = 860, theme: str = "light") -> None:
-        """Have a window of this size, on a system of this theme."""
+        """Set the window size and the system theme."""
         await self.send(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
         await self.send("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
 
     async def screenshot(self, path: Path) -> None:
-        """Write what is seen to a PNG file."""
+        """Save a screenshot as a PNG file."""
         answer = await self.send("Page.captureScreenshot", format="png")
         await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
 
 
 @asynccontextmanager
 async def browsing(executable: str, profile: Path) -> AsyncIterator[Page]:
-    """A browser with an empty profile, and its one tab."""
+    """Start a browser with an empty profile, and yield its tab."""
     as_root = ["--no-sandbox"] if hasattr(os, "geteuid") and os.geteuid() == 0 else []
     command = [executable, *FLAGS, *as_root, f"--user-data-dir={profile}", "about:blank"]
     process = subprocess.Popen(  # noqa: ASYNC220 # starting it takes a moment, and nothing else runs here
@@ -153,7 +153,7 @@ async def browsing(executable: str, profile: Path) -> AsyncIterator[Page]:
 
 
 async def _port(profile: Path, process: subprocess.Popen[bytes]) -> int:
-    """Return its port, which it writes into its profile."""
+    """Return the debugging port, which the browser writes to its profile."""
     told = profile / "DevToolsActivePort"
     while not told.exists() or "\n" not in told.read_text():
         assert process.poll() is None, f"the browser ended at its start, exit {process.returncode}"
@@ -162,7 +162,7 @@ async def _port(profile: Path, process: subprocess.Popen[bytes]) -> int:
 
 
 async def _target(port: int) -> str:
-    """The address of the tab."""
+    """Return the tab's debugging URL."""
     import http.client
 
     while True:

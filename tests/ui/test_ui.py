@@ -1,6 +1,6 @@
-"""The page at /ui in a real browser, before three loaded members: what a person does and sees there.
+"""The /ui dashboard in a real browser, against three members under load.
 
-`TRIOETCD_SCREENSHOTS=docs/images pytest tests/ui` renews the pictures in the docs.
+`TRIOETCD_SCREENSHOTS=docs/images pytest tests/ui` regenerates the screenshots in the docs.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def cluster(tmp_path_factory) -> Iterator[list[Server]]:
 
 @pytest.fixture
 def load(cluster: list[Server]) -> Iterator[None]:
-    """A writer at each member, for as long as the test lasts."""
+    """Run a writer on each member for the duration of the test."""
     stop = threading.Event()
 
     def write(server: Server) -> None:
@@ -54,7 +54,7 @@ def load(cluster: list[Server]) -> Iterator[None]:
 
 
 async def picture(page: Page, name: str, *, after_seconds: float = 0) -> None:
-    """Take a picture for the docs, where it is asked for; the time is for plots to have something on them."""
+    """Save a screenshot for the docs if requested, after waiting for the plots to fill."""
     if folder := os.environ.get("TRIOETCD_SCREENSHOTS"):
         await trio.sleep(after_seconds)
         await page.screenshot(Path(folder) / f"{name}.png")
@@ -88,14 +88,14 @@ async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load,
 
         await page.click("document.querySelector('#value')")
         await page.write("half a tho")
-        await page.click("document.querySelectorAll('.keys a')[0]")  # what is not saved is kept
+        await page.click("document.querySelectorAll('.keys a')[0]")  # unsaved edits are kept
         await page.wait("document.querySelector('.key-name').textContent.includes('img')")
         await page.click("document.querySelectorAll('.keys a')[1]")
         await page.wait("document.querySelector('#value').value === 'half a tho'")
         await page.click("document.querySelector('#value')")
         await page.write("eu-north\n")
 
-        put(cluster[1], "config/region", "us-east")  # somebody else, through another member
+        put(cluster[1], "config/region", "us-east")  # another client, through another member
         await page.wait("document.querySelector('#value').value === 'us-east'")
         history = await page.value("[...document.querySelectorAll('.history code')].map(e => e.textContent)")
         assert history == ["us-east", "eu-north\n", "eu-west"]

@@ -1,4 +1,4 @@
-// npm's `etcd3` on the member at the port given.
+// Exercises npm's `etcd3` client against the member on the given port.
 const assert = require("node:assert");
 const { readFileSync } = require("node:fs");
 const { Etcd3 } = require("etcd3");

@@ -1,4 +1,4 @@
-"""A state machine that is asked by users, in as few words as possible."""
+"""Helpers that send requests to a state machine on behalf of users."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
-HASHED = "JDJhJDA0JA=="  # base64 of the beginning of a bcrypt hash
+HASHED = "JDJhJDA0JA=="  # the base64-encoded prefix of a bcrypt hash
 READ, WRITE, READWRITE = m.PermissionType.READ, m.PermissionType.WRITE, m.PermissionType.READWRITE
 
 
@@ -21,7 +21,7 @@ def new_machine() -> StateMachine:
 
 
 def do(machine: StateMachine, op: object, user: str = "", revision: int | None = None) -> Any:
-    """The result of one request in one entry, asked by a user as of now."""
+    """Apply one request as a user at the current auth revision, and return its result."""
     if revision is None:
         revision = machine.auth.revision if user else 0
     (result,) = applying.do(machine, RaftRequest(op, user, revision))
@@ -29,7 +29,7 @@ def do(machine: StateMachine, op: object, user: str = "", revision: int | None =
 
 
 def refused(result: object) -> str:
-    """The kind of a refusal; nothing if there was none."""
+    """Return the kind of error, or None if the request succeeded."""
     if not isinstance(result, ApiError):
         return ""
     return next((kind.name for kind in ErrorKind if kind.value == (result.code, result.message)), result.message)
@@ -44,7 +44,7 @@ def grant(role: str, kind: int, key: bytes, range_end: bytes = b"") -> m.AuthRol
 
 
 def enable(machine: StateMachine, **grants: list[tuple[int, bytes, bytes]]) -> None:
-    """Turn auth on, with root, and a user for each name that has its grants by a role of its own."""
+    """Enable auth, with root and one user per name. Each user gets its grants through its own role."""
     for name in ("root", *grants):
         do(machine, m.AuthUserAddRequest(name=name, hashedPassword=HASHED))
     do(machine, m.AuthUserGrantRoleRequest(user="root", role="root"))
@@ -70,7 +70,7 @@ def delete(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> m.De
 
 
 def op_of(request: object) -> m.RequestOp:
-    """A request as an operation of a transaction."""
+    """Wrap a request as a transaction operation."""
     match request:
         case m.RangeRequest():
             return m.RequestOp(request_range=request)
@@ -88,7 +88,7 @@ def txn(*success: object, failure: tuple[object, ...] = ()) -> m.TxnRequest:
 
 
 def nested(request: object, depth: int) -> m.TxnRequest:
-    """A request at the bottom of transactions in transactions."""
+    """Wrap a request in nested transactions."""
     found = txn(request)
     for _ in range(depth):
         found = txn(found)

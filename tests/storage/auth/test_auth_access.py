@@ -1,4 +1,4 @@
-"""Permissions: at every depth, on every key that a request would reveal or change, and nobody by default."""
+"""Permissions apply at every nesting depth, to every key that a request reads or changes, and deny by default."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ RANGE_END = b"n"
 
 @pytest.fixture
 def machine() -> StateMachine:
-    """`reader` reads and `writer` writes [k, n), `both` does both, `all` has everything without being root."""
+    """`reader` reads [k, n), `writer` writes it, and `both` does both. `all` has full access without being root."""
     machine = new_machine()
     for lease_id, keys in ((1, [b"k1"]), (2, [b"k1x", b"secret"]), (3, [])):
         do(machine, m.LeaseGrantRequest(ID=lease_id, TTL=100))
@@ -62,7 +62,7 @@ def verdict(machine: StateMachine, user: str, op: object) -> str:
 
 
 def allowed(machine: StateMachine, op: object) -> list[str]:
-    """The users who may, in the order of their powers; all others are refused by name."""
+    """Return the permitted users, least privileged first. All others must be denied."""
     users = ["", "reader", "writer", "both", "all", "root"]
     verdicts = {user: verdict(machine, user, op) for user in users}
     for user, found in verdicts.items():
@@ -120,7 +120,7 @@ def test_a_transaction_needs_all_that_its_parts_need(machine: StateMachine) -> N
     assert allowed(machine, txn(get(b"k"), put(b"k"))) == BOTH
     assert allowed(machine, txn(get(b"k"), failure=(put(b"k"),))) == BOTH
     assert allowed(machine, txn(get(b"k"), txn(put(b"secret")))) == ALL
-    assert allowed(machine, txn()) == ["nobody", *EVERYBODY]  # as in etcd: it tells the revision, and that is all
+    assert allowed(machine, txn()) == ["nobody", *EVERYBODY]  # as in etcd: it reveals only the revision
 
 
 def test_a_watch_reads_the_range_as_it_is_asked_for(machine: StateMachine) -> None:
@@ -159,7 +159,7 @@ def test_a_lease_with_many_keys_is_judged_by_the_first_and_the_last(
 ) -> None:
     for number in range(50):
         do(machine, put(b"k%02d" % (number * 7 % 50), lease=1), "both")
-    monkeypatch.setattr(KeyRanges, "covers_all", None)  # it would look at each
+    monkeypatch.setattr(KeyRanges, "covers_all", None)  # it would read each key
     assert verdict(machine, "both", put(b"k", lease=1)) == ""
     monkeypatch.undo()
     do(machine, put(b"z", lease=1), "all")
@@ -189,7 +189,7 @@ def test_administration_is_roots(machine: StateMachine) -> None:
 
 def test_users_see_themselves_and_their_roles(machine: StateMachine) -> None:
     assert allowed(machine, m.AuthUserGetRequest(name="reader")) == ["reader", "root"]
-    assert allowed(machine, m.AuthUserGetRequest(name="")) == ["nobody", "root"]  # to hear that there is none
+    assert allowed(machine, m.AuthUserGetRequest(name="")) == ["nobody", "root"]  # only to learn that there is none
     assert allowed(machine, m.AuthRoleGetRequest(role="of-reader")) == ["reader", "root"]
 
 
@@ -283,7 +283,7 @@ def test_an_alarm_is_told_of_before_a_refusal(machine: StateMachine) -> None:
 
 
 def test_an_alarm_opens_no_door(machine: StateMachine) -> None:
-    """While one stands, etcd 3.5.1 applies what it does not refuse for the alarm without a look at who asks."""
+    """While an alarm is active, etcd 3.5.1 skips permission checks for the requests that the alarm allows."""
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE), "root")
     for op in (delete(b"secret"), m.AuthRoleAddRequest(name="mine")):
         assert refused(do(machine, op)) == "USER_EMPTY"

@@ -1,4 +1,4 @@
-"""Changes of users and roles: etcd's answers and revisions, as a real etcd 3.5.1 gave them."""
+"""Changes to users and roles give the responses and auth revisions recorded from etcd 3.5.1."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def delete_user(name: str) -> m.AuthUserDeleteRequest:
     return m.AuthUserDeleteRequest(name=name)
 
 
-# The request, what refuses it, the revision afterwards.
+# Each row has the request, the expected error and the resulting auth revision.
 STORY: list[tuple[object, str, int]] = [
     (m.AuthDisableRequest(), "", 1),
     (m.AuthEnableRequest(), "ROOT_USER_NOT_EXIST", 1),

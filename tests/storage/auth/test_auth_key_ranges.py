@@ -1,4 +1,4 @@
-"""Unions of grants beside the plain question: is every key of the range in one of them?"""
+"""Unions of grants match a simple model that checks every key in the range."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trioetcd.storage.auth.records import Grant
 
 LETTERS = b"\0ab\xff"
 ENDPOINTS = [b"", *(bytes((one,)) for one in LETTERS), *(bytes((one, two)) for one in LETTERS for two in LETTERS)]
-# Every endpoint that is a key, and one key right behind it: whatever differs at all differs at one of them.
+# Every range boundary and its successor. If two sets differ at all, they differ at one of these keys.
 KEYS = sorted({key for point in ENDPOINTS for key in (point, point + b"\0") if key})
 
 endpoints = st.sampled_from(ENDPOINTS)
@@ -27,7 +27,7 @@ def holds(start: bytes, range_end: bytes, key: bytes) -> bool:
 
 def expected(given_grants: list[Grant], kinds: tuple[int, int], start: bytes, range_end: bytes) -> bool:
     ranges = [(one.key, one.range_end) for one in given_grants if one.kind in kinds and one.key]
-    asked = [key for key in KEYS if holds(start, range_end, key)] or [start]  # of an empty range, the first key
+    asked = [key for key in KEYS if holds(start, range_end, key)] or [start]  # for an empty range, only the first key
     return all(any(holds(*one, key) for one in ranges) for key in asked)
 
 

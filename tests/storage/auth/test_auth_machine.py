@@ -1,4 +1,4 @@
-"""The auth store in the state machine: restarts, snapshots, tokens, and who is told to drop them."""
+"""The auth store in the state machine: restarts, snapshots, tokens, and token invalidation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ OTHER_HASH = "JDJhJDA1JA=="
 
 
 class Heard:
-    """Listens as the keeper of tokens does."""
+    """Records the callbacks that a token store would receive."""
 
     def __init__(self, auth: AuthStore) -> None:
         self.all: list[object] = []
@@ -45,7 +45,7 @@ class Heard:
 
 
 def copy_of(machine: StateMachine) -> MemoryEngine:
-    """The engine that a member has which received this one's snapshot."""
+    """Return the engine that a member would have after receiving this member's snapshot."""
     engine = MemoryEngine()
     _, view = machine.view()
     with view:
@@ -162,7 +162,7 @@ def test_a_snapshot_that_turns_auth_on_or_off_is_told_of() -> None:
 
 
 def test_a_lease_is_judged_alike_however_far_a_large_deletion_has_come() -> None:
-    """Each member finishes a deletion at its own pace; meanwhile all must decide the same."""
+    """Members finish a deletion at different times, but must reach the same decisions meanwhile."""
     for steps_before in (1, 3, 100):
         machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=2, deletions=2, tombstones=2))
         enable(machine, u=[(READWRITE, b"x", b"\0")])

@@ -1,4 +1,4 @@
-"""Random requests by random users are decided as by a plain model, alike on a member that restarts and reloads."""
+"""Random requests from random users match a simple model, also across restarts and snapshots."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ ROLES = ["of-u", "of-v", "of-w", "root"]
 KEYS = [b"a", b"b", b"c", b"d"]
 ENDS = [b"", b"", b"\0", b"b", b"c", b"d", b"e", b"a"]
 LEASES = [1, 2, 404]
-POINTS = [key + tail for key in [*KEYS, b"e"] for tail in (b"", b"\0")]  # whatever differs, differs at one of them
+POINTS = [key + tail for key in [*KEYS, b"e"] for tail in (b"", b"\0")]  # any difference shows at one of these keys
 STEPS = 600
 
 Need = tuple[str, bytes, bytes]  # "read" or "write", key, range end
 
 
 class Model:
-    """Users, roles and keys on leases, as lists that are walked."""
+    """A model of users, roles and leased keys, using linear searches."""
 
     def __init__(self) -> None:
         self.roles_of: dict[str, set[str]] = {"root": {"root"}, **{name: {f"of-{name}"} for name in USERS}}
@@ -49,7 +49,7 @@ class Model:
         self.lease_of: dict[bytes, int] = {}
         self.leases: set[int] = set()
 
-    # -- what is expected
+    # -- expected results
 
     def verdict(self, info: AuthInfo, revision: int, op: object) -> str:
         match op:
@@ -110,7 +110,7 @@ class Model:
         asked = [point for point in POINTS if _holds(key, range_end, point)] or [key]
         return all(any(_holds(*one, point) for one in ranges) for point in asked)
 
-    # -- what happened
+    # -- actual results
 
     def note(self, op: Any, response: Any) -> None:
         match op:
@@ -175,7 +175,7 @@ class Generator:
         return m.TxnRequest(compare=pick([guards, []]), success=branches[0], failure=branches[1])
 
     def _in_txn(self, depth: int) -> Any:
-        """Leave writes out of nested transactions: the model does not follow which branch is taken."""
+        """Remove writes from nested transactions, because the model does not track which branch runs."""
         if not depth:
             return get(self._chance.choice(KEYS), self._chance.choice(ENDS))
         if self._chance.random() < 0.3:
@@ -243,14 +243,14 @@ def _next(generator: Generator, chance: random.Random, model: Model, revision: i
     if chance.random() < 0.3:
         return _distinct(generator.auth_op(), model), AuthInfo("root", revision)
     op = generator.lease_op() if chance.random() < 0.2 else generator.key_op()
-    while isinstance(op, m.RangeRequest):  # is answered, not logged
+    while isinstance(op, m.RangeRequest):  # served without a log entry
         op = generator.key_op()
     info = AuthInfo(chance.choice([*USERS, *USERS, "root"]), chance.choice([revision] * 9 + [revision - 1]))
     return op, chance.choice([info] * 9 + [AuthInfo("", 0)])
 
 
 def _distinct(op: Any, model: Model) -> Any:
-    """Let no two grants of a role have one key: etcd replaces the first alone, which the model does not."""
+    """Avoid two grants with the same key in a role: etcd replaces only the first, unlike the model."""
     if isinstance(op, m.AuthRoleGrantPermissionRequest) and op.perm is not None:
         ends = [end for key, end in model.grants.get(op.name, {}) if key == op.perm.key]
         if ends:
@@ -259,7 +259,7 @@ def _distinct(op: Any, model: Model) -> Any:
 
 
 def _compare(result: object, expected: str, where: object) -> None:
-    """Beside refusals of auth there are those of the request itself, which come after."""
+    """A request that passes the permission check can still fail for other reasons."""
     found = refused(result)
     assert found == expected or (not expected and found in ("LEASE_NOT_FOUND", "LEASE_EXIST")), where
 
@@ -280,7 +280,7 @@ def _compare_reads(steady: StateMachine, moved: StateMachine, model: Model, chan
 
 
 def _move(machine: StateMachine, chance: random.Random) -> StateMachine:
-    """Now and then, restart the member or give it a snapshot of itself."""
+    """Occasionally restart the member, or install its own snapshot."""
     moment = chance.random()
     if moment < 0.02:
         return StateMachine.open(engine=copy_of(machine))

@@ -1,4 +1,4 @@
-"""bbolt files: what is written is read, and damage is named."""
+"""bbolt files round-trip, and corruption is reported."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_damage_is_named_with_its_place(damage: object, named: str, tmp_path: Pa
 
 
 def test_a_page_with_two_parents_is_damage(tmp_path: Path) -> None:
-    """Its keys would be read twice and its sibling's never. Nested, such pages would take exponential time."""
+    """The page's keys would be read twice and its sibling's never. Nested, such pages would take exponential time."""
     write(path := tmp_path / "db", {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
     data = bytearray(path.read_bytes())
     first = PAGE.size + next(

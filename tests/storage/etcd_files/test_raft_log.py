@@ -1,4 +1,4 @@
-"""etcd's write-ahead log: entries in their last form, a torn end, damage."""
+"""Reading etcd's WAL: overwritten entries, torn writes and corruption."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_entries_that_were_overwritten_before_the_index_do_not_come_back(log: Lo
 
 
 def test_a_log_that_went_on_behind_overwritten_entries_is_read_whole(log: Log) -> None:
-    """etcd does that after a restart from a snapshot of entry 3."""
+    """etcd writes such a log after restarting from a snapshot at entry 3."""
     log.entries((2, 2), (3, 2), (6, 3))
     assert indexes(log.folder, 3) == [(4, 1), (5, 1), (6, 3)]
 

@@ -1,4 +1,4 @@
-"""A member's state as etcd's database: nothing of it is lost on the way there and back."""
+"""A member's state survives a round trip through etcd's database format."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def engine() -> MemoryEngine:
     machine = StateMachine.open(engine=engine)
     proposals = [Proposal(number, (RaftRequest(op),)) for number, op in enumerate(REQUESTS)]
     machine.apply([Committed(number + 1, 3, one) for number, one in enumerate(proposals)])
-    machine.store.compaction.step(20)  # it goes on after a restore
+    machine.store.compaction.step(20)  # it continues after a restore
     return engine
 
 

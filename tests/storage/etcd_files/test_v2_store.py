@@ -1,4 +1,4 @@
-"""The store of etcd's v2 API, from a snapshot file and from requests in the log."""
+"""Importing etcd's v2 store from a snapshot file and the WAL."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_times_are_kept_to_the_nanosecond(end: str, expires: int) -> None:
 
 
 def test_a_request_counts_once_for_each_store() -> None:
-    """The v2 store is as old as its snapshot, and the keys as new as the database."""
+    """The v2 store is replayed from its snapshot, which is older than the database."""
 
     def v2(index: int, value: bytes) -> RaftEntry:
         return RaftEntry(0, 1, index, b"\x08\x07" + encode(V2Request("PUT", b"/1/log", value)))

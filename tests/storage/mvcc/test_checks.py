@@ -1,4 +1,4 @@
-"""Refusals that need no state."""
+"""Stateless request validation."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_the_longest_list_is_counted_and_a_nested_one_has_the_rest() -> None:
         (txn(nested(put(b"a"), failure=(put(b"a"),)), put(b"a")), True),
         (txn(nested(delete(b"a", b"c")), put(b"b")), True),
         (txn(nested(put(b"b")), delete(b"a", b"c")), True),
-        (txn(delete(b"a", b"\0"), put(b"b")), False),  # as in etcd: "from key on" is not found to overlap
+        (txn(delete(b"a", b"\0"), put(b"b")), False),  # as in etcd, an open-ended range never counts as overlapping
     ],
 )
 def test_a_branch_changes_a_key_once(request_: m.TxnRequest, is_duplicate: bool) -> None:

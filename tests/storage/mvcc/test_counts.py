@@ -1,4 +1,4 @@
-"""Counts of each request, the same as in the metrics of etcd 3.5.1, which was asked."""
+"""Operation counts match the metrics recorded from etcd 3.5.1."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def counted(machine: StateMachine) -> tuple[int, int, int, int, int]:
 
 @pytest.fixture
 def machine() -> StateMachine:
-    """A machine with the key `a`, of value `xxy`."""
+    """A state machine in which the key `a` has the value `xxy`."""
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, m.PutRequest(b"a", b"xxy"))
     return machine

@@ -1,4 +1,4 @@
-"""Versions that are encoded from their records are those that the codecs make of a `KeyValue`."""
+"""Encoding a record directly gives the same bytes as encoding its `KeyValue`."""
 
 from __future__ import annotations
 

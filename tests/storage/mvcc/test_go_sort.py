@@ -1,4 +1,4 @@
-"""The order of what compares equal, as seen on etcd 3.5.1 (the conformance suite asks it about many more)."""
+"""The order of ties, as recorded from etcd 3.5.1. The conformance suite compares many more cases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trioetcd.storage.mvcc.go_sort import FOLLOWED_MAX, _Sorter, go_sorted
 
 
 def sorted_numbers(values: list[int], *, descending: bool = False) -> list[int]:
-    """Return the values' original positions, once they are in order."""
+    """Sort the values and return their original positions."""
     rows = go_sorted(list(enumerate(values)), key=lambda row: row[1], descending=descending)
     return [number for number, _ in rows]
 
@@ -56,5 +56,5 @@ def test_it_sorts(count: int, kinds: int) -> None:
 def test_the_heapsort_below_sorts_as_well() -> None:
     ranks = [random.Random(number).randrange(20) for number in range(100)]
     sorter = _Sorter(list(ranks))
-    sorter._quicksort(10, 90, 0)  # no depth is left
+    sorter._quicksort(10, 90, 0)  # the recursion limit is reached
     assert [ranks[number] for number in sorter.order] == [*ranks[:10], *sorted(ranks[10:90]), *ranks[90:]]

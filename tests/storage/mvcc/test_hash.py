@@ -1,4 +1,4 @@
-"""HashKV in slices, between writes; beside a real etcd see test_store_beside_etcd."""
+"""Incremental HashKV with concurrent writes. test_store_beside_etcd compares the hashes with etcd's."""
 
 from __future__ import annotations
 
@@ -59,13 +59,13 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     store = machine.store
     hashes, compaction = store.compaction_hashes, store.compaction
     while hashes.step() or compaction.step():
-        """The first compaction, to begin with."""
+        """Finish the first compaction."""
     before = run_to_completion(hashes.answer(15))
     assert before.compact_revision == 10
     do(machine, m.CompactionRequest(revision=15), m.CompactionRequest(revision=18))
     assert run_to_completion(hashes.answer(15)) == before, "while it is under way"
     while hashes.step() or compaction.step():
-        """The others."""
+        """Finish the remaining compactions."""
     assert run_to_completion(hashes.answer(15)) == before
     assert run_to_completion(hashes.answer(18)).compact_revision == 15
     assert store.hash_kv(18).compact_revision == 18, "members compare the state alone"
@@ -79,7 +79,7 @@ def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> N
         do(machine, m.PutRequest(key=b"k0"))
         do(machine, m.CompactionRequest(revision=machine.store.revision))
         while hashes.step():
-            """Each in as many slices as it needs."""
+            """Finish each hash."""
     newest = machine.store.revision
     assert run_to_completion(hashes.answer(newest - 9)).revision == newest - 9
     with pytest.raises(ApiError):

@@ -1,4 +1,4 @@
-"""The index of ranges against a walk over all of them."""
+"""The range index matches a linear search."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ranges = st.tuples(points, st.none() | points)
 
 @pytest.fixture(autouse=True, scope="module")
 def few_recent() -> Iterator[None]:
-    """The tree is rebuilt often, so that small examples reach all of it."""
+    """Rebuild the tree often, so that small examples exercise all of the code."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(range_index, "_RECENT_MAX", 2)
         yield
@@ -52,7 +52,7 @@ def test_is_rebuilt_as_ranges_come_and_go() -> None:
         if number != 100:
             index.remove(b"%04d" % number, b"%04d" % (number + 2), number)
     assert list(index.find(b"0100")) == [100]
-    assert len(index._nodes) < count  # the privates say that what is gone was swept
+    assert len(index._nodes) < count  # private state shows that removed ranges were cleaned up
 
 
 def test_a_range_that_comes_back_is_found_once() -> None:

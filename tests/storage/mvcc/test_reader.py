@@ -23,7 +23,7 @@ from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_step,
 
 
 def change(machine: StateMachine, random: Random) -> None:
-    """One request that any client may send, and a bit of compaction."""
+    """Apply one random client request, and advance compaction."""
     key = b"k%02d" % random.randrange(60)
     if random.random() < 0.3:
         do(machine, m.DeleteRangeRequest(key=key, range_end=random.choice([b"", key + b"\0", b"k%02d" % 60])))

@@ -1,4 +1,4 @@
-"""The state machine and a real etcd do the same requests: same answers, same HashKV."""
+"""The state machine and a real etcd give the same responses and HashKV for the same requests."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def binary(name: str) -> str | None:
 
 
 class Etcd:
-    """A real etcd over its JSON gateway and etcdctl."""
+    """A real etcd, accessed through its JSON gateway and etcdctl."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -115,7 +115,7 @@ class Ours:
 
 
 class Generator:
-    """Requests of all kinds, odd ones included."""
+    """Generates requests of all kinds, including unusual ones."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -187,7 +187,7 @@ class Generator:
         return guard
 
     def txn(self, depth: int = 0) -> m.TxnRequest:
-        """A transaction; etcd crashes on one that keeps the value of a key after it has deleted everything."""
+        """Return a transaction. Avoid `ignore_value` after a deletion of all keys, which crashes etcd."""
         if depth == 0:
             self.erases = self.random.random() < 0.3
         compare = [self.compare() for _ in range(self.random.choice((0, 1, 2)))]
@@ -220,7 +220,7 @@ class Generator:
 
 
 def plain(answer: object) -> object:
-    """An answer without what only the services know."""
+    """Return a response without the fields that the services add."""
     header = getattr(answer, "header", None)
     if header is None:
         return answer
@@ -228,7 +228,7 @@ def plain(answer: object) -> object:
 
 
 def test_answers_and_hashes_are_those_of_etcd(etcd: Etcd) -> None:
-    """One long history: what is asked, and what the keys hash to on the way, before and after compactions."""
+    """Compare responses and hashes over one long history, before and after compactions."""
     ours, generator = Ours(), Generator(seed=20)
     ours.ask(m.PutRequest(key=b"keep", value=b"so that a key lives always"))
     etcd.ask(m.PutRequest(key=b"keep", value=b"so that a key lives always"))

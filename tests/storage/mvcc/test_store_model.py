@@ -1,4 +1,4 @@
-"""The store against a model that remembers every revision whole; restarts and crashes in between change nothing."""
+"""The store matches a model that keeps every revision in full, also across restarts and crashes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def in_range(key: bytes, start: bytes, end: bytes) -> bool:
 
 
 class Model:
-    """Every revision's whole state. Slow, and plainly right."""
+    """The complete state at every revision: slow, but obviously correct."""
 
     def __init__(self) -> None:
         self.states: list[State] = [{}, {}]  # revision 1 is the empty store
@@ -40,7 +40,7 @@ class Model:
         return len(self.states) - 1
 
     def write(self, changes: list[tuple[bytes, bytes | None]]) -> int:
-        """Changes of one request, in order; None deletes. Returns how many keys were deleted."""
+        """Apply one request's changes in order, where None is a deletion. Return the number of deleted keys."""
         state, deleted, changed = dict(self.states[-1]), 0, False
         main = self.revision + 1
         for key, value in changes:
@@ -135,7 +135,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule()
     def finish_compaction(self) -> None:
-        """The records that compaction leaves on disk are those that etcd's rules leave."""
+        """Compaction keeps the same records on disk as etcd's rules do."""
         hash_before = self.machine.store.hash_kv()
         while self.machine.store.compaction.step(1):
             pass
@@ -153,7 +153,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule()
     def restart(self) -> None:
-        """A start from the engine alone goes on where the last run was, a compaction under way included."""
+        """A restart from only the engine resumes the previous state, including a compaction in progress."""
         digest, applied = self.machine.digest(), self.machine.applied
         self.machine = StateMachine.open(engine=self.engine)
         assert self.machine.applied == applied
@@ -177,7 +177,7 @@ def test_the_tombstone_of_a_key_that_is_put_during_a_compaction_is_removed() -> 
     state.txn(changes=[(b"c", None)])
     state.txn(changes=[(b"a", b"")])
     state.compact(back=1, slice_keys=0)
-    state.finish_compaction()  # of `c` only the tombstone is left
+    state.finish_compaction()  # only the tombstone of `c` is left
     state.compact(back=0, slice_keys=0)
     state.put(key=b"c", value=b"")
     state.finish_compaction()

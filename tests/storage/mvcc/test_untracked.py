@@ -1,4 +1,4 @@
-"""The garbage collector does not look through what an index of keys grows by."""
+"""The garbage collector does not scan the parts of the key index that grow with the data."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trioetcd.storage.slices import run_to_completion
 
 
 def tracked_lists() -> int:
-    """Count the lists with a key or a revision that the collector knows."""
+    """Count the lists of keys or revisions that the collector tracks."""
     return sum(type(one) is list and bool(one) and type(one[0]) in (bytes, int) for one in gc.get_objects())
 
 
@@ -27,7 +27,7 @@ def test_an_index_adds_nothing_to_look_through() -> None:
     for key in keys:
         index.compact(key, 30_000)
     assert index.live(b"", None) == sorted(keys)
-    few = 3  # of each sorted list the first part, which it begins with, and the greatest keys of all parts
+    few = 3  # for each sorted list: its initial sublist, and the list of maximums
     assert tracked_lists() - before <= 2 * few
 
 
@@ -36,7 +36,7 @@ def test_an_index_that_is_built_adds_nothing_either() -> None:
     before = tracked_lists()
     index = run_to_completion(KeyIndex.build(iter(records)))
     assert index.live_count == 50_000
-    assert tracked_lists() - before <= 2  # the greatest keys of all parts, live and dead
+    assert tracked_lists() - before <= 2  # the lists of maximums for live and dead keys
 
 
 def test_an_untracked_list_is_a_list() -> None:
@@ -55,7 +55,7 @@ def test_an_index_that_is_built_in_slices_is_in_order(keys_max: int) -> None:
         [],
         [b"one"],
         [random.randbytes(3) for _ in range(900)],
-        [b"%d/%03d" % (number % 10, number) for number in range(900)],  # as if ten clients took turns
+        [b"%d/%03d" % (number % 10, number) for number in range(900)],  # as if ten clients alternated
     ):
         index = run_to_completion(KeyIndex.build(((key, rev << 33) for rev, key in enumerate(keys, start=1)), keys_max))
         assert index.live(b"", None) == sorted(set(keys))

@@ -1,4 +1,4 @@
-"""Watchers: etcd's answers one by one, and its guarantees under slow readers and compactions."""
+"""Watchers give etcd's responses, and keep its guarantees with slow readers and compactions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 
 class World:
-    """A machine and the history of what was applied to it."""
+    """A state machine and the history of its changes."""
 
     def __init__(self) -> None:
         self.machine = StateMachine.open(engine=MemoryEngine())
@@ -26,7 +26,7 @@ class World:
         self.history: list[m.Event] = []
 
     def do(self, *ops: object) -> tuple[object, ...]:
-        """Apply requests as one entry, and remember what they changed."""
+        """Apply requests as one entry, and record their changes."""
         before = self.machine.store.revision
         results = do(self.machine, *ops)
         self._remember(before)
@@ -223,7 +223,7 @@ def test_a_deletion_at_the_compact_revision_is_told() -> None:
     world.do(delete(b"k"))
     world.do(put(b"other"))
     world.compact(3)
-    world.machine.reload(world.machine._engine)  # as a restart finds it
+    world.machine.reload(world.machine._engine)  # as after a restart
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=3))
     run_to_completion(world.hub.catch_up_steps())
@@ -283,7 +283,7 @@ def test_a_slow_reader_holds_a_bounded_queue_and_misses_nothing() -> None:
 
 
 def test_what_a_watcher_missed_is_one_response_made_in_several_steps() -> None:
-    """As etcd tells it, up to 1000 revisions."""
+    """etcd sends up to 1000 revisions in one response."""
     for count, value in ((10, b"x" * (1 << 20)), (1000, b"v")):
         world = World()
         for _ in range(count):
@@ -303,7 +303,7 @@ def test_the_queue_is_bounded_by_bytes() -> None:
     stream.create(watch(key=b"k", prev_kv=True))
     for _ in range(10):
         world.do(put(b"k", b"x" * 4000))
-    # Created, an event of 4 kB, and one of 8 kB that goes with what was before.
+    # The created response, a 4 kB event, and an 8 kB event that includes the previous value.
     assert len(drain(stream)) == 3
     assert world.hub.has_unsynced
 
@@ -381,14 +381,14 @@ steps = st.lists(
 
 
 class Reader:
-    """A client: what it has been told, by watcher."""
+    """A client that records its responses, by watcher."""
 
     def __init__(self, world: World) -> None:
         self.stream = world.stream(events_max=3)
         self.asked: list[m.WatchCreateRequest] = []
         self.records: dict[int, WatchRecord] = {}
         self.done: list[WatchRecord] = []
-        self.left_behind: set[int] = set()  # as with etcd, such a one can still be canceled, which is told as well
+        self.left_behind: set[int] = set()  # as in etcd, the client can still cancel it and gets a response
 
     def read(self, world: World, count: int) -> None:
         for _ in range(count):
@@ -429,7 +429,7 @@ def test_every_promise_holds_under_slow_readers_and_compactions(plan: list[tuple
         reader.read(world, 100)
         for record in [*reader.records.values(), *reader.done]:
             assert check_watch(record, world.history) == []
-        for record in reader.records.values():  # not canceled: nothing may be missing up to the end
+        for record in reader.records.values():  # not canceled, so it must have every event
             wanted = [e for e in world.history if e.kv.mod_revision >= record.first_revision and record.wants(e)]  # type: ignore[union-attr]  # events have keys
             assert [e.kv for e in record.events()] == [e.kv for e in wanted]
 
@@ -471,7 +471,7 @@ def run_step(world: World, readers: list[Reader], step: tuple[object, ...]) -> N
 
 
 def told_in_each_step(steps: Generator[None, None, object], streams: Sequence[WatchStream]) -> list[int]:
-    """Take all steps; how much the streams were told in each."""
+    """Run all steps, and return how much the streams received in each."""
     told, has_more = [], True
     while has_more:
         has_more = next(steps, "the end") is None

@@ -1,4 +1,4 @@
-"""The v2 store: the engine has what memory has, views stand still, and removed directories leave nothing behind."""
+"""The v2 store: the engine matches memory, views do not change, and removed directories are fully deleted."""
 
 from __future__ import annotations
 
