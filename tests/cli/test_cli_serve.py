@@ -30,10 +30,11 @@ def keep_umask() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def keep_garbage_collector() -> Iterator[None]:
-    before = gc.get_threshold()
+    thresholds, callbacks = gc.get_threshold(), gc.callbacks.copy()
     yield
+    gc.callbacks[:] = callbacks  # the server's callback would restore its thresholds after the next full collection
     gc.unfreeze()
-    gc.set_threshold(*before)
+    gc.set_threshold(*thresholds)
 
 
 class FakeMember:

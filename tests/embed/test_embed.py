@@ -11,7 +11,7 @@ import os
 import resource
 import signal
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,7 @@ from tests.client.flavors import FLAVORS, AsyncSyntax
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
 from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, aio, blocking, embed
+from trioetcd.garbage import THRESHOLDS
 from trioetcd.storage.filesystem import DiskFailure
 
 EMBED: dict[str, Callable[..., Any]] = {
@@ -74,6 +75,15 @@ async def test_a_cancelled_block_releases_its_lock(tmp_path: Path) -> None:
         assert (await client.leases()).leases == []
 
 
+@pytest.fixture
+def host_with_the_servers_thresholds() -> Iterator[None]:
+    before = gc.get_threshold()
+    gc.set_threshold(*THRESHOLDS)
+    yield
+    gc.set_threshold(*before)
+
+
+@pytest.mark.usefixtures("host_with_the_servers_thresholds")
 async def test_the_host_process_is_left_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
