@@ -56,7 +56,7 @@ class Tasks:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._scopes: set[trio.CancelScope] = set()
-        self._is_over = False
+        self.is_over = False
 
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         self._nursery.start_soon(self._run, function, *args)
@@ -67,7 +67,7 @@ class Tasks:
 
     def cancel(self) -> None:
         """Cancel all tasks, including any that are started later."""
-        self._is_over = True
+        self.is_over = True
         for scope in self._scopes:
             scope.cancel()
 
@@ -83,7 +83,7 @@ class Tasks:
     def _scope(self, *, shield: bool) -> Iterator[trio.CancelScope]:
         with trio.CancelScope(shield=shield) as scope:
             self._scopes.add(scope)
-            if self._is_over:
+            if self.is_over:
                 scope.cancel()
             try:
                 yield scope

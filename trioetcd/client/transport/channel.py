@@ -11,6 +11,7 @@ This module is the only place that decides which calls are retried:
     the server returned UNAVAILABLE         reads are retried for `retry_seconds`; a write raises the server's error
     the token is invalid or outdated        any call is sent once more with a new token, which one call requests
     auth is disabled                        calls carry no token until a server requires one
+    the client is closed                    a call in progress raises Unavailable; a new call raises RuntimeError
 
 After a failure, or when a caller gives up waiting for a response, later calls start at the next endpoint.
 """
@@ -54,6 +55,7 @@ STALE_TOKEN: Final = (
 """Errors after which the call succeeds with a new token."""
 
 _AUTH_IS_OFF: Final = ErrorKind.AUTH_NOT_ENABLED.message
+_CLOSED: Final = "this client is closed: its `async with` block has ended"
 
 
 class Credentials(NamedTuple):
@@ -158,6 +160,8 @@ class Channel:
 
     async def call(self, request: object, response_type: type[T], *, repeatable: bool | None = None) -> T:
         """Send a unary request. A cancelled write may or may not have been applied."""
+        if self._links.preferred.closed:
+            raise RuntimeError(_CLOSED)
         for lease in HELD_LEASES.get():
             if lease.is_lost:
                 lease.abandon()  # the next checkpoint, which precedes sending, raises Cancelled
@@ -300,6 +304,8 @@ class Channel:
         Raises Unavailable if no endpoint is reachable, and one of BROKEN if the connection fails later. If the block
         raises a stale-token error, the next call authenticates again.
         """
+        if self._links.preferred.closed:
+            raise RuntimeError(_CLOSED)
         token = await self._get_token()
         try:
             async with AsyncExitStack() as stack:

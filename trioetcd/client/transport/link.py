@@ -276,8 +276,7 @@ class Link:
         return True
 
     async def _open_json(self) -> JsonConnection:
-        if self.closed:
-            raise CannotConnect("this client was closed")
+        self._raise_if_closed()
         try:
             with trio.fail_after(self._dial_seconds):
                 stream = await self._open_stream(self.endpoint)
@@ -308,7 +307,7 @@ class Link:
 
     def _raise_if_closed(self) -> None:
         if self.closed:
-            raise RuntimeError("this client is closed: its `async with` block has ended")
+            raise CannotConnect("this client was closed")
 
 
 class _Watched:

@@ -32,7 +32,7 @@ class SilenceWatch:
         """Cancel the block and raise `ServerSilent` if the server becomes unresponsive."""
         with trio.CancelScope() as scope:
             self._since[scope] = trio.current_time()
-            if not self._is_running:
+            if not self._is_running and not self._tasks.is_over:
                 self._is_running = True
                 self._tasks.start_soon(self._run)
             try:
