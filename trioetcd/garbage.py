@@ -60,13 +60,17 @@ def paused() -> Iterator[None]:
 
 def paused_if_settled() -> AbstractContextManager[None]:
     """Like `paused`, but only after `settle`, so that an embedded member does not affect its host's collector."""
-    return paused() if gc.get_threshold()[:2] == THRESHOLDS[:2] else nullcontext()
+    return paused() if _is_settled() else nullcontext()
+
+
+def _is_settled() -> bool:
+    return any(isinstance(callback, FullCollections) for callback in gc.callbacks)
 
 
 def settle() -> None:
     """Freeze all existing objects and apply the settings above. Call this once, after startup."""
     gc.freeze()
-    if not any(isinstance(callback, FullCollections) for callback in gc.callbacks):
+    if not _is_settled():
         gc.callbacks.append(FullCollections())
     gc.set_threshold(*THRESHOLDS)
     gc.enable()
