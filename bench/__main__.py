@@ -13,20 +13,20 @@ from typing import Any
 from bench.clusters import etcd_version
 from bench.measure import BenchError
 from bench.options import Options, parse_arguments
-from bench.pieces import PIECES, piece_of
-from bench.report import machine, write_piece, write_results
+from bench.registry import BENCHMARKS, find_benchmark
+from bench.report import machine, save_result, write_results
 from tests.harness.servers import ServerError
 from tests.harness.tiers import Unavailable
 
 
 def main() -> int:
-    options = parse_arguments([(piece.name, piece.what) for piece in PIECES])
+    options = parse_arguments([(benchmark.name, benchmark.what) for benchmark in BENCHMARKS])
     signal.signal(signal.SIGTERM, _end)
     print(machine(), flush=True)
     failed, results = [], {}
-    for name in options.pieces:
+    for name in options.benchmarks:
         try:
-            results[name] = run_piece(name, options)
+            results[name] = run_benchmark(name, options)
         except (BenchError, ServerError, Unavailable, OSError, subprocess.SubprocessError) as error:
             failed.append(name)
             print(f"FAILED: {name}: {error}", file=sys.stderr, flush=True)
@@ -37,16 +37,16 @@ def main() -> int:
     return 1 if failed else os.EX_OK
 
 
-def run_piece(name: str, options: Options) -> dict[str, Any]:
+def run_benchmark(name: str, options: Options) -> dict[str, Any]:
     """Run one benchmark, print its table and save its results."""
-    piece = piece_of(name)
-    print(f"\n--- {name}: {piece.what}", flush=True)
+    benchmark = find_benchmark(name)
+    print(f"\n--- {name}: {benchmark.what}", flush=True)
     began = time.monotonic()
     versions = {"etcd": etcd_version()} if "etcd" in options.kinds else {}
-    results = {"machine": machine()} | versions | piece.measure(options)
+    results = {"machine": machine()} | versions | benchmark.measure(options)
     results["took_seconds"] = round(time.monotonic() - began, 1)
-    print(f"\n{piece.page(results)}\n\n{name} took {results['took_seconds']:.0f} s", flush=True)
-    write_piece(options.out, name, results)
+    print(f"\n{benchmark.page(results)}\n\n{name} took {results['took_seconds']:.0f} s", flush=True)
+    save_result(options.out, name, results)
     return results
 
 

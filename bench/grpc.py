@@ -17,11 +17,11 @@ from random import Random
 from typing import Any, NamedTuple
 
 from bench.clusters import cluster
+from bench.interleaving import Cluster, InterleavedRunner
 from bench.lines import Line, lines_table, meanings
 from bench.measure import BenchError, Measurement, run_generator, with_servers
 from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, present_key
-from bench.turns import Cluster, Turns
 from tests.harness.calls import call
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
@@ -89,7 +89,7 @@ def measure(options: Options) -> dict[str, Any]:
             for clients in options.connections or WORKLOADS[name].clients
         ]
         with tempfile.TemporaryDirectory() as folder:
-            GrpcTurns(lines, section, options, Path(folder)).run()
+            GrpcRunner(lines, section, options, Path(folder)).run()
         results[section.name] = [line.to_json() for line in lines]
     return results
 
@@ -104,7 +104,7 @@ def page(results: dict[str, Any]) -> str:
     return "\n\n".join((*sections, meanings(measured)))
 
 
-class GrpcTurns(Turns):
+class GrpcRunner(InterleavedRunner):
     def __init__(self, lines: list[Line], section: Section, options: Options, folder: Path) -> None:
         super().__init__([lines], options)
         self._members = section.members

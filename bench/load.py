@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from bench import generator, surroundings, watch, wrk
+from bench import contention, generator, watch, wrk
 from bench.clusters import cluster, log_in
+from bench.interleaving import Cluster, InterleavedRunner
 from bench.json_workloads import RequestWorkload, Workload, workload_of
 from bench.lines import Line, lines_table
 from bench.measure import Measurement, with_servers
 from bench.options import Options
-from bench.turns import Cluster, Turns
 from tests.harness.servers import Server
 
 WARM_SECONDS = 1.0
@@ -33,7 +33,7 @@ class Load:
     members: int = 1
     connections: tuple[int, ...] = ()
     has_auth: bool = False
-    surroundings: Callable[[Sequence[int]], AbstractContextManager[None]] = surroundings.quiet
+    contention: Callable[[Sequence[int]], AbstractContextManager[None]] = contention.quiet
     """A context manager that takes the servers' PIDs and is active during each measurement."""
 
     def measure(self, options: Options) -> dict[str, Any]:
@@ -57,8 +57,8 @@ LOADS = {
     "three": Load(groups=(("put", "range", "mixed", "txn"),), members=3, connections=(1, 64, 256)),
     "large": Load(groups=(("put-64k", "range-64k"), ("put-1m", "range-1m"))),
     "watch": Load(groups=(("watch", "watch-1000", "watch-latency", "watch-10000"),)),
-    "neighbours": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.busy_neighbours),
-    "quota": Load(groups=(("put", "range"),), connections=(1, 64), surroundings=surroundings.quota),
+    "neighbours": Load(groups=(("put", "range"),), connections=(1, 64), contention=contention.busy_neighbours),
+    "quota": Load(groups=(("put", "range"),), connections=(1, 64), contention=contention.quota),
     "auth": Load(groups=(("put", "range", "txn"),), connections=(1, 64), has_auth=True),
 }
 
@@ -69,7 +69,7 @@ def measure_members(name: str, options: Options) -> dict[str, Any]:
     return (replace(load, groups=(options.workloads,)) if options.workloads else load).measure(options)
 
 
-class Runner(Turns):
+class Runner(InterleavedRunner):
     def __init__(self, load: Load, options: Options) -> None:
         self._load = load
         self._options = options
@@ -92,7 +92,7 @@ class Runner(Turns):
         return cluster(kind, self._load.members, has_auth=self._load.has_auth)
 
     def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
-        with self._load.surroundings([server.pid for server in servers]):
+        with self._load.contention([server.pid for server in servers]):
             return self.measure(workload_of(line.workload), leader, servers, line.connections)
 
     def measure(

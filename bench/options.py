@@ -28,7 +28,7 @@ An error response or a lost event fails the benchmark.
 class Options:
     """Parsed arguments. `kinds` lists the servers: etcd first, then git revisions, then this work tree."""
 
-    pieces: tuple[str, ...]
+    benchmarks: tuple[str, ...]
     kinds: tuple[str, ...]
     seconds: float
     rounds: int
@@ -48,14 +48,14 @@ class Options:
     json: Path | None
 
 
-def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] | None = None) -> Options:
-    """Parse the command line. `pieces` has the name and description of each benchmark."""
-    parser = _parser(pieces)
+def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[str] | None = None) -> Options:
+    """Parse the command line. `benchmarks` has the name and description of each benchmark."""
+    parser = _parser(benchmarks)
     given = vars(parser.parse_args(arguments))
-    names = [name for name, _ in pieces]
-    given["pieces"] = tuple(given["pieces"]) or (("load",) if given["workloads"] else tuple(names))
-    known = {"pieces": names, "workloads": [workload.name for workload in WORKLOADS], "lines": LINES}
-    if given["pieces"] != ("workloads",):
+    names = [name for name, _ in benchmarks]
+    given["benchmarks"] = tuple(given["benchmarks"]) or (("load",) if given["workloads"] else tuple(names))
+    known = {"benchmarks": names, "workloads": [workload.name for workload in WORKLOADS], "lines": LINES}
+    if given["benchmarks"] != ("workloads",):
         known["servers"] = KINDS
         if given["fsync_ms"] or given["profile"]:
             parser.error("--fsync-ms and --profile apply only to the `workloads` benchmark")
@@ -63,8 +63,7 @@ def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] 
         parser.error("--workloads and --connections do not apply to the `workloads` benchmark; use --lines")
     for option, choices in known.items():
         if unknown := set(given[option]) - set(choices):
-            noun = "benchmarks" if option == "pieces" else option
-            parser.error(f"unknown {noun}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
+            parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
     for option in ("seconds", "rounds", "members", "objects", "keys", "scale", "soak_minutes"):
         if given[option] is not None and not 0 < given[option] < math.inf:
             parser.error(f"--{option.replace('_', '-')} must be positive")
@@ -76,8 +75,8 @@ def parse_arguments(pieces: Sequence[tuple[str, str]], arguments: Sequence[str] 
     return Options(**given)
 
 
-def _parser(pieces: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
-    listing = "\n".join(f"    {name:14}{description}" for name, description in pieces)
+def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
+    listing = "\n".join(f"    {name:14}{description}" for name, description in benchmarks)
     parser = argparse.ArgumentParser(
         prog="python -m bench",
         description=f"Compare trioetcd with etcd under the same load.\n\nbenchmarks:\n{listing}",
@@ -85,7 +84,7 @@ def _parser(pieces: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("pieces", nargs="*", metavar="BENCHMARK", help="benchmarks to run (default: all)")
+    add("benchmarks", nargs="*", metavar="BENCHMARK", help="benchmarks to run (default: all)")
     add("--servers", type=_names, default=KINDS, help="default: etcd,trioetcd; `workloads` also accepts git revisions")
     add("--seconds", type=float, default=3.0, help="duration of each measurement (default: 3)")
     add("--rounds", type=int, default=2, help="number of rounds; the order of the servers alternates (default: 2)")

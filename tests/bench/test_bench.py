@@ -13,12 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench import generator, load, requests, turns, wrk
+from bench import generator, interleaving, load, requests, wrk
 from bench.json_workloads import WORKLOADS, RequestWorkload, WatchWorkload
 from bench.lines import Line, lines_table
 from bench.measure import BenchError, Measurement, Usage, disk_bytes, latency_fields, percentile
 from bench.options import Options, parse_arguments
-from bench.pieces import PIECES
+from bench.registry import BENCHMARKS
 
 GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 BAD = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n{}"
@@ -156,7 +156,7 @@ def test_a_line_is_a_row_and_comes_back_from_json() -> None:
     assert Line.from_json(line.to_json()) == line
 
 
-def test_both_servers_take_turns_line_by_line_while_the_other_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_servers_are_measured_alternately_while_the_other_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[str] = []
 
     @contextlib.contextmanager
@@ -175,9 +175,9 @@ def test_both_servers_take_turns_line_by_line_while_the_other_is_stopped(monkeyp
         return measurement(100)
 
     monkeypatch.setattr(load, "cluster", fresh)
-    monkeypatch.setattr(turns, "wait_leader", lambda servers: servers[0].pid)
-    monkeypatch.setattr(turns, "_stopped", stopped)
-    monkeypatch.setattr(turns, "wait_until_idle", lambda pids: told.append(f"{pids} rests"))
+    monkeypatch.setattr(interleaving, "wait_leader", lambda servers: servers[0].pid)
+    monkeypatch.setattr(interleaving, "_stopped", stopped)
+    monkeypatch.setattr(interleaving, "wait_until_idle", lambda pids: told.append(f"{pids} rests"))
     monkeypatch.setattr(load.Runner, "measure", measure)
     options = parse("load", "--workloads=put,range", "--connections=4", "--rounds=2")
     load.Runner(load.Load(groups=(options.workloads,)), options).run()
@@ -233,13 +233,13 @@ def test_what_is_there_before_is_what_workloads_ask_for() -> None:
 
 
 def parse(*arguments: str) -> Options:
-    return parse_arguments([(piece.name, piece.what) for piece in PIECES], arguments)
+    return parse_arguments([(benchmark.name, benchmark.what) for benchmark in BENCHMARKS], arguments)
 
 
 def test_all_pieces_are_run_unless_some_are_named() -> None:
-    assert parse().pieces == tuple(piece.name for piece in PIECES)
-    assert parse("keys", "scale").pieces == ("keys", "scale")
-    assert parse("--workloads", "put,range", "--connections", "1,64").pieces == ("load",)
+    assert parse().benchmarks == tuple(benchmark.name for benchmark in BENCHMARKS)
+    assert parse("keys", "scale").benchmarks == ("keys", "scale")
+    assert parse("--workloads", "put,range", "--connections", "1,64").benchmarks == ("load",)
     assert parse("--servers", "trioetcd").kinds == ("trioetcd",)
 
 

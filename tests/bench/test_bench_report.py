@@ -1,4 +1,4 @@
-"""The benchmark report, its charts, the performance floors, and the folding of profiler samples."""
+"""The benchmark report, its charts, the performance targets, and the folding of profiler samples."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from bench.charts import bars, curves
-from bench.floors import floors_table
 from bench.keys import side_by_side
 from bench.layers import fold
 from bench.lines import Line
 from bench.measure import Measurement
-from bench.pieces import PIECES
-from bench.report import read_pieces, write_piece, write_results
+from bench.registry import BENCHMARKS
+from bench.report import load_results, save_result, write_results
 from bench.scale import ROWS
+from bench.targets import targets_table
 
 
 def line(workload: str, connections: int | None, etcd: float, trioetcd: float, p99: float = 2000) -> dict[str, Any]:
@@ -46,11 +46,11 @@ def told() -> dict[str, dict[str, Any]]:
 
 def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str, dict[str, Any]]) -> None:
     folder = tmp_path / "results"
-    for name, piece in told.items():
-        write_piece(folder, name, piece)
+    for name, benchmark in told.items():
+        save_result(folder, name, benchmark)
     write_results(folder, tmp_path / "RESULTS.md")
     page = (tmp_path / "RESULTS.md").read_text()
-    assert read_pieces(folder) == json.loads(json.dumps(told))
+    assert load_results(folder) == json.loads(json.dumps(told))
     assert page.index("a machine") < page.index("## load:") < page.index("## failover:")
     assert "![throughput](results/throughput.svg)" in page
     for name in ("throughput", "latency-put", "latency-range"):
@@ -59,17 +59,17 @@ def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str,
 
 
 def test_a_floor_is_held_or_missed(told: dict[str, dict[str, Any]]) -> None:
-    rows = {row.split("|")[1].strip(): row for row in floors_table(told).splitlines()[2:]}
+    rows = {row.split("|")[1].strip(): row for row in targets_table(told).splitlines()[2:]}
     assert "missed" in rows["put, 256 connections"]
     assert "3.00" in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections: p99"]
     assert "missed" in rows["time without a leader after kill -9"]
-    assert floors_table({}) == "No benchmark with a target was run."
+    assert targets_table({}) == "No benchmark with a target was run."
 
 
 def test_pieces_have_names_of_their_own() -> None:
-    assert len({piece.name for piece in PIECES}) == len(PIECES)
+    assert len({benchmark.name for benchmark in BENCHMARKS}) == len(BENCHMARKS)
 
 
 def test_figures_stand_side_by_side() -> None:

@@ -17,7 +17,7 @@ from tests.harness.servers import Server
 Cluster = tuple[Server, list[Server]]
 
 
-class Turns(ABC):
+class InterleavedRunner(ABC):
     """Measures groups of lines. Each group gets a fresh cluster of each server."""
 
     def __init__(self, groups: list[list[Line]], options: Options) -> None:
@@ -44,11 +44,11 @@ class Turns(ABC):
                 with ExitStack() as stack:
                     clusters = {kind: stack.enter_context(self.cluster(kind)) for kind in kinds}
                     for line in lines:
-                        self._take_turn(number, line, clusters)
+                        self._measure_servers(number, line, clusters)
                         if line.connections == 1:
-                            self._take_turn(number, line, dict(reversed(clusters.items())))
+                            self._measure_servers(number, line, dict(reversed(clusters.items())))
 
-    def _take_turn(self, number: int, line: Line, clusters: dict[str, Cluster]) -> None:
+    def _measure_servers(self, number: int, line: Line, clusters: dict[str, Cluster]) -> None:
         for kind, (_, servers) in clusters.items():
             others = [server.pid for other in clusters.keys() - {kind} for server in clusters[other][1]]
             with _stopped(others):
