@@ -22,9 +22,9 @@ def tables() -> str:
 def _lines() -> Iterator[str]:
     yield "If a flag has two names, the second is its name in etcd 3.5.\n"
     for title, flags in SECTIONS.items():
-        yield from _table(title, flags, "meaning")
+        yield from _table(title, flags, "Description")
     yield "### Feature gates\n"
-    yield "| gate | |"
+    yield "| Gate | Equivalent flag |"
     yield "|---|---|"
     rows = {name: f"`--{BY_NAME[flag].names[-1]}`" for name, flag in GATES.items()}
     rows |= {name: f"rejected, because {reason}" for name, reason in NEVER.items()} | dict.fromkeys(
@@ -32,13 +32,13 @@ def _lines() -> Iterator[str]:
     )
     yield from (f"| `{name}` | {meaning} |" for name, meaning in sorted(rows.items()))
     yield ""
-    yield from _table("Without effect", IGNORED, "reason")
-    yield from _table("Refused", REFUSED, "reason")
+    yield from _table("Ignored flags", IGNORED, "Reason")
+    yield from _table("Rejected flags", REFUSED, "Reason")
 
 
 def _table(title: str, flags: tuple[Flag, ...], last_column: str) -> Iterator[str]:
     yield f"### {title}\n"
-    yield f"| flag | default | {last_column} |"
+    yield f"| Flag | Default | {last_column} |"
     yield "|---|---|---|"
     for flag in flags:
         names = ", ".join(f"`--{name}`" for name in reversed(flag.names))

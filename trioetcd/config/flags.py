@@ -141,7 +141,7 @@ OPERATION: Final = (
     Flag(
         "metrics",
         "basic",
-        "Level of detail. extensive adds RPC latency histograms, at a cost of a few microseconds per call.",
+        "Level of detail. extensive adds RPC latency histograms, at a small cost per call.",
         choices=("basic", "extensive"),
     ),
     Flag(

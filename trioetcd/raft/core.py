@@ -3,7 +3,7 @@
     module          responsibility                                          thesis
     election        campaigning, voting, pre-vote, check-quorum             3.4, 3.6.1, 6.2, 9.6
     replication     sending appends, committing                             3.5, 3.6.2, 10.2.1
-    following       receiving appends, heartbeats and snapshots             3.5, 5
+    follower        receiving appends, heartbeats and snapshots             3.5, 5
     heartbeat       sending heartbeats                                      3.4
     reads           ReadIndex                                               6.4
     transfer        leadership transfer, forgetting a leader                3.10

@@ -103,7 +103,7 @@ class StateMachine:
     written: AppliedPosition  # the engine's position; lags `applied` while a large deletion is being written
     store: MvccStore
     leases: Leases
-    # Components listed in PARTS:
+    # Components listed in `components.py`:
     members: Membership
     alarms: Alarms
     auth: AuthStore

@@ -1,6 +1,6 @@
 """Polls briefly for input before sleeping, when there is spare CPU capacity.
 
-The next request or peer message often arrives within 100 microseconds. Sleeping and waking up takes about as long, so
+A client's next request often arrives within 100 microseconds. Sleeping and waking up takes about as long, so
 polling reduces latency.
 
 Under CPU contention polling is harmful, because the kernel charges us for it and runs other processes for milliseconds
