@@ -23,7 +23,8 @@ from trioetcd.testing.member import MemoryMember
 class Faults:
     """Each method injects a fault, keeps it for `seconds` (by default a random time), and undoes it.
 
-    Faults may overlap. A fault that would end a member is skipped while another one is responsible for restarting it.
+    Faults may overlap. A fault that would stop a member is skipped while another fault is responsible for restarting
+    it.
     """
 
     def __init__(self, cluster: MemoryCluster, random: Random) -> None:
@@ -56,7 +57,7 @@ class Faults:
         await self._end_and_restart(member, end, seconds)
 
     async def abort(self, member: MemoryMember, seconds: float | None = None) -> None:
-        """End the process only. Unsynced data stays in the page cache, where a later power loss can destroy it."""
+        """Kill only the process. Unsynced data stays in the page cache, where a later power loss can destroy it."""
         await self._end_and_restart(member, member.cancel, seconds)
 
     async def stop(self, member: MemoryMember, seconds: float | None = None) -> None:
@@ -185,9 +186,9 @@ class Faults:
         await trio.lowlevel.checkpoint()
 
     async def end_behind_snapshot(self, _: MemoryMember) -> None:
-        """A leader that was cut off has written more than the others, and ends right behind its next snapshot.
+        """Crash an isolated leader with uncommitted entries, right after its next snapshot.
 
-        Its log on the disk has to end where that in memory did, and not with what was overwritten.
+        After the restart, its WAL must end where its in-memory log did, without the overwritten entries.
         """
         leader = next((member for member in self._cluster.running if member.is_leader), None)
         if leader is None or len(self._cluster.members) < 3:
@@ -211,12 +212,12 @@ class Faults:
         await leader.start()
 
     async def _take_snapshot_of_all(self, member: MemoryMember) -> None:
-        """Let a member take a snapshot that its log ends with. Only a pause between writes leaves room for one."""
+        """Make a member take a snapshot at its last log entry, which requires a pause between writes."""
         snapshotter, driver, applier = member.parts.snapshotter, member.parts.driver, member.parts.applier
         with trio.move_on_after(10):
             await _until(lambda: applier.applied_index == driver.status().last_index)
-            self._cluster.isolate(member)  # so that no entry follows
-            snapshotter._snapshot_count = 0  # so that it is due
+            self._cluster.isolate(member)  # so that no further entry is appended
+            snapshotter._snapshot_count = 0  # so that a snapshot is due
             snapshotter.begin_if_due()
             await _until(lambda: driver.status().snapshot_index == applier.applied_index)
         self._cluster.isolate(member)
@@ -237,7 +238,7 @@ async def _wait_for_exit(member: MemoryMember) -> None:
 
 
 def _check_failure(member: MemoryMember) -> None:
-    """Raise the error that ended a member, unless it is the injected disk error."""
+    """Raise the error that stopped a member, unless it is the injected disk error."""
     failure, member.failure, member.may_fail = member.failure, None, False
     if failure is not None:
         _, unexpected = ExceptionGroup(f"{member.name} crashed", [failure]).split((OSError, DiskFailure))
@@ -251,7 +252,7 @@ async def _until(look: Callable[[], bool]) -> None:
 
 
 def power_off_at(member: MemoryMember, operation: int, mode: CrashMode = CrashMode.DROP) -> None:
-    """Turn the power off before the n-th operation on the disk from now."""
+    """Cut the power before the nth disk operation from now."""
     numbers = count(1)
 
     def look(_: str) -> None:
@@ -262,7 +263,7 @@ def power_off_at(member: MemoryMember, operation: int, mode: CrashMode = CrashMo
 
 
 async def mend(cluster: MemoryCluster, disk_seconds: float) -> None:
-    """Undo all faults, and wait until all members are alike."""
+    """Undo all faults, and wait until all members have converged."""
     cluster.heal()
     for member in cluster.members:
         member.release_disk()
@@ -270,6 +271,6 @@ async def mend(cluster: MemoryCluster, disk_seconds: float) -> None:
         member.filesystem.capacity_bytes = None
         member.filesystem.fail_sync(after=None)
         if not member.is_running:
-            await member.wait_ended()  # the faults may have ended in the middle of one
+            await member.wait_ended()  # a fault may have been interrupted
     await cluster.start_all()
     await cluster.wait_converged()

@@ -1,4 +1,4 @@
-"""Every RPC as nobody, with a bad token, as a user without rights, as root; without a leader; on a learner."""
+"""Every RPC anonymously, with a bad token, without permissions and as root; without a leader; and on a learner."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from trioetcd.testing.member import MemoryMember
 
 LEADER = m.LeaderKey(name=b"e", key=b"e/3e7", rev=1, lease=999)
 
-# What is asked, so that an answer would tell or change something. Other requests are empty.
+# Requests that would reveal or change something if they were served. Other requests are empty.
 REQUESTS: dict[str, object] = {
     "Range": m.RangeRequest(key=b"secret"),
     "RangeStream": m.RangeRequest(key=b"secret"),
@@ -51,7 +51,7 @@ REQUESTS: dict[str, object] = {
     "Observe": m.LeaderRequest(name=b"e"),
     "Resign": m.ResignRequest(leader=LEADER),
 }
-# Without a right to any key: what does not tell of keys, and does not change what is others'.
+# Allowed without key permissions: RPCs that neither reveal keys nor change other users' data.
 ANY_USER = {"AuthStatus", "Authenticate", "LeaseGrant", "MemberList", "Status"}
 ENDED = "ended without an answer"
 REFUSALS = ("user name is empty", "invalid auth token", "permission denied", ENDED)
@@ -68,7 +68,7 @@ async def member(autojump_clock: MockClock) -> AsyncIterator[MemoryMember]:
 
 
 async def refusal(member: MemoryMember, rpc: Rpc, token: str | None, refusals: tuple[str, ...] = REFUSALS) -> str:
-    """Return the refusal that a call meets; empty: it is served, or fails for another reason."""
+    """Return the call's admission error, or an empty result if it is served or fails for another reason."""
     method = member.services.method(rpc)
     assert method is not None, rpc
     try:
@@ -141,7 +141,7 @@ async def test_a_user_without_rights_is_served_what_is_everybodys(member: Memory
 
 async def test_root_is_refused_nothing(member: MemoryMember) -> None:
     token = await log_in(member, "root", "rpw")
-    last = {"AuthDisable", "MemberAdd", "MoveLeader"}  # after which there is no auth, or no leader
+    last = {"AuthDisable", "MemberAdd", "MoveLeader"}  # these disable auth or change the leader
     rpcs = [rpc for rpc in RPCS if rpc.name not in last and rpc.name not in {"Observe", "Leader"}]
     rpcs += [rpc for rpc in RPCS if rpc.name == "AuthDisable"]
     assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
@@ -215,7 +215,7 @@ async def test_a_learner_serves_what_needs_no_quorum(autojump_clock: MockClock) 
 
 
 async def test_calls_that_ask_for_a_leader_need_one(autojump_clock: MockClock) -> None:
-    """Also those that are begun without a task."""
+    """This includes inline calls."""
     async with MemoryCluster(1) as cluster:
         member = await cluster.wait_leader()
         context = CallContext(require_leader=True)

@@ -1,4 +1,4 @@
-"""Elections over members whose leaders fail: one is elected, who observes is told of all, none is without a key."""
+"""Elections during leader failures: one candidate wins, observers see every leader, and every leader has a key."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def resign(member: MemoryMember, leader: m.LeaderKey) -> None:
 
 
 class Observer:
-    """Revisions and values that one observation has told, in order."""
+    """The revisions and values that one observer has received, in order."""
 
     def __init__(self, member: MemoryMember, context: CallContext = ANYONE) -> None:
         self.told: list[tuple[int, bytes]] = []
@@ -101,7 +101,7 @@ async def test_who_observes_misses_no_leader_however_short_its_time(autojump_clo
             for key in keys[:5]:
                 batch.start_soon(kv.delete_range, m.DeleteRangeRequest(key=key), ANYONE)
         leaders: list[bytes] = []
-        for revision in range(7, 13):  # the deletions come in an order that is not ours to choose
+        for revision in range(7, 13):  # the order of the deletions is not deterministic
             first = m.RangeRequest(key=b"e/", range_end=b"e0", revision=revision, sort_target=2, limit=1)
             leader = (await kv.range(first, ANYONE)).kvs[0].key
             if leader not in leaders:

@@ -1,4 +1,4 @@
-"""Requests about more keys than a slice has, from a client's side: nothing but their size tells them from others."""
+"""Requests that cover more keys than one slice behave like small ones, from a client's point of view."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ async def test_nothing_waits_for_the_engine_behind_a_large_deletion(autojump_clo
         for key in KEYS:
             await client.put(key, "")
         await cluster.wait_converged()
-        await trio.sleep(5)  # else the members are not healthy for long enough to be changed
+        await trio.sleep(5)  # otherwise the members have not been connected long enough for a membership change
         term = leader.parts.leadership.term
         for member in cluster.members:
             member.thread_seconds = 4.0  # several election timeouts
@@ -147,7 +147,7 @@ async def test_what_reads_the_engine_has_all_that_was_acknowledged(autojump_cloc
         (member,) = cluster.members
         for key in KEYS:
             await member.client.put(key, "")
-        member.thread_seconds = 4.0  # for so long the engine is behind
+        member.thread_seconds = 4.0  # the engine lags for this long
         await member.client.delete("k", prefix=True)
         revision = (await member.client.put("acknowledged", "")).header.revision
         if asked == "snapshot":

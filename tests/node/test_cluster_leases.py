@@ -1,4 +1,4 @@
-"""Leases over three members whose leaders fail: never gone early, gone in time, gone at once, told alike everywhere."""
+"""Leases during leader failures expire on time and atomically, never early, and all members agree."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.testing.member import MemoryMember
 
 REQUEST_SECONDS = 7.0
 ELECTION_SECONDS = 1.0
-SLACK_SECONDS = 1.5  # a look each half second, and the way through the log
+SLACK_SECONDS = 1.5  # the 500 ms expiry check, plus the commit latency
 
 
 async def grant(member: MemoryMember, lease_id: int, ttl: int) -> None:
@@ -52,7 +52,7 @@ def is_gone(cluster: MemoryCluster, lease_id: int) -> bool:
 
 
 def is_gone_somewhere(cluster: MemoryCluster, lease_id: int) -> bool:
-    """True if a running member has applied its end."""
+    """True if a running member has applied the lease's revocation."""
     return any(lease_id not in member.parts.machine.leases for member in cluster.running)
 
 
@@ -103,7 +103,7 @@ async def test_a_change_of_the_leader_gives_the_whole_time_again(autojump_clock:
 
 
 async def test_leases_that_are_recorded_end_however_often_leaders_change(autojump_clock: MockClock) -> None:
-    """Without checkpoints the first would never end: each leader would begin its time anew."""
+    """Without checkpoints, the first lease would never expire, because each leader would reset its TTL."""
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 30)
@@ -146,7 +146,7 @@ async def test_a_leader_that_hangs_at_its_disk_ends_no_lease_that_another_kept_a
         await put(old, b"a", 7)
         old.stall_disk()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(message_of, lambda: put(old, b"b", 0))  # something to save
+            nursery.start_soon(message_of, lambda: put(old, b"b", 0))  # an entry to persist
             others = cluster.others(old)
             await cluster.wait_for(lambda: any(one.is_leader for one in others), "another leader")
             new = next(one for one in others if one.is_leader)
@@ -205,7 +205,7 @@ async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock)
         await cluster.wait_converged()
         asked, other = cluster.others(old)
         cluster.partition([cluster.members.index(old)], [cluster.members.index(one) for one in (asked, other)])
-        assert await keep_alive(asked, 7) == 60  # its leader does not answer; the next one does
+        assert await keep_alive(asked, 7) == 60  # the old leader does not respond, but the next one does
 
 
 async def test_without_a_quorum_nothing_ends(autojump_clock: MockClock) -> None:
@@ -225,7 +225,7 @@ async def test_without_a_quorum_nothing_ends(autojump_clock: MockClock) -> None:
 
 
 async def test_one_that_has_expired_is_not_kept_alive_any_more(autojump_clock: MockClock) -> None:
-    """Between its time and its revocation a keep-alive waits, and then tells that it is gone."""
+    """Between expiry and revocation, a keep-alive waits and then reports that the lease is gone."""
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members
         await grant(leader, 7, 5)

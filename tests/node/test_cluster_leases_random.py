@@ -1,7 +1,7 @@
-"""Leases kept alive through any member while leaders are killed, cut off, slowed down: what a lease promises, counted.
+"""Lease guarantees, with keep-alives through any member while leaders are killed, isolated and slowed down.
 
-A lease lives for its TTL from the moment at which the last answered keep-alive was asked for; while a keep-alive is
-answered its keys are there; and its keys go in one revision, once.
+A lease lasts at least its TTL from the time at which the last acknowledged keep-alive was sent. Its keys exist as long
+as keep-alives succeed, and are deleted exactly once, in one revision.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 class World:
-    """A cluster, and what was found wrong with its leases."""
+    """A cluster, and the lease violations found in it."""
 
     def __init__(self, cluster: MemoryCluster, random: Random) -> None:
         self.cluster = cluster
@@ -46,7 +46,7 @@ class World:
         self.wrong: list[str] = []
 
     async def ask(self, call: Callable[[Client], Awaitable[T]]) -> T | None:
-        """The answer of some member; None when it refused, or was killed meanwhile."""
+        """Return a random member's response, or None if it returned an error or was killed."""
         with suppress(EtcdError), trio.move_on_after(CALL_SECONDS):
             if running := self.cluster.running:
                 return await call(self.random.choice(running).client)
@@ -54,23 +54,23 @@ class World:
         return None
 
     async def disturb(self) -> None:
-        """One fault at a time, most of them the leader's."""
+        """Inject one fault at a time, mostly on the leader."""
         faults = Faults(self.cluster, self.random)
         kinds = (faults.kill, faults.stop, faults.isolate, faults.stall, faults.cut_one_way, faults.slow_down)
         while True:
             await trio.sleep(self.random.uniform(1, 6))
-            await faults.set_clock(self.random.choice(self.cluster.members))  # no lease goes by the time of day
+            await faults.set_clock(self.random.choice(self.cluster.members))  # leases do not depend on the wall clock
             victim = self.cluster.leader() or self.random.choice(self.cluster.members)
             await self.random.choice(kinds)(victim)
 
 
 class Tenant:
-    """Holds one lease after the other: two keys on it, kept alive for a while, let go."""
+    """Hold one lease after another: attach two keys, keep it alive for a while, and release it."""
 
     def __init__(self, world: World, number: int) -> None:
         self._world = world
         self._number = number
-        self.leases: dict[int, float] = {}  # until when each has to live
+        self.leases: dict[int, float] = {}  # the earliest time at which each may expire
         self.current = 0
 
     async def run(self) -> None:
@@ -107,7 +107,7 @@ class Tenant:
             await trio.sleep(ttl / 3)
 
     async def _look(self, lease_id: int) -> None:
-        """The keys of a lease that lives are there."""
+        """Check that a live lease's keys exist."""
         for key in keys_of(lease_id):
             found = await self._world.ask(partial(Client.get, key=key))
             if found is not None and not found.kvs and trio.current_time() < self.leases[lease_id]:
@@ -115,7 +115,7 @@ class Tenant:
 
 
 class Observer:
-    """Looks all the time at what every member has applied: no lease may be seen to end before its time."""
+    """Poll every member's applied state, and check that no lease expires early."""
 
     def __init__(self, world: World, tenants: Sequence[Tenant]) -> None:
         self._world = world
@@ -172,7 +172,7 @@ async def run_tenants(seed: int, checkpoint_interval_seconds: float | None) -> N
 
 
 def check_ends(events: Sequence[m.Event]) -> None:
-    """The keys of each lease went in one revision, each once."""
+    """Check that each lease's keys were deleted exactly once, in one revision."""
     ends: dict[int, list[tuple[bytes, int]]] = defaultdict(list)
     puts: dict[int, set[bytes]] = defaultdict(set)
     for event in events:

@@ -1,4 +1,4 @@
-"""Locks over members whose leaders fail, clients leave and leases end: one holder, in order, with a lease."""
+"""Locks during leader failures, disconnects and lease expiry have one holder at a time, in order, with a lease."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 EXPIRED = "mutex: session is expired"
-SLACK_SECONDS = 1.5  # a look at leases each half second, and the way through the log
+SLACK_SECONDS = 1.5  # the 500 ms expiry check, plus the commit latency
 
 
 async def grant(member: MemoryMember, lease: int, ttl: int = 60) -> None:
@@ -39,13 +39,13 @@ async def unlock(member: MemoryMember, lease: int) -> None:
 
 
 def line_at(member: MemoryMember, revision: int = 0) -> list[bytes]:
-    """The keys in the line, the first one first: at a revision, or as far as a member has applied."""
+    """Return the queued keys in order, at a revision or in a member's applied state."""
     found = member.parts.machine.store.range(m.RangeRequest(key=b"l/", range_end=b"l0", revision=revision))
     return [one.key for one in sorted(found.kvs, key=attrgetter("create_revision"))]
 
 
 class Turns:
-    """Owners of the lock, in order, or the errors that they got."""
+    """The lock's holders in order, or the errors that the callers received."""
 
     def __init__(self, cluster: MemoryCluster, nursery: trio.Nursery) -> None:
         self.told: list[int | tuple[int, str]] = []
@@ -53,12 +53,12 @@ class Turns:
         self._nursery = nursery
 
     async def wait(self, member: MemoryMember, lease: int) -> None:
-        """Ask for the lock on a member; return when the request is in the line."""
+        """Request the lock through a member, and return once the request is queued."""
         self._nursery.start_soon(self._ask, member, lease)
         await self._cluster.wait_for(lambda: b"l/%x" % lease in line_at(member), f"{lease:x} in the line")
 
     async def expect(self, *told: int | tuple[int, str]) -> None:
-        """Wait for turns, and see that no more come than these."""
+        """Wait for these acquisitions, and check that no others follow."""
         await self._cluster.wait_for(lambda: len(self.told) >= len(told), f"the turns {told}")
         await trio.sleep(0.5)
         assert self.told == list(told)
@@ -111,7 +111,7 @@ async def test_the_end_of_the_holders_lease_passes_the_lock_on(autojump_clock: M
         granted_at = trio.current_time()
         await turns.wait(there, 2)
         await trio.sleep(8)
-        await leader.kill()  # the next one gives the lease its whole time again
+        await leader.kill()  # the next leader resets the lease to its full TTL
         await turns.expect(1)
         await cluster.wait_leader()
         await trio.sleep(8)
@@ -139,7 +139,7 @@ async def test_a_lock_is_not_told_to_be_held_once_its_lease_is_gone(autojump_clo
 
 
 async def test_a_key_that_was_made_anew_is_another_one(autojump_clock: MockClock) -> None:
-    """The waiter had the place of the first key; the second one is behind those that came between."""
+    """The waiter had the first key's position. The second key is queued after those created in between."""
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -196,7 +196,7 @@ async def test_who_leaves_while_there_is_no_majority_is_kept_for_a_moment_only(a
                 cancelled_at.append(trio.current_time() + 1)
         assert trio.current_time() - cancelled_at[0] <= LEAVE_SECONDS
         cluster.heal()
-        await trio.sleep(62)  # what it could not delete ends with the lease
+        await trio.sleep(62)  # the key that it could not delete expires with the lease
         assert line_at(member) == []
 
 
@@ -220,11 +220,11 @@ async def test_a_stop_takes_those_who_wait_out_of_the_line(autojump_clock: MockC
 
 
 async def test_there_is_never_more_than_one_holder(autojump_clock: MockClock) -> None:
-    """Workers on all members, who ask again when they are refused, while leaders are killed and cut off.
+    """Workers on all members retry after errors, while leaders are killed and isolated.
 
-    Whoever has the lock is first in line at the revision of his answer, and nobody who had it at an earlier one is in
-    the line any more. He may have left it without knowing: a call that was given up takes its key out, through a
-    member that was cut off perhaps only later, and that is the key of the same worker's next call (as with etcd).
+    A holder is first in the queue at the revision of its response, and no earlier holder is still queued. A holder may
+    lose its key without knowing: an abandoned call deletes its key, possibly late if its member was isolated, and the
+    same worker's next call uses the same key. etcd behaves the same way.
     """
     async with MemoryCluster(3) as cluster:
         holders: dict[int, int] = {}  # and the revision at which each was first
@@ -276,7 +276,7 @@ def key_of(number: int) -> bytes:
 
 
 async def try_until_done(cluster: MemoryCluster, call: Callable[..., object], number: int) -> None:
-    """Call on one member or another over its client, however often it fails. A killed member never answers."""
+    """Call random members until one succeeds. A killed member never responds."""
     while True:
         member = cluster.members[number % 3]
         number += 1

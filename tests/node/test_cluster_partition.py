@@ -1,4 +1,4 @@
-"""Cut networks: no stale read, no lost write, and errors that say what was the matter."""
+"""Network partitions cause no stale reads or lost writes, and errors report the cause."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def cut_both_ways(cluster: MemoryCluster, one: int, others: list[int]) -> None:
 
 
 def cut_from(cluster: MemoryCluster, one: int, others: list[int]) -> None:
-    """Nothing that it says is heard."""
+    """The member's outgoing messages are dropped."""
     cluster.partition([one], others, one_way=True)
 
 
 def cut_to(cluster: MemoryCluster, one: int, others: list[int]) -> None:
-    """It hears nothing."""
+    """The member's incoming messages are dropped."""
     cluster.partition(others, [one], one_way=True)
 
 
@@ -44,7 +44,7 @@ async def read(member: MemoryMember, key: bytes) -> bytes | None:
 
 
 async def message_of(call: Callable[[], Awaitable[object]]) -> str:
-    """The words with which a call fails."""
+    """Return the error message of a failed call."""
     with pytest.raises(ApiError) as caught:
         await call()
     return caught.value.message
@@ -66,7 +66,7 @@ async def test_a_leader_that_is_cut_off_never_answers_a_stale_read(
         others = others_than(cluster, old)
 
         async def read_all_the_time() -> None:
-            """A member that answers must know all that was acknowledged before the read began."""
+            """A successful read must reflect every write that was acknowledged before it began."""
             while True:
                 known = acknowledged
                 found: bytes | None = known

@@ -1,4 +1,4 @@
-"""A member alone: what it does, what it keeps over a restart, and that no crash takes what it acknowledged."""
+"""A single member: basic operations, state across restarts, and durability of acknowledged writes in crashes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trioetcd.testing.member import MemoryMember
 
 
 async def contents(member: MemoryMember) -> dict[bytes, bytes]:
-    """All keys and values."""
+    """Return all keys and values."""
     response = await member.client.get("", prefix=True)
     return {kv.key: kv.value for kv in response.kvs}
 
@@ -66,7 +66,7 @@ async def test_a_restart_keeps_everything(autojump_clock: MockClock) -> None:
         index = member.parts.applier.applied_index
         await member.stop()
         await member.start()
-        assert member.parts.applier.applied_index >= index  # the election after the start is an entry of its own
+        assert member.parts.applier.applied_index >= index  # the election after the restart appends its own entry
         assert member.digest() == before
 
 
@@ -117,7 +117,7 @@ async def test_a_crash_loses_no_acknowledged_write(
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
 async def test_a_crash_before_any_operation_on_the_disk(autojump_clock: MockClock, mode: CrashMode) -> None:
-    """Go off before the n-th operation for n = 1, 2, 3...: those of a start included, of which none may be a trap."""
+    """Cut the power before the nth operation, for n = 1, 2, 3 and so on, including the operations of startup."""
     async with MemoryCluster(
         1, start=False, snapshot_count=4, snapshot_catchup_entries=1, wal_segment_bytes=4096
     ) as cluster:
@@ -128,7 +128,7 @@ async def test_a_crash_before_any_operation_on_the_disk(autojump_clock: MockCloc
 
 
 class Acknowledged:
-    """Writes one key until its member goes off, and knows what the key must be after that."""
+    """Writes one key until its member loses power, and tracks the values that the key may have afterward."""
 
     def __init__(self, member: MemoryMember, mode: CrashMode) -> None:
         self._member = member
@@ -136,7 +136,7 @@ class Acknowledged:
         self._possible: set[bytes | None] = {None}
 
     async def write_until_crash(self, distance: int) -> None:
-        """Start, see that what was acknowledged is there, and write until `distance` operations are done."""
+        """Start the member, check the acknowledged write, and write until `distance` operations are done."""
         power_off_at(self._member, distance, self._mode)
         await self._member.start()
         if not self._member.is_running:
@@ -150,7 +150,7 @@ class Acknowledged:
         await self._member.wait_ended()
 
     async def _read(self) -> None:
-        """Writes that were not acknowledged may be there or not, but one that is seen once stays."""
+        """An unacknowledged write may or may not survive, but it must not disappear once it has been seen."""
         kvs = (await self._member.client.get("key")).kvs
         found = kvs[0].value if kvs else None
         assert found in self._possible

@@ -1,4 +1,4 @@
-"""A member that is too far behind is sent the whole state, and no crash on the way leaves it with half of one."""
+"""A lagging member receives a snapshot, and no crash during the transfer leaves it with a partial state."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def follower_of(cluster: MemoryCluster) -> MemoryMember:
 
 
 async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
-    """Cut a member off until others have what it lacks in a snapshot alone, and lose what is on its way."""
+    """Isolate a member until the entries that it lacks are compacted, and drop the messages in flight."""
     cluster.isolate(behind)
     await put_many(cluster, 20)
     for member in cluster.members:
@@ -46,13 +46,13 @@ async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
 
 
 def installs(member: MemoryMember, seen: list[str]) -> None:
-    """Note the operations by which a received state is kept and swapped in."""
+    """Record the disk operations that store and install a received snapshot."""
     member.before_operation = lambda what: seen.append(what) if "db" in what else None
 
 
 @asynccontextmanager
 async def one_far_behind(**settings: Any) -> AsyncIterator[tuple[MemoryCluster, MemoryMember]]:
-    """Three members, of which one was cut off for so long that only a snapshot can bring it back."""
+    """Three members, one of which was isolated for so long that it needs a snapshot."""
     async with MemoryCluster(3, **(SETTINGS | settings)) as cluster:
         behind = await follower_of(cluster)
         await put_many(cluster, 3, prefix="early")
@@ -189,7 +189,7 @@ async def test_watchers_of_the_member_live_through_the_snapshot(autojump_clock: 
 
 
 class CrashInInstallation:
-    """Lets a member go off before the n-th operation after a received state has begun to get its name."""
+    """Cuts a member's power before the nth operation after the received snapshot starts to be renamed."""
 
     def __init__(self, member: MemoryMember, mode: CrashMode) -> None:
         self.interrupted: list[str] = []

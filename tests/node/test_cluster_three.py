@@ -1,4 +1,4 @@
-"""Three members: leaders that go and come back, handovers, and what a vote or a write may rest on."""
+"""Three members: leader failures and restarts, leadership transfers, and the durability of votes and writes."""
 
 from __future__ import annotations
 

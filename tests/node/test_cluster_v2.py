@@ -1,4 +1,4 @@
-"""The v2 API on clusters: one state everywhere, expiry, waits over snapshots and stops, members that are missing."""
+"""The v2 API on clusters: replication, expiry, watches across snapshots and shutdowns, and unavailable members."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def ask(cluster: MemoryCluster, member: MemoryMember, method: str, path: s
 
 
 async def wait_event(cluster: MemoryCluster, member: MemoryMember, path: str, found: list[Any]) -> None:
-    """Wait for a change; note the event, or None when the wait ends without one."""
+    """Wait for a change, and record the event, or None if the watch closes without one."""
     async with connected(cluster, member) as connection:
         body = (await connection.request("GET", f"/v2/keys/{path}?wait=true")).body
         found.append(json.loads(body) if body else None)
@@ -83,7 +83,7 @@ async def test_keys_expire_once_their_time_is_over(autojump_clock: MockClock) ->
 
 
 async def test_a_snapshot_ends_waits(autojump_clock: MockClock) -> None:
-    """The member does not know what happened to their keys in between."""
+    """The member does not know which events the watchers missed."""
     settings: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "enable_v2": True}
     async with MemoryCluster(3, **settings) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
@@ -155,7 +155,7 @@ async def test_many_wait_for_one_key(autojump_clock: MockClock) -> None:
 
 
 async def test_a_certificate_names_a_user(autojump_clock: MockClock) -> None:
-    """Over HTTP/1.1 it counts for this API alone."""
+    """Over HTTP/1.1, the certificate identifies a user only for the v2 API."""
     async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         for name, roles in (("root", []), ("ann", ["reader"])):

@@ -1,4 +1,4 @@
-"""Watches over leaders that change, members that start again, and compactions."""
+"""Watches across leader changes, member restarts and compactions."""
 
 from __future__ import annotations
 

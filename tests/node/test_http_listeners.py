@@ -1,4 +1,4 @@
-"""`--listen-client-http-urls`: JSON has a place of its own, and none where gRPC is."""
+"""With `--listen-client-http-urls`, JSON is served on its own port and not on the gRPC port."""
 
 from __future__ import annotations
 

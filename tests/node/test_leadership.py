@@ -1,4 +1,4 @@
-"""A member's knowledge of its leader, and the causes of timeouts that follow from it."""
+"""A member's view of its leader, and the timeout errors derived from it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_leadership_counts_changes_and_wakes_those_who_wait_for_one() -> N
 
 
 class StillTransport:
-    """Connections that are as a test says."""
+    """A fake transport whose connection status is set by the test."""
 
     def __init__(self, *peers: PeerStatus) -> None:
         self._peers = peers

@@ -1,4 +1,4 @@
-"""The leader's clock of leases, moved by hand: expiry, keeping alive, promotion, checkpoints, and what it costs."""
+"""The lessor on a manual clock: expiry, keep-alives, promotion, checkpoints and cost."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ INTERVAL = 300.0
 
 
 class World:
-    """A state machine, who leads, and a lessor on a clock."""
+    """A state machine, a leadership state, and a lessor with a manual clock."""
 
     def __init__(self, *, checkpoints: bool = False) -> None:
         self.now = 100.0
@@ -42,7 +42,9 @@ class World:
         self.term += 1
         state = StateType.LEADER if member_id == SELF else StateType.FOLLOWER
         self.leadership.update(lead=member_id, state=state, term=self.term)
-        assert self.lessor.term == (self.term if member_id == SELF else None)  # noticed when it is asked, as by expiry
+        assert self.lessor.term == (
+            self.term if member_id == SELF else None
+        )  # detected on the next access, such as the expiry check
 
     def do(self, *ops: object) -> Sequence[object]:
         return do(self.machine, *ops, term=self.term)
@@ -67,7 +69,7 @@ class World:
         return self.lessor.renew(lease)
 
     def record(self) -> list[tuple[int, int]]:
-        """Take what is to be recorded, and apply it."""
+        """Take the due checkpoints and apply them."""
         taken = self.lessor.take_checkpoints(500)
         self.do(LeasesRemaining(term=self.term, checkpoints=taken))
         return [(one.ID, one.remaining_TTL) for one in taken]
@@ -130,7 +132,7 @@ def test_a_new_leader_gives_every_lease_its_time_again_and_an_election_more(worl
     world.grant(1, 10)
     world.now += 1000
     world.lead()
-    assert world.remaining(1) == 10  # the extension is not told
+    assert world.remaining(1) == 10  # the extension is not reported
     world.now += 10.5
     assert world.remaining(1) == 0.5
     assert world.expired() == []
@@ -141,7 +143,7 @@ def test_a_new_leader_gives_every_lease_its_time_again_and_an_election_more(worl
 def test_leading_again_in_another_term_is_a_new_beginning(world: World) -> None:
     world.grant(1, 10)
     world.now += 9
-    world.lead()  # nobody heard of another leader in between
+    world.lead()  # no other leader was seen in between
     world.now += 9
     assert world.expired() == []
     assert world.remaining(1) == 2
@@ -203,7 +205,7 @@ def test_what_is_left_is_recorded_and_the_next_leader_goes_on_from_there() -> No
     world = World(checkpoints=True)
     world.lead()
     world.grant(1, 1000)
-    world.grant(2, 299)  # ends before a checkpoint would be due
+    world.grant(2, 299)  # expires before a checkpoint would be due
     world.now += 299
     assert world.record() == []
     world.now += 1.5
@@ -225,7 +227,7 @@ def test_a_lease_that_is_kept_alive_goes_on_being_recorded() -> None:
     for _ in range(3):
         world.now += 100
         world.renew(1)
-    assert world.record() == []  # it has its whole time
+    assert world.record() == []  # it has its full TTL
     world.now += INTERVAL
     assert world.record() == [(1, 700)]
     world.now += INTERVAL
@@ -252,6 +254,6 @@ def test_many_leases_that_come_and_go_leave_nothing_behind(world: World) -> None
     for number in range(1, 20_001):
         world.grant(number, 9_000_000_000)
         world.do(m.LeaseRevokeRequest(ID=number))
-    assert len(world.lessor._expiries) < 2000  # it has no other face
+    assert len(world.lessor._expiries) < 2000  # there is no public accessor
     status = world.lessor.status()
     assert (status.granted, status.revoked, status.leases, status.expired) == (20_000, 20_000, 0, 0)

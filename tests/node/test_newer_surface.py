@@ -1,4 +1,4 @@
-"""Additions of releases after 3.5: ranges answered in parts, and fields of a status for gRPC's clients alone."""
+"""Features added after etcd 3.5: streamed ranges, and Status fields that only gRPC clients receive."""
 
 from __future__ import annotations
 

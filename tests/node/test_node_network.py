@@ -66,7 +66,7 @@ async def test_a_place_named_twice_is_listened_at_once() -> None:
 async def test_a_path_is_listened_at_and_removed(tmp_path: Path) -> None:
     path = tmp_path / "etcd.sock"
     url = parse_url(f"unix://{path}")
-    with socket.socket(socket.AF_UNIX) as killed:  # leaves its path behind
+    with socket.socket(socket.AF_UNIX) as killed:  # leaves its socket file behind
         killed.bind(str(path))
     (listener,) = await TcpNetwork().listen((url, url))
     async with listener:

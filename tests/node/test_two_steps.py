@@ -1,4 +1,4 @@
-"""Calls in two steps: what they give is what their coroutine functions give, and what takes longer is not begun."""
+"""Two-step calls return the same results as their async forms, and calls that would block are not started."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ ALL: list[object] = [
 
 
 class Heard:
-    """A waiter that keeps what it hears."""
+    """A waiter that records its results."""
 
     def __init__(self) -> None:
         self.is_waiting = True
@@ -89,7 +89,7 @@ class Heard:
         self._end()
 
     def note_slow(self, seconds: float) -> None:
-        """It is told of nobody here."""
+        """Do nothing: these tests have no monitor."""
 
     def _end(self) -> None:
         self.is_waiting = False
@@ -107,7 +107,7 @@ def begin(member: MemoryMember, request: object, waiter: Waiter, token: str | No
 
 
 async def ask_in_two_steps(member: MemoryMember, request: object, token: str | None = None) -> object:
-    """The response to a request, as a front end gets it without a task; or the ApiError."""
+    """Run a request inline, as a front end does, and return the response or the ApiError."""
     if member.services.two_steps(_BY_REQUEST[type(request)]) is None:
         return await ask(member, request, token)
     heard = Heard()
@@ -176,7 +176,7 @@ async def test_what_is_refused_at_once_was_not_begun(autojump_clock: MockClock) 
             assert heard.is_waiting
 
 
-# -- what takes longer
+# -- calls that would block
 
 
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
@@ -252,7 +252,7 @@ async def test_writes_are_not_begun_while_there_may_be_no_room(autojump_clock: M
         assert (await ask(member, PUT)).header.revision == 2
 
 
-# -- errors that come later, and nobody who hears them
+# -- late errors, and abandoned calls
 
 
 async def test_a_member_that_is_cut_off_fails_what_it_began(autojump_clock: MockClock) -> None:
@@ -297,7 +297,7 @@ async def test_what_was_abandoned_later_is_written_and_told_to_nobody(autojump_c
         assert member.parts.proposals.status().failed == 1
 
 
-# -- both steps as one
+# -- both steps in a coroutine
 
 
 async def test_the_whole_waits_only_when_the_first_step_says_so() -> None:

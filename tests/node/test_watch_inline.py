@@ -1,4 +1,4 @@
-"""Messages of a watch that are sent without waking its task come in the same order as those that it waits for."""
+"""Watch messages sent inline keep their order with those sent by the stream's task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members that record what reaches them, joined by a network in memory."""
+"""Fake members that record the messages they receive, connected by an in-memory network."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ START_OF_TIME = 1_700_000_000.0
 
 
 class Source:
-    """A state of some slices, the last one saying how many there were."""
+    """A fake snapshot of several chunks, the last of which holds their count."""
 
     def __init__(self, message: Message, slices: Sequence[bytes]) -> None:
         self.message = message
@@ -45,7 +45,7 @@ class Source:
 
 
 class Sink:
-    """Keeps what comes; whole only if it ends with `end`."""
+    """Stores a received snapshot, which is complete only if it ends with `end`."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -68,7 +68,7 @@ class Sink:
 
 @dataclass
 class Handler:
-    """A member that only takes notes."""
+    """A fake member that only records calls."""
 
     members: set[int]
     removed: set[int] = field(default_factory=set)
@@ -192,7 +192,7 @@ class Node:
 
 
 class Cluster:
-    """Some members on one network."""
+    """A group of members on one network."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nursery = nursery
@@ -246,7 +246,7 @@ class Cluster:
         started.set()
 
     async def pair(self) -> tuple[Node, Node]:
-        """Two members with all four streams up."""
+        """Start two members, and wait until all four streams are open."""
         one = await self.add(1, peers=[1, 2])
         two = await self.add(2, peers=[1, 2])
         await trio.sleep(1)
@@ -255,7 +255,7 @@ class Cluster:
         return one, two
 
     def messages(self, member_id: int, containing: str = "") -> list[str]:
-        """Messages in a member's log."""
+        """Return the matching messages in a member's log."""
         return [e["event"] for e in self.capture.entries if e["member"] == member_id and containing in e["event"]]
 
 
@@ -264,7 +264,7 @@ def app(index: int, *, to: int = 2, from_: int = 1) -> Message:
 
 
 def commit(index: int, *, to: int = 2, from_: int = 1) -> Message:
-    """Nothing but how far entries are committed."""
+    """Build an append that carries only the commit index."""
     return Message(MessageType.APP, to, from_, term=1, index=index, commit=index, may_wait=True)
 
 

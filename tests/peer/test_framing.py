@@ -11,7 +11,7 @@ from trioetcd.peer import framing
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
 from trioetcd.raft.types import ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata
 
-relaxed = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # a busy machine is no failure
+relaxed = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # generous, for a busy machine
 
 ids = st.integers(0, 2**64 - 1)
 groups = st.lists(ids, max_size=3).map(tuple)
@@ -124,7 +124,7 @@ def test_the_estimated_size_is_near_the_real_one(message: Message) -> None:
 
 
 def test_integers_padded_to_eight_bytes_are_decoded() -> None:
-    """Release 0.2.0 writes its most frequent frames that way."""
+    """Release 0.2.0 encodes its most frequent frames this way."""
     numbers = b"".join(b"\xcf" + number.to_bytes(8, "big") for number in (1, 2, 3, 0, 7, 0))
     frame = b"\x92\x01\x91\x9d\x04" + numbers + b"\x00\xc2\x00\xc4\x00\x90\xc0"
     assert decode_frame(frame) == [Message(MessageType.APP_RESP, to=1, from_=2, term=3, index=7)]

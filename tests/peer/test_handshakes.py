@@ -1,4 +1,4 @@
-"""The answer to an upgrade in any form and any pieces: what follows it is read from its first byte, or not at all."""
+"""However an upgrade response is formed or split, the data after it is read from its first byte or not at all."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def upgraded(
 
 
 async def talk(answer) -> tuple[list[bytes], Exception | None]:
-    """Return the bytes that a client reads from a server that sends the pieces of `answer(request)`, and the end."""
+    """Return what a client reads, and how the stream ends, when a server sends `answer(request)` in pieces."""
     ours, theirs = trio.testing.memory_stream_pair()
     got: list[bytes] = []
     ends: list[Exception | None] = [None]
@@ -83,7 +83,7 @@ async def test_the_frames_in_one_piece_with_an_unusual_answer_are_not_lost(statu
 
 
 async def test_an_answer_whose_end_is_not_seen_here_is_none() -> None:
-    """h11 takes bare line feeds, and would take the frames behind them for itself."""
+    """h11 accepts bare line feeds, and would consume the frames that follow them."""
     got, failure = await talk(lambda request: [upgraded(request, end=b"\n") + on_the_wire(b"frame")])
     assert got == []
     assert "do not end with CR LF CR LF" in str(failure)
@@ -96,7 +96,7 @@ async def test_an_interim_answer_is_a_refusal() -> None:
 
 
 async def test_a_refusal_without_end_is_cut_off() -> None:
-    """It costs neither memory nor time, however fast it comes."""
+    """The input uses bounded memory and time, however fast it arrives."""
     sent = [0]
 
     def answer(_request):
@@ -112,7 +112,7 @@ async def test_a_refusal_without_end_is_cut_off() -> None:
 
 
 async def test_a_server_reads_what_comes_with_the_request() -> None:
-    """Nothing may: a reader of a stream has nothing to say."""
+    """The reader of a stream must not send any data."""
     ours, theirs = trio.testing.memory_stream_pair()
     got: list[bytes] = []
 

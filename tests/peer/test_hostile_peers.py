@@ -1,4 +1,4 @@
-"""A dying, broken or hostile peer ends its stream, with a reason, and is dialled again."""
+"""A failing, broken or hostile peer's stream is closed with a reason, and redialed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.peer.websocket import FrameStream, run_client_stream, run_server_s
 
 
 async def serve(listener, behave) -> None:
-    """A server that does `behave` to each connection."""
+    """A server that runs `behave` on each connection."""
 
     async def one(stream) -> None:
         try:
@@ -58,7 +58,7 @@ async def test_a_handshake_that_fails_is_tried_again(autojump_clock, cluster, nu
     one = await cluster.add(1, peers=[1, 2])
     await trio.sleep(0.35)
     assert reason in reason_of(cluster)
-    assert cluster.network.dials >= 7  # two streams each tenth of a second, not a deadline later
+    assert cluster.network.dials >= 7  # two streams redial every 100 ms, without waiting for a timeout
     assert one.handler.told_removed_by == []
 
 
@@ -69,7 +69,7 @@ async def test_a_server_that_never_answers_is_given_up(autojump_clock, cluster) 
     assert reason_of(cluster).endswith("no data received for 5 s")
 
 
-# As they are on the wire, WebSocket's heads included.
+# Raw bytes, including the WebSocket frame headers.
 BAD_FRAMES = [
     (b"\x82\x03\x92\x01\xc0", "received a damaged frame"),
     (b"\x82\x00", "received a damaged frame"),
@@ -79,7 +79,7 @@ BAD_FRAMES = [
     (b"\x82\x81mask" + HEARTBEAT_FRAME, "unexpected masked frame"),
     (b"\x89\x00", "Ping"),  # a ping
     (b"\x88\x02\x03\xe8", "CloseConnection"),  # a close
-    (b"\xc2\x01a", "Reserved bit"),  # compressed, which was not agreed on
+    (b"\xc2\x01a", "Reserved bit"),  # compressed, which was not negotiated
     (b"\x82\x7f" + b"\xff" * 8, "non-zero MSB"),
 ]
 
@@ -92,7 +92,7 @@ async def test_a_damaged_frame_ends_the_stream_with_the_reason(
 
     async def use(frames) -> None:
         await frames.send(encode_frame([good]))
-        await frames._stream.send_all(frame)  # what the public method would not send
+        await frames._stream.send_all(frame)  # the public method would not send this
         await frames.send(encode_frame([good]))
         await frames.receive()
 
@@ -107,13 +107,13 @@ async def test_a_damaged_frame_ends_the_stream_with_the_reason(
     listener = cluster.network.host("m2").listen(cluster.url(2))
     nursery.start_soon(serve, listener, behave)
     one = await cluster.add(1, peers=[1, 2])
-    await one.handler.wait_received(2)  # one each stream
+    await one.handler.wait_received(2)  # one per stream
     await trio.sleep(0.05)
     assert len(one.handler.received) == 2
     [entry] = [e for e in cluster.capture.entries if "became inactive" in e["event"]]
     assert reason in entry["reason"]
-    assert len(ended) == 3  # two streams, and the probe, which was no WebSocket
-    await one.handler.wait_received(4)  # dialled again
+    assert len(ended) == 3  # two streams, plus the probe, which is not a WebSocket
+    await one.handler.wait_received(4)  # redialed
 
 
 @pytest.mark.parametrize("cut", range(0, 400, 23))
@@ -204,11 +204,11 @@ async def test_a_frame_over_the_limit_ends_the_stream_before_it_is_complete(monk
 
 
 async def test_frames_that_come_with_the_handshake_are_not_lost(autojump_clock, cluster, nursery, make) -> None:
-    """In one piece with the answer to the upgrade, or cut anywhere."""
+    """Frames may arrive together with the upgrade response, or be split at any byte."""
     good = [make.beat(number, to=1, from_=2) for number in range(3)]
 
     class Together:
-        """A stream that holds what is sent until there is much of it, then sends it in one piece."""
+        """A stream that buffers its output, and sends it in one piece once it is large."""
 
         def __init__(self, stream) -> None:
             self._stream = stream
@@ -270,7 +270,7 @@ async def test_a_newer_stream_takes_the_place_of_the_older(autojump_clock, clust
 
 
 async def test_a_bug_in_the_handler_ends_the_member(autojump_clock, start_cluster, make) -> None:
-    """Only what peers do is forgiven: what the member itself does wrong takes it down."""
+    """Only errors caused by peers are tolerated. An error in the member itself stops it."""
 
     def process(_) -> None:
         raise ZeroDivisionError("a bug")

@@ -1,4 +1,4 @@
-"""The same over real sockets, on the real clock."""
+"""The peer transport over real sockets, on the real clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trioetcd.production.tcp import TcpDialer, TcpNetwork
 
 
 class Ends:
-    """Two members, one on loopback and one at a path."""
+    """Two members, one on loopback and one on a Unix socket."""
 
     def __init__(self, cluster, nursery) -> None:
         self.cluster = cluster
@@ -74,13 +74,13 @@ async def test_urls_that_cannot_be_dialled() -> None:
         await dialer.dial("https://127.0.0.1:1")
     with pytest.raises(OSError, match="has no host"):
         await dialer.dial("http://")
-    for host in ("127.0.0.1", "localhost"):  # one address, and where there is IPv6 two
+    for host in ("127.0.0.1", "localhost"):  # one address, or two if IPv6 is available
         with pytest.raises(ConnectionRefusedError, match="all attempts to connect"):
             await dialer.dial(f"http://{host}:1")
 
 
 async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch) -> None:
-    """As Trio tells of several addresses that failed: a group behind the error."""
+    """Trio reports failures of several addresses as an exception group that is the error's cause."""
     refused = ConnectionRefusedError("nobody listens")
 
     async def fail(*_args) -> None:
@@ -109,7 +109,7 @@ async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch
     ],
 )
 async def test_urls_that_no_resolver_takes(url: str) -> None:
-    """Member add and update may name any URL, and every member dials it, after every start."""
+    """Adding or updating a member accepts any URL, and every member dials it after every start."""
     with pytest.raises(OSError, match="cannot be dialed"):
         await TcpDialer().dial(url)
     assert await HashFetcher(dialer=TcpDialer(), cluster_id=1).fetch([url], 0) is None

@@ -1,4 +1,4 @@
-"""Answers that are taken for a hash of another member, and those that are not."""
+"""Valid and invalid responses to a request for another member's hash."""
 
 from __future__ import annotations
 

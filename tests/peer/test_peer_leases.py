@@ -1,4 +1,4 @@
-"""The leader is asked about leases by other members: etcd's paths and messages, and what goes wrong."""
+"""Lease requests forwarded to the leader: etcd's paths and messages, and error handling."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ UPGRADE = {
 
 
 async def ask(cluster, method, path, fields=None, body=b"", to=1):
-    """A request to member 1 from a stranger's connection."""
+    """Send a request to member 1 on a new connection."""
     stream = await cluster.network.host("stranger").dial(cluster.url(to))
     connection = ClientConnection(stream, host="m1")
     headers = [(name.encode(), value.encode()) for name, value in (fields or {}).items() if value is not None]
@@ -200,7 +200,7 @@ async def test_hash_kv(autojump_clock, cluster, one) -> None:
 
 
 async def test_the_hash_of_another_clusters_member_is_none(autojump_clock, cluster, one) -> None:
-    """Else a cluster that is replaced at its addresses would look corrupt."""
+    """Otherwise a cluster that is being replaced at the same addresses would appear corrupt."""
     dialer = cluster.network.host("m2")
     assert await HashFetcher(dialer=dialer, cluster_id=0xC2).fetch([cluster.url(1)], 41) is None
     assert await HashFetcher(dialer=dialer, cluster_id=0xC1).fetch([cluster.url(1)], 41) == PeerHash(42, 61, 41)
@@ -249,7 +249,7 @@ async def test_a_removed_member_is_told_by_streams_and_by_the_pipeline(autojump_
 
 
 class Listener(trio.abc.Listener[trio.abc.Stream]):
-    """Gives out what it was given, raising what is an error; then nothing more."""
+    """Returns the given items in order, raising those that are errors, and then blocks."""
 
     def __init__(self, *coming) -> None:
         self.coming = list(coming)
@@ -314,7 +314,7 @@ async def test_a_connection_that_broke_before_it_is_served_ends_alone(one) -> No
     ours, theirs = trio.socket.socketpair()
     broken = trio.SocketStream(ours)
     reader, writer = os.pipe()
-    os.dup2(reader, ours.fileno())  # no call on the socket succeeds any more
+    os.dup2(reader, ours.fileno())  # every call on the socket now fails
     async with trio.open_nursery() as nursery:
         await nursery.start(listening(one, Listener(broken)).run)
         async with trio.SocketStream(theirs) as client:

@@ -1,4 +1,4 @@
-"""A promotion asked of the leader: etcd's path and words, at both ends."""
+"""Promotions forwarded to the leader use etcd's path and messages, on both sides."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from trioetcd.peer.pipeline import PIPELINE_QUEUE_CAPACITY, WORKERS
 
 
 async def remote_pair(cluster):
-    """One knows two as a member; two has not heard of one, so that no stream can stand."""
+    """Member 1 knows member 2, but not the reverse, so no stream can be opened."""
     two = await cluster.add(2, peers=[2])
     one = await cluster.add(1, peers=[1, 2])
     return one, two
@@ -26,13 +26,13 @@ async def test_a_sender_that_is_not_known_yet_is_answered(autojump_clock, cluste
     await two.handler.wait_received(1)
     two.transport.send([make.beat(3, to=1, from_=2)])
     assert await one.handler.wait_received(1) == [make.beat(3, to=1, from_=2)]
-    assert two.transport.status().peers == ()  # it is no member for that
+    assert two.transport.status().peers == ()  # this does not make it a member
     assert len(cluster.messages(2, "a member that is not yet known")) == 1
 
 
 async def test_a_full_pipeline_drops_and_reports(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
-    cluster.network.host("m2").listen(cluster.url(2))  # where nobody ever answers
+    cluster.network.host("m2").listen(cluster.url(2))  # an address that never responds
     one.transport.send([make.beat(index) for index in range(PIPELINE_QUEUE_CAPACITY + WORKERS + 5)])
     assert one.handler.unreachable == [2]
     [counters] = one.transport.counters()

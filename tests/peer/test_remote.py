@@ -1,4 +1,4 @@
-"""Questions to other members before a first start, and the answers that they may give."""
+"""Queries to other members before the first start, and their possible responses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MEMBERS = (
         *(b"{}", b'{"message":"no"}', b"[1]", b'[{"clientURLs":["x"]}]', b"", b"null", b"[" * 9999),
         *(b'[{"id":"7"}]', b'[{"id":true}]', b'[{"id":7,"name":1}]', b'[{"id":7,"peerURLs":"x"}]'),
         b'[{"id":7,"clientURLs":[1]}]',
-        b"[]",  # a member that has nothing of the log yet
+        b"[]",  # a member that has not received the log yet
     ],
 )
 async def test_who_tells_no_members_is_passed_over(autojump_clock, cluster, nursery, other: bytes) -> None:
@@ -37,7 +37,7 @@ async def test_who_tells_no_members_is_passed_over(autojump_clock, cluster, nurs
 
 async def test_nobody_answers(autojump_clock, cluster) -> None:
     began = trio.current_time()
-    cluster.network.host("m1").listen(cluster.url(1))  # accepts, and says nothing
+    cluster.network.host("m1").listen(cluster.url(1))  # accepts connections but never responds
     urls = [cluster.url(1), cluster.url(2)]
     assert await fetch_cluster(cluster.network.host("new"), urls, each_seconds=JOIN_SECONDS) is None
     assert trio.current_time() - began == JOIN_SECONDS

@@ -9,7 +9,7 @@ async def test_a_snapshot_is_installed_whole_and_then_stepped(autojump_clock, cl
     one, two = await cluster.pair()
     one.transport.send([make.snap()])
     [message] = await two.handler.wait_received(1)
-    assert message.snapshot.metadata.index == 77  # of the state that was sent, newer than what was asked
+    assert message.snapshot.metadata.index == 77  # from the state that was sent, which is newer than the one requested
     [sink] = two.handler.sinks
     assert sink.finished
     assert sink.data == b"".join(one.handler.state)

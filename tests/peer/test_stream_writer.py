@@ -1,4 +1,4 @@
-"""A stream to a peer whose socket is full, breaks, or cannot be written without waiting."""
+"""A stream to a peer whose socket is full, breaks, or does not support non-blocking writes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEADERS = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
 
 
 def large(index: int) -> Message:
-    """More than a socket takes at once, here and in the kernel's default."""
+    """Larger than the socket buffers, both here and with the kernel's defaults."""
     return Message(MessageType.APP, 2, 1, term=1, index=index, entries=(Entry(1, index + 1, data=bytes(LARGE_BYTES)),))
 
 
@@ -27,7 +27,7 @@ def indexes(messages) -> list[int]:
 
 
 class Reader:
-    """The other end of a stream that is not written to over the network of the cluster."""
+    """The receiving end of a stream that bypasses the cluster's network."""
 
     def __init__(self) -> None:
         self.received: list[Message] = []
@@ -50,7 +50,7 @@ async def test_what_follows_a_rest_waits_for_it_and_keeps_its_order(autojump_clo
     sent = [large(1), make.app(2), make.app(3), large(4), make.app(5)]
     for message in sent:
         one.transport.send([message])
-        await trio.sleep(HEARTBEAT_SECONDS / 4)  # a sign of life is due in between
+        await trio.sleep(HEARTBEAT_SECONDS / 4)  # a heartbeat is due in between
     cluster.network.heal()
     assert indexes(await two.handler.wait_received(len(sent))) == indexes(sent)
     assert one.handler.unreachable == []
@@ -62,16 +62,16 @@ async def test_what_follows_a_rest_waits_for_it_and_keeps_its_order(autojump_clo
 async def test_a_message_that_comes_while_a_sign_of_life_is_being_sent_follows_it(
     autojump_clock, cluster, make
 ) -> None:
-    """The socket took a part of the sign, and the task waits with the rest of it."""
+    """The socket accepted part of a heartbeat, and the task is waiting to send the rest."""
     one, two = await cluster.pair()
     writer = one.transport.peer(2)._writers
     [append] = [stream for kind, stream in writer.items() if kind.value == "append"]
     cluster.network.partition("m1", "m2")
     pipe = append._frames._stream._send_stream._sends
-    pipe.data += bytes(256 * 1024 - 2)  # room for two bytes
+    pipe.data += bytes(256 * 1024 - 2)  # space for two bytes
     append._woken.set()
     await trio.testing.wait_all_tasks_blocked()
-    del pipe.data[: 256 * 1024 - 2]  # there is room again, and the task does not know yet
+    del pipe.data[: 256 * 1024 - 2]  # there is space again, but the task has not noticed yet
     one.transport.send([make.app(1)])
     cluster.network.heal()
     assert await two.handler.wait_received(1) == [make.app(1)]
@@ -136,9 +136,9 @@ async def test_what_waits_for_the_upgrade_leaves_with_it(autojump_clock, link, n
 
 
 async def test_a_stream_that_must_wait_keeps_all_in_order(autojump_clock, link, nursery, make) -> None:
-    """As TLS does: nothing of it is sent in the turn in which it was made."""
+    """As with TLS, nothing is sent in the event loop iteration that produced it."""
     writer, reader = StreamWriter(link=link), Reader()
-    ours, theirs = trio.testing.lockstep_stream_pair()  # whose every send waits for who receives it
+    ours, theirs = trio.testing.lockstep_stream_pair()  # each send waits for the receiver
     nursery.start_soon(writer.run, GuardedStream(ours, receive_seconds=100, send_seconds=5))
     nursery.start_soon(lambda: reader.run(theirs, pause_seconds=HEARTBEAT_SECONDS / 3))
     await trio.testing.wait_all_tasks_blocked()

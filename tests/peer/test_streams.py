@@ -70,7 +70,7 @@ async def test_what_tells_of_a_commit_alone_leaves_within_two_milliseconds(autoj
 
 async def test_an_idle_stream_is_kept_alive(autojump_clock, cluster) -> None:
     await cluster.pair()
-    await trio.sleep(5)  # until the probers, which began before the other listened, stand too
+    await trio.sleep(5)  # until the probers, which started before the other member listened, have connected too
     dials = cluster.network.dials
     await trio.sleep(600)
     assert cluster.network.dials == dials
@@ -227,7 +227,7 @@ async def test_a_peer_that_takes_nothing_is_given_up(autojump_clock, cluster) ->
 
 async def test_a_peer_whose_address_refuses_connections_is_gone(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
-    one.handler.gone.clear()  # as it was before it listened
+    one.handler.gone.clear()  # reported before it started listening
     two.scope.cancel()
     await trio.sleep(0.15)
     assert one.handler.gone
@@ -239,7 +239,7 @@ async def test_a_peer_whose_address_refuses_connections_is_gone(autojump_clock, 
 
 async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster) -> None:
     one, _ = await cluster.pair()
-    one.handler.gone.clear()  # as it was before it listened
+    one.handler.gone.clear()  # reported before it started listening
     cluster.network.partition("m1", "m2")
     cluster.network.drop_connections("m1", "m2")
     await trio.sleep(10)
@@ -249,9 +249,9 @@ async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster)
 
 async def test_a_peer_that_one_of_two_addresses_refuses_is_not_gone(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
-    one.handler.gone.clear()  # as it was before it listened
+    one.handler.gone.clear()  # reported before it started listening
     one.transport.reconcile([PeerInfo(2, (two.url, "http://m2:9999"))], ())
-    cluster.network.partition("m1", "m2")  # a dial of the first waits in vain, one of the second is refused
+    cluster.network.partition("m1", "m2")  # dialing the first hangs, and dialing the second is refused
     cluster.network.drop_connections("m1", "m2")
     await trio.sleep(10)
     assert not one.handler.gone
@@ -259,7 +259,7 @@ async def test_a_peer_that_one_of_two_addresses_refuses_is_not_gone(autojump_clo
 
 async def test_a_peer_is_not_gone_while_a_stream_from_it_stands(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
-    one.handler.gone.clear()  # as it was before it listened
+    one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
     link = one.transport.peer(2).link
     with pytest.raises(PeerGone):
@@ -270,7 +270,7 @@ async def test_a_peer_is_not_gone_while_a_stream_from_it_stands(autojump_clock, 
 
 
 async def test_each_commit_has_its_own_two_milliseconds(autojump_clock, cluster, make) -> None:
-    """While entries follow each other faster than that, nothing leaves for a commit alone."""
+    """While entries arrive faster than that, no separate commit notice is sent."""
     one, two = await cluster.pair()
     for index in range(1, 20):
         one.transport.send([make.app(index)])
@@ -339,7 +339,7 @@ async def test_a_commit_for_a_peer_without_a_stream_is_posted_at_once(autojump_c
 
 async def test_a_peer_is_not_gone_while_one_of_its_two_streams_stands(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
-    one.handler.gone.clear()  # as it was before it listened
+    one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
     two.transport.peer(1)._writers[StreamKind.APPEND].stop()
     await trio.sleep(1)
@@ -370,7 +370,7 @@ async def test_silence_is_noticed_also_on_a_stream_that_was_heard_before(autojum
 
 
 class Answers:
-    """A network in which each dial ends as the test says next."""
+    """A network in which the test chooses the outcome of each dial."""
 
     def __init__(self) -> None:
         self.next = "refused"
@@ -387,12 +387,12 @@ class Answers:
 
 @pytest.mark.parametrize("between", ["silence", "connected"])
 async def test_a_refusal_counts_until_its_address_is_tried_again(autojump_clock, cluster, between) -> None:
-    """It is gone when every address refused when last it was tried; silence there, or any success, ends that."""
+    """A peer is down if every address refused its last attempt. A timeout or a success resets that."""
     dialer = Answers()
     node = await cluster.add(1, peers=[1], dialer=dialer)
     node.transport.reconcile([PeerInfo(2, ("http://a:1", "http://b:1"))], ())
     link = node.transport.peer(2).link
-    node.transport.peer(2).stop()  # the test alone dials
+    node.transport.peer(2).stop()  # only the test dials
 
     async def connect(how) -> type | None:
         dialer.next = how

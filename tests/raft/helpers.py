@@ -1,4 +1,4 @@
-"""Members in memory for tests of single rules: no network but a list, saved at once."""
+"""In-memory members for testing single rules, with a list as the network and immediate saves."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trioetcd.raft.core import Core
 
 
 class Zero:
-    """Chance that always gives the lowest: every election timeout is `election_tick`."""
+    """Randomness that always returns the minimum, so every election timeout is `election_tick`."""
 
     def randrange(self, stop: int, /) -> int:
         assert stop > 0
@@ -33,7 +33,7 @@ class Zero:
 
 
 class TestMember:
-    """A member with its storage; `ready` and `work` do what a driver does."""
+    """A member with its storage. `ready` and `work` act as its driver."""
 
     __test__ = False
 
@@ -49,7 +49,7 @@ class TestMember:
 
     @property
     def core(self) -> Core:
-        return self.node._core  # what a rule did is told by the core's state; nothing else shows all of it
+        return self.node._core  # only the core's private state shows the full effect of a rule
 
     def save(self, ready: Ready) -> None:
         if ready.hard_state is not None:
@@ -59,7 +59,7 @@ class TestMember:
         self.storage.append(ready.entries)
 
     def ready(self) -> Ready:
-        """One round of work, done."""
+        """Process one Ready."""
         ready = self.node.ready()
         self.save(ready)
         self.reads += ready.read_states
@@ -71,7 +71,7 @@ class TestMember:
         return ready
 
     def work(self) -> list[Message]:
-        """All rounds of work; the messages to be sent."""
+        """Process every Ready, and return the messages to send."""
         messages: list[Message] = []
         while self.node.has_ready():
             messages += self.ready().messages
@@ -87,7 +87,7 @@ class TestMember:
 
 
 class TestGroup:
-    """Several members; messages between them are delivered in order, unless `lost` says otherwise."""
+    """A group of members whose messages are delivered in order, unless `lost` drops them."""
 
     __test__ = False
 
@@ -100,7 +100,7 @@ class TestGroup:
         return self.members[member]
 
     def settle(self) -> list[Message]:
-        """Deliver until nobody has anything to say; all that was sent."""
+        """Deliver messages until none are left, and return all that were sent."""
         sent: list[Message] = []
         while True:
             messages = [message for member in self.members.values() for message in member.work()]
@@ -109,7 +109,7 @@ class TestGroup:
             sent += messages
             for message in messages:
                 if message.to in self.members and not self.lost(message):
-                    with suppress(RaftError):  # what a member does not take is dropped, as by a driver
+                    with suppress(RaftError):  # like a driver, drop the messages that a member rejects
                         self.members[message.to].node.step(message)
 
     def elect(self, member: int) -> TestMember:

@@ -25,7 +25,7 @@ def entries(*terms: int, first: int) -> list[Entry]:
 
 
 def stored(*terms: int, first: int = 3) -> MemoryStorage:
-    """Entries from `first` on; those before are compacted, the last of them of term 1."""
+    """Build a log that starts at `first`. Earlier entries are compacted, and the last of them has term 1."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(SnapshotMetadata(ConfState((1,)), first - 1, 1)))
     storage.append(entries(*terms, first=first))
@@ -111,7 +111,7 @@ def test_a_snapshot_on_its_way_stands_for_all_before_it() -> None:
     log.append(entries(4, first=10))
     assert [log.term(index) for index in (9, 10)] == [3, 4]
     with pytest.raises(Compacted, match="the first index is 10"):
-        log.term(8)  # storage still has 3, and may go on to have anything
+        log.term(8)  # storage still has entry 3, and its later contents are irrelevant
     with pytest.raises(Unavailable, match="entry 11 is past the last index 10"):
         log.term(11)
 
@@ -250,7 +250,7 @@ def test_what_is_handed_out_is_not_handed_out_again() -> None:
     assert not unstable.has_next
     unstable.truncate_and_append(entries(1, first=7))
     assert [e.index for e in unstable.next_entries()] == [7]
-    # What is replaced has to be saved anew, though it is being saved.
+    # Replaced entries must be saved again, even if a save is in progress.
     unstable.truncate_and_append(entries(2, first=6))
     assert [(e.term, e.index) for e in unstable.next_entries()] == [(2, 6)]
     unstable.truncate_and_append(entries(3, first=3))
@@ -312,7 +312,7 @@ def test_the_stored_log_knows_its_size() -> None:
     storage = MemoryStorage()
     storage.append([Entry(1, index, data=b"x" * 10) for index in range(1, 11)])
     assert storage.payload_bytes == 100
-    storage.append([Entry(2, 9, data=b"yy")])  # in place of the last two
+    storage.append([Entry(2, 9, data=b"yy")])  # replaces the last two
     assert storage.payload_bytes == 82
     assert [storage.first_within(size, 9) for size in (0, 2, 12, 31, 32, 1000)] == [10, 9, 8, 7, 6, 1]
     storage.compact(7)

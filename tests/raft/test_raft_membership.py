@@ -48,7 +48,7 @@ def tracker() -> Tracker:
     return Tracker(inflight_messages_max=10, inflight_bytes_max=0)
 
 
-# -- the leader's checks, and what follows from a change --------------------------------------------------------
+# -- the leader's checks, and the effects of a change ------------------------------------------------------------
 
 
 def test_change_takes_effect_where_it_is_applied() -> None:
@@ -280,7 +280,7 @@ def test_refused_change_changes_nothing() -> None:
         Changer.of(tracker(), 1).enter_joint([], auto_leave=False)
 
 
-# -- bytes ----------------------------------------------------------------------------------------------------------
+# -- encoding -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_refusals_and_broken_invariants_are_apart() -> None:
     assert issubclass(ConfigInvalid, RaftError)
 
 
-# -- the door -------------------------------------------------------------------------------------------------------
+# -- input validation -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", [MessageType.HUP, MessageType.CHECK_QUORUM, MessageType.STORAGE_APPEND_RESP])

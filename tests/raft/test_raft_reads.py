@@ -29,7 +29,7 @@ def test_who_confirmed_the_last_read_is_asked_at_once_and_others_without_hurry()
     leader = group.elect(1)
 
     def read(context: bytes, *answers: int) -> set[int]:
-        """The members that were asked without hurry."""
+        """Return the members that were sent non-urgent heartbeats."""
         leader.node.read_index(context)
         asked = leader.work()
         assert [(message.to, message.context) for message in asked] == [(2, context), (3, context)]
@@ -42,7 +42,9 @@ def test_who_confirmed_the_last_read_is_asked_at_once_and_others_without_hurry()
     assert read(b"b", 2) == {3}
     assert read(b"c", 3, 2) == {3}
     assert read(b"d", 3) == {2}
-    leader.step(Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=1, context=b"d"))  # as it was asked twice
+    leader.step(
+        Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=1, context=b"d")
+    )  # because it was requested twice
     assert read(b"e", 3) == {2}
     leader.node.tick()
     assert not any(message.may_wait for message in leader.work()), "a beat is for everybody"

@@ -1,4 +1,4 @@
-"""A leader that is not in its configuration any more, and has not stepped down."""
+"""A leader that has been removed from its configuration but has not stepped down."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from trioetcd.raft import ConfChange, ConfChangeType, StateType
 
 
 def group_led_by_a_removed_member() -> tuple[TestGroup, TestMember, TestMember]:
-    """Member 1 leads and has applied its own removal; member 2, the one voter left, has too."""
+    """Member 1 is the leader. It and member 2, the only remaining voter, have both applied its removal."""
     group = TestGroup([1, 2])
     removed = group.elect(1)
     removed.node.propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
@@ -18,7 +18,7 @@ def group_led_by_a_removed_member() -> tuple[TestGroup, TestMember, TestMember]:
 
 
 def test_a_removed_leader_does_not_answer_reads_by_itself() -> None:
-    """The only voter left decides alone, and it is another: it may have committed more as the next leader."""
+    """The only remaining voter is another member, which may have committed more entries as the next leader."""
     group, removed, voter = group_led_by_a_removed_member()
     group.cut_off(1)
     group.elect(2)

@@ -43,7 +43,7 @@ def test_entries_reach_all_in_order() -> None:
 
 
 def test_a_follower_that_has_committed_more_is_not_counted() -> None:
-    """It has the data of another cluster: the leader goes on with the others."""
+    """The follower has another cluster's data, so the leader continues with the others."""
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(2, 3)
@@ -70,7 +70,7 @@ def test_leader_counts_its_own_entries_when_they_are_saved() -> None:
 
 
 def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
-    """Figure 8 of the paper: it is committed with the first one of the leader's own term."""
+    """Figure 8 of the paper: the entry is committed together with the first entry of the leader's own term."""
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.lost = lambda message: message.type is MessageType.APP_RESP
@@ -164,7 +164,7 @@ def test_uncommitted_entries_are_bounded_and_freed_when_applied() -> None:
     group = TestGroup((1, 2, 3), max_uncommitted_entries_size=25)
     leader = group.elect(1)
     group.cut_off(1)
-    leader.node.propose(b"x" * 100)  # while nothing is uncommitted, any size
+    leader.node.propose(b"x" * 100)  # any size is accepted while nothing is uncommitted
     with pytest.raises(ProposalDropped, match="101 bytes would be uncommitted, more than 25"):
         leader.node.propose(b"y")
     leader.node.propose(b"")
@@ -254,7 +254,7 @@ def test_compacted_entries_are_replaced_by_a_snapshot() -> None:
 
 
 def lagging(state: ConfState = THREE) -> TestMember:
-    """A leader whose follower 3 needs what is compacted, and has just answered a heartbeat."""
+    """A leader whose follower 3 needs compacted entries, and has just responded to a heartbeat."""
     group = TestGroup(state.voters)
     leader = group.elect(1)
     group.cut_off(3)
@@ -297,7 +297,7 @@ def test_reports_about_strangers_and_other_states_change_nothing() -> None:
     leader.node.report_snapshot(9, ok=True)
     leader.node.report_unreachable(9)
     assert leader.core.tracker.progress[3].state is ProgressState.PROBE
-    # Answers of a member that was removed meanwhile are stopped at the door; those under way inside do nothing.
+    # `RawNode` rejects responses from a removed member, and those already queued have no effect.
     leader.core.tracker.progress.pop(3)
     for kind in (MessageType.APP_RESP, MessageType.HEARTBEAT_RESP):
         leader.step(Message(kind, to=1, from_=2**64 - 1, term=1))

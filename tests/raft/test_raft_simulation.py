@@ -1,4 +1,4 @@
-"""The core under faults: thousands of runs in which every rule holds, and planted bugs that break them."""
+"""The core under faults: thousands of runs in which every rule holds, and planted bugs that violate them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROOT = Path(__file__).parent.parent.parent
 SEEDS = 2000
 SEEDS_TO_FIND_A_BUG_MAX = 500
 
-# A run without each of these would not show much.
+# Each of these must occur, or the runs would prove little.
 KINDS = (
     "lost",
     "doubled",
@@ -76,7 +76,7 @@ def test_a_failure_replays_exactly() -> None:
 
 
 def test_a_seed_replays_in_another_process() -> None:
-    """Neither the order of a set nor a hash of text may decide anything, as both differ between processes."""
+    """Runs must not depend on set order or string hashes, which differ between processes."""
     outputs = {_simulate("--seed", "11", hash_seed=hash_seed) for hash_seed in ("1", "2")}
     assert len(outputs) == 1
     outcome = run_seed(11)

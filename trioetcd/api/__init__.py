@@ -1,1 +1,1 @@
-"""The messages, RPCs, errors and codecs of etcd's API. This package imports no other part of trioetcd."""
+"""The messages, RPCs, errors and codecs of etcd's API. It depends only on `trioetcd.varint`."""

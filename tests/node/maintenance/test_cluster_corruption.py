@@ -1,4 +1,4 @@
-"""A member whose keys differ is found: by the leader while it runs, by itself when it starts."""
+"""Inconsistent keys are detected: by the leader at runtime, and by the affected member at startup."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trioetcd.testing.member import MemoryMember
 
 
 def rot(member: MemoryMember) -> None:
-    """Change the newest value in a member's engine behind its back."""
+    """Corrupt the latest value in a member's engine."""
     engine = member.parts.machine.engine
     *_, (key, value) = engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX))
     engine.write([(key, value[:-1] + b"?")])

@@ -1,4 +1,4 @@
-"""Alarms, quota, snapshots, leadership, defragmentation and downgrades on whole clusters in memory."""
+"""Alarms, quota, snapshots, leadership transfer, defragmentation and downgrades on in-memory clusters."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_a_quota_that_a_follower_alone_has_reached_stops_the_writes_of_all
         assert (await leader.client.call(m.AlarmRequest())).alarms == [m.AlarmMember(memberID=small.id, alarm=NOSPACE)]
         assert (await leader.client.get("k")).count == 1
 
-        # The way back: compact, defragment, disarm.
+        # Recover: compact, defragment, disarm.
         revision = small.parts.machine.store.revision
         await small.client.compact(revision, physical=True)
         await small.client.call(m.DefragmentRequest())
@@ -101,7 +101,7 @@ async def test_disarming_without_making_room_lasts_until_the_next_write(autojump
 
 
 async def test_alarms_that_are_none_are_refused(autojump_clock: MockClock) -> None:
-    """etcd 3.5.1 ends at both."""
+    """etcd 3.5.1 crashes on both requests."""
     async with MemoryCluster(1) as cluster:
         for request in (m.AlarmRequest(action=7), m.AlarmRequest(action=ACTIVATE, alarm=7)):
             with pytest.raises(EtcdError, match="unknown alarm"):
@@ -113,7 +113,7 @@ async def test_alarms_that_are_none_are_refused(autojump_clock: MockClock) -> No
 
 
 async def read_snapshot(member: MemoryMember) -> bytes:
-    """The snapshot's stream, without the SHA-256, which is checked, as is what was said to remain."""
+    """Return the snapshot without its SHA-256, after checking the digest and `remaining_bytes`."""
     answers = [one async for one in member.services.maintenance.snapshot(m.SnapshotRequest(), ANYONE)]
     *blobs, digest = answers
     total = sum(len(one.blob) for one in blobs)
@@ -190,7 +190,7 @@ async def test_a_snapshot_taken_under_writes_becomes_a_new_cluster(autojump_cloc
 
 
 async def test_a_member_without_the_restored_state_is_sent_it(autojump_clock: MockClock, tmp_path: Path) -> None:
-    """A forgotten restore on one member: it must not take its empty state for the one its log stands for."""
+    """A member that was not restored must not mistake its empty state for the restored state."""
     async with MemoryCluster(1) as cluster:
         await fill(cluster)
         stream = await read_snapshot(cluster.members[0])

@@ -1,4 +1,4 @@
-"""Versions as a downgrade takes them."""
+"""Version parsing for downgrades."""
 
 from __future__ import annotations
 

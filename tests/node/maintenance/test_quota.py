@@ -1,4 +1,4 @@
-"""The quota's own decisions: what to charge, what to refuse, when to raise the alarm."""
+"""Quota decisions: what counts as usage, which requests are rejected, and when the alarm is raised."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ MEGABYTE = 1 << 20
 
 
 class Machine:
-    """A size, and alarms that stand as soon as they are proposed."""
+    """A fake state machine with a size, whose alarms activate as soon as they are proposed."""
 
     def __init__(self) -> None:
         self.used_bytes = 0
@@ -149,7 +149,7 @@ async def test_an_alarm_that_was_not_raised_is_tried_again(
 async def test_an_alarm_is_not_tried_again_when_there_is_room_by_then(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
-    """Without a quorum the attempts fail for long; an operator may have compacted meanwhile."""
+    """Without a quorum, attempts can fail for a long time, during which an operator may compact."""
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
     machine.used_bytes, machine.fails = 1000, True

@@ -1,4 +1,4 @@
-"""A member tells how full its database is, and ends its own alarm once there is room."""
+"""A member warns as its database fills, and disarms its own alarm once space is available."""
 
 from __future__ import annotations
 

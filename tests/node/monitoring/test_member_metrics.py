@@ -1,4 +1,4 @@
-"""A member's metrics follow what happens in it."""
+"""A member's metrics reflect its activity."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ NOT_FILLED_HERE = {
     "etcd_server_slow_apply_total": "time stands still while something is applied; test_applier",
     "etcd_server_slow_read_indexes_total": "no answer is late; test_reads",
 }
-"""Families that stay at zero in the run below, and why, or where they are tested."""
+"""Families that stay at zero in this run, each with the reason or the test that covers it."""
 
 
 async def test_no_family_stays_at_zero_that_says_so_of_nothing(autojump_clock: MockClock) -> None:
@@ -91,7 +91,7 @@ async def test_no_family_stays_at_zero_that_says_so_of_nothing(autojump_clock: M
 
 
 async def fall_behind_and_catch_up(cluster: MemoryCluster, leader: MemoryMember, behind: MemoryMember) -> None:
-    """Cut a member off, ask it in vain, and let it come back by way of a snapshot."""
+    """Isolate a member, send it requests that fail, and let it catch up from a snapshot."""
     cluster.isolate(behind)
     for number in range(20):
         await leader.client.put("a", f"{number}")
@@ -104,7 +104,7 @@ async def fall_behind_and_catch_up(cluster: MemoryCluster, leader: MemoryMember,
 
 
 async def use_everything(member: MemoryMember) -> None:
-    """Do each thing that is counted, once."""
+    """Trigger each counted event once."""
     client = member.client
     await client.get("a")
     written = await client.call(m.TxnRequest(success=[_put(b"c"), _put(b"d")]))
@@ -130,7 +130,7 @@ def _put(key: bytes) -> m.RequestOp:
 
 
 async def nonzero_by_family(cluster: MemoryCluster) -> dict[str, bool]:
-    """Every family that a member shows, and whether any of its samples on any member is not zero."""
+    """Return every exported family, and whether any member has a nonzero sample of it."""
     found: dict[str, bool] = {}
     for number in range(len(cluster.members)):
         family = ""

@@ -1,4 +1,4 @@
-"""Slow requests with where their time went, and the audit log, on members in memory."""
+"""Slow request warnings with their latency breakdown, and the audit log, on in-memory members."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 class Log:
-    """A log in a file, read back as events."""
+    """A log file that is read back as events."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -73,7 +73,7 @@ async def test_a_request_that_waits_for_a_quorum_is_told_of(autojump_clock: Mock
         with pytest.raises(EtcdError), trio.fail_after(20):
             await leader.client.call(m.PutRequest(key=b"lost"))
         assert [event["request"] for event in log.take("slow request")] == [{"key": "lost", "value_bytes": 0}]
-        await trio.sleep(3)  # now it knows of no leader, and proposes nothing
+        await trio.sleep(3)  # it now has no leader, so it proposes nothing
         with pytest.raises(EtcdError), trio.fail_after(20):
             await leader.client.call(m.PutRequest(key=b"waits"))
         assert [event["request"] for event in log.take("slow request")] == [{"key": "waits", "value_bytes": 0}]
@@ -156,7 +156,7 @@ def test_a_transaction_is_told_by_its_keys() -> None:
 
 
 async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
-    """The collector is a server of gRPC's own library."""
+    """The collector is a grpcio server."""
     received: list[bytes] = []
 
     class Export(grpc.GenericRpcHandler):
@@ -186,7 +186,9 @@ async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
         "service.name": "shop",
         "service.instance.id": "m1",
     }
-    (span,) = of_resource.scope_spans[0].spans  # the client did not sample the second, nor did we the others
+    (span,) = of_resource.scope_spans[
+        0
+    ].spans  # the client did not sample the second call, and the member sampled none of the others
     assert (span.trace_id, span.parent_span_id, span.name) == (b"\xab" * 16, b"\xcd" * 8, "etcdserverpb.KV/Put")
     assert (span.start_time_unix_nano, span.end_time_unix_nano) == (98 * 10**9, 100 * 10**9)
     assert {one.key: one.value for one in span.attributes}["rpc.grpc.status_code"].int_value == Code.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Changes of the members on their way: one at a time, proposed until there is an outcome, on the ground as it is."""
+"""Membership changes are proposed one at a time, retried until they have an outcome, and revalidated."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ A, B = Member(1, peer_urls=("http://a:1",)), Member(2, peer_urls=("http://b:1",)
 
 
 class World:
-    """The queue, a machine whose membership is a number, and what tasks were told."""
+    """The change queue, a fake state machine whose membership is a version number, and the callers' results."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.members = SimpleNamespace(changed_at=5)
@@ -51,7 +51,7 @@ class World:
                 self.told.append(refusal)
 
     def take(self) -> tuple[int, int | None] | None:
-        """Whom the change is about that is to be proposed, and what it builds on."""
+        """Return the member affected by the next change to propose, and the version that the change is based on."""
         assert self.queue.is_due
         change = self.queue.take()
         assert not self.queue.is_due
@@ -97,7 +97,7 @@ async def test_a_change_of_another_is_new_ground(nursery: trio.Nursery) -> None:
     assert world.take() == (1, 5)
     await world.apply(7, (B,))
     assert world.take() == (1, 6)
-    await world.apply(100, SUPERSEDED, changed=False)  # the copy that built on 5
+    await world.apply(100, SUPERSEDED, changed=False)  # the copy that was based on 5
     assert world.take() is None
     assert world.told == []
     await world.apply(100, (A, B))
@@ -141,13 +141,13 @@ async def test_who_does_not_wait_any_more_holds_up_nobody(nursery: trio.Nursery)
     await wait_all_tasks_blocked()
     world.queue.tick()
     assert world.take() == (2, 5)
-    await world.apply(100, (A,))  # it was made all the same
+    await world.apply(100, (A,))  # it was applied anyway
     assert world.told == []
     assert world.take() == (2, 6)
 
 
 async def test_who_does_not_wait_any_more_is_forgotten(nursery: trio.Nursery) -> None:
-    """Without a leader nothing is taken, and clients come and give up for as long as that lasts."""
+    """Without a leader no change is proposed, while clients keep arriving and timing out."""
     world = World(nursery)
     await world.ask(A)
 

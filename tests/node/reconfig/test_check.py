@@ -1,4 +1,4 @@
-"""Changes of the members that endanger the quorum: a table of members, those that are down, and requests."""
+"""Membership changes that endanger the quorum, as a table of member states and requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STARTED, UNHEALTHY = ErrorKind.MEMBER_NOT_ENOUGH_STARTED, ErrorKind.UNHEALTHY
 
 
 def make_check(members: str, *, enabled: bool = True) -> ReconfigCheck:
-    """A letter a member, this one first: `u` up, `n` up only just now, `d` down, `-` not started, `l` a learner."""
+    """One letter per member, this one first: `u` up, `n` newly up, `d` down, `-` not started, `l` learner."""
     rows = [
         Member(number, "" if kind == "-" else "m", is_learner=kind == "l") for number, kind in enumerate(members, 1)
     ]
@@ -41,7 +41,7 @@ def make_check(members: str, *, enabled: bool = True) -> ReconfigCheck:
 
 
 def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
-    """Return the refusal of a request: `voter`, `learner`, `promote`, or the number of the member to remove."""
+    """Return the error for a request: `voter`, `learner`, `promote`, or the number of the member to remove."""
     try:
         if what.isdigit():
             check.may_remove(int(what))
@@ -63,7 +63,7 @@ def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
         ("ul", "1", STARTED),
         ("ul", "2", None),
         ("ul", "promote", None),
-        ("u-", "voter", STARTED),  # two of three would have to have started
+        ("u-", "voter", STARTED),  # two of three members must have started
         ("u-", "learner", UNHEALTHY),
         ("u-", "promote", None),
         ("u-", "2", None),
@@ -74,11 +74,11 @@ def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
         ("un", "voter", UNHEALTHY),
         ("un", "2", UNHEALTHY),
         ("ud", "voter", UNHEALTHY),
-        ("ud", "2", None),  # who is down is no part of the quorum that is there
+        ("ud", "2", None),  # a member that is down is not part of the active quorum
         ("ud", "1", UNHEALTHY),
         ("uuu", "voter", None),
         ("uuu", "3", None),
-        ("uud", "voter", UNHEALTHY),  # of four, three would be needed
+        ("uud", "voter", UNHEALTHY),  # three of four would be needed
         ("uud", "learner", UNHEALTHY),
         ("uud", "3", None),
         ("uud", "2", UNHEALTHY),
@@ -94,7 +94,7 @@ def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
         ("uuudd", "voter", UNHEALTHY),
         ("uuudd", "3", UNHEALTHY),
         ("uuudd", "5", None),
-        ("uuu", "77", None),  # of nobody: apply says so
+        ("uuu", "77", None),  # an unknown member, which apply rejects
     ],
 )
 def test_the_rules(members: str, what: str, expected: ErrorKind | None) -> None:

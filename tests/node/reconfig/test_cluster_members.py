@@ -1,4 +1,4 @@
-"""Members come, become voters, move and go, in clusters whose network and machines fail meanwhile."""
+"""Members are added, promoted, moved and removed during network and machine faults."""
 
 from __future__ import annotations
 
@@ -22,14 +22,16 @@ HEALTH_SECONDS = 5.0
 
 
 async def refusal_of(member: MemoryMember, request: object) -> str:
-    """The words with which a member refuses a request."""
+    """Return the error message with which a member rejects a request."""
     with pytest.raises(EtcdError) as refused:
         await member.client.call(request)
-    return refused.value.message.rpartition("; ")[2]  # the client says first that it has no other endpoint
+    return refused.value.message.rpartition("; ")[
+        2
+    ]  # the client's message starts by reporting that no endpoint is left
 
 
 async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
-    """Names, and who is a learner, as one member tells."""
+    """Return the names and learner flags that one member reports."""
     answer = await member.client.call(m.MemberListRequest())
     return sorted((one.name, one.isLearner) for one in answer.members)
 
@@ -144,7 +146,10 @@ async def test_a_removed_follower_ends_and_does_not_start_again(autojump_clock: 
         await trio.sleep(HEALTH_SECONDS + 1)
         await cluster.remove_member(follower, through=other.client)
         assert trio.current_time() - removed_at < HEALTH_SECONDS + 5
-        with suppress(StartRefused), trio.fail_after(10):  # the others dropped it, perhaps before it could apply that
+        with (
+            suppress(StartRefused),
+            trio.fail_after(10),
+        ):  # the others disconnected it, possibly before it applied its removal
             await follower.start()
             await follower.wait_ended()
         await other.client.put("key", "value")
@@ -153,7 +158,7 @@ async def test_a_removed_follower_ends_and_does_not_start_again(autojump_clock: 
 
 
 async def test_one_that_ended_before_its_log_named_anyone_hears_that_it_was_removed(autojump_clock: MockClock) -> None:
-    """Nobody calls it any more, so it has to call; whom, it asks again as when it joined."""
+    """No peer connects to it, so it must fetch the member list and connect to them, as when it joined."""
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
         added = await cluster.call_member_add(is_learner=True)
@@ -185,7 +190,7 @@ async def test_a_follower_that_was_away_hears_that_it_was_removed(autojump_clock
 
 @pytest.mark.parametrize("size", [2, 3])
 async def test_a_removed_leader_leaves_a_cluster_that_goes_on(autojump_clock: MockClock, size: int) -> None:
-    """Of two members the other must hear that the removal is committed, or nobody could decide any more."""
+    """With two members, the survivor must learn that the removal is committed, or there is no quorum."""
     async with MemoryCluster(size) as cluster:
         leader = await cluster.wait_leader()
         stays = cluster.others(leader)[0]
@@ -232,7 +237,7 @@ async def test_a_member_moves_to_another_address(autojump_clock: MockClock) -> N
 
 
 async def test_changes_that_come_together_are_all_made(autojump_clock: MockClock) -> None:
-    """etcd drops all but the first without a word, and their callers wait until they give up."""
+    """etcd silently drops all but the first change, and the other callers wait until they time out."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         urls = [f"http://10.0.2.{number}:2380" for number in range(6)]
@@ -275,7 +280,7 @@ async def test_a_change_waits_for_a_quorum_and_is_made_once(autojump_clock: Mock
 
 
 async def test_the_leader_is_lost_while_it_makes_a_change(autojump_clock: MockClock) -> None:
-    """A change that a follower passed on is gone with the leader; it asks the next one."""
+    """A forwarded change is lost with the leader, so the follower forwards it to the next leader."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower, other = cluster.others(leader)
@@ -291,7 +296,7 @@ async def test_the_leader_is_lost_while_it_makes_a_change(autojump_clock: MockCl
 
 
 async def test_a_quorum_cannot_be_removed_piece_by_piece(autojump_clock: MockClock) -> None:
-    """Two removals that are each right by themselves come together; the second is looked at again after the first."""
+    """Two removals are each safe, but not together. The second is validated again after the first."""
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
         (other,) = cluster.others(leader)
@@ -328,7 +333,7 @@ async def test_who_was_not_added_does_not_join(autojump_clock: MockClock) -> Non
 
 
 async def test_a_member_joins_although_another_that_joined_knows_nothing_yet(autojump_clock: MockClock) -> None:
-    """The quorum needs the one that starts, so the other gets nothing before: neither may wait for the other."""
+    """The quorum needs the starting member, so the other gets no entries until then. Neither may wait for the other."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
         for _ in range(2):
@@ -336,7 +341,7 @@ async def test_a_member_joins_although_another_that_joined_knows_nothing_yet(aut
             cluster.new_member(added)
         learner, voter = cluster.members[1:]
         urls = {one.name: one.config.initial_advertise_peer_urls for one in cluster.members}
-        initial = tuple(InitialMember(name, urls[name]) for name in ("m1", "m0", "m2"))  # the learner is asked first
+        initial = tuple(InitialMember(name, urls[name]) for name in ("m1", "m0", "m2"))  # the learner is queried first
         for member in (learner, voter):
             member.config = replace(member.config, initial_cluster=initial)
         await trio.sleep(HEALTH_SECONDS)
@@ -348,7 +353,7 @@ async def test_a_member_joins_although_another_that_joined_knows_nothing_yet(aut
 
 
 async def test_a_member_joins_although_the_first_that_it_asks_is_behind(autojump_clock: MockClock) -> None:
-    """Again the quorum needs the one that starts, so the learner does not hear of it before."""
+    """The quorum needs the starting member, so the learner cannot know about it yet."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
         learner = await cluster.add_member(is_learner=True)
@@ -367,7 +372,7 @@ async def test_a_member_joins_although_the_first_that_it_asks_is_behind(autojump
 
 
 async def test_a_member_that_lost_its_disk_does_not_join_again_as_itself(autojump_clock: MockClock) -> None:
-    """It has promised and acknowledged what it does not know of any more."""
+    """The member has no record of its earlier votes and acknowledgements."""
     async with MemoryCluster(1) as cluster:
         for _ in range(2):
             member = await cluster.add_member()
@@ -379,7 +384,7 @@ async def test_a_member_that_lost_its_disk_does_not_join_again_as_itself(autojum
 
 
 async def test_one_that_was_replaced_at_its_address_needs_no_other_flags(autojump_clock: MockClock) -> None:
-    """So a pod starts again that lost its volume."""
+    """This is how a pod that lost its volume restarts."""
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
         lost = next(member for member in cluster.members if not member.is_leader)
@@ -404,7 +409,7 @@ async def test_one_that_was_replaced_at_its_address_needs_no_other_flags(autojum
 
 @pytest.mark.parametrize("operations", range(1, 60, 6))
 async def test_a_crash_while_it_joins(autojump_clock: MockClock, operations: int) -> None:
-    """Wherever the power fails in the beginning, the member starts again and is the one that was added."""
+    """After a power failure at any point of its first start, the member restarts with the ID that was added."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("key", "value")
         added = await cluster.call_member_add(is_learner=True)

@@ -1,4 +1,4 @@
-"""`--force-new-cluster`: of three members two are lost, the third goes on, and the cluster grows again."""
+"""`--force-new-cluster`: two of three members are lost, the third continues, and the cluster grows again."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def test_the_last_member_goes_on_alone_and_takes_new_ones(autojump_clock: 
         assert (alone.ID, alone.name) == (survivor.id, survivor.name)
         await lost[0].start()
         with trio.fail_after(30):
-            await lost[0].wait_ended()  # it is told that it was removed
+            await lost[0].wait_ended()  # it learns that it was removed
         cluster.members = (survivor,)
         added = await cluster.add_member(through=survivor.client)
         # The unit file still has the flag: the new member stays.
@@ -83,14 +83,14 @@ async def test_a_learner_becomes_the_voter(autojump_clock: MockClock) -> None:
 
 
 async def test_what_was_acknowledged_is_with_one_of_the_followers(autojump_clock: MockClock) -> None:
-    """Even where neither has heard yet that it is committed."""
+    """This holds even if neither member has learned that the write is committed."""
     found = []
     for which in (0, 1):
         async with MemoryCluster(3) as cluster:
             leader = await cluster.wait_leader()
             followers = cluster.others(leader)
             await cluster.client.put("a", "acknowledged")
-            for member in cluster.members:  # at once, before a heartbeat can tell of the commit
+            for member in cluster.members:  # immediately, before a heartbeat can report the commit
                 member.power_off()
             for member in cluster.members:
                 await member.wait_ended()

@@ -1,4 +1,4 @@
-"""Agreement of `--initial-cluster` and `--initial-advertise-peer-urls` at a first start."""
+"""`--initial-cluster` and `--initial-advertise-peer-urls` must agree on the first start."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NAMES = {"m1.example": {"10.0.0.1", "fe80::1"}, "m2.example": {"10.0.0.2"}, "10.
 
 
 class Names:
-    """Resolves `NAMES`, from a moment on."""
+    """Resolves `NAMES`, starting at a given time."""
 
     def __init__(self, known_from: float = 0) -> None:
         self.known_from = known_from
@@ -64,7 +64,7 @@ async def test_a_name_agrees_with_its_address() -> None:
 
 
 async def test_a_name_that_is_known_only_after_a_while(autojump_clock: MockClock) -> None:
-    """As that of a container that has just been started."""
+    """The name of a newly started container takes a moment to resolve."""
     began = trio.current_time()
     await check("m1=http://m1.example:1", "http://10.0.0.1:1", resolve=Names(began + 20))
     assert 20 <= trio.current_time() - began < 22
@@ -91,7 +91,7 @@ async def test_what_does_not_agree_is_refused(autojump_clock: MockClock, cluster
 
 
 async def test_what_is_initial_counts_at_the_first_start_alone(autojump_clock: MockClock) -> None:
-    """As service files keep the flags of the first day, while the cluster goes on."""
+    """Unit files keep their original flags while the membership changes."""
     async with MemoryCluster(3, snapshot_count=5) as cluster:
         await cluster.client.put("key", "value")
         member = cluster.members[1]
@@ -113,7 +113,7 @@ async def test_what_is_initial_counts_at_the_first_start_alone(autojump_clock: M
 
 
 async def test_a_first_start_that_was_interrupted_needs_the_same_cluster_again(autojump_clock: MockClock) -> None:
-    """The power fails at each of its operations in turn; between log and first entry there is a cluster with nobody."""
+    """Cut the power at each disk operation. Until the WAL has its first entry, the cluster has no members."""
     refusals: list[str] = []
     for operations in range(1, 40):
         async with MemoryCluster(1, start=False) as cluster:

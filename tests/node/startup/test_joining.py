@@ -1,4 +1,4 @@
-"""Checks of a member that joins against the cluster that it finds."""
+"""A joining member validates its configuration against the cluster that it finds."""
 
 from __future__ import annotations
 
@@ -48,8 +48,10 @@ def test_one_that_was_added_makes_no_cluster_of_its_own() -> None:
     config = make_config(old="http://127.0.0.1:1", new="http://b:1 http://b:2")
     with pytest.raises(StartRefused, match=r"member 8 \(new\) was added .* --initial-cluster-state=existing"):
         refuse_added(config, (OLD, NEW))
-    refuse_added(config, (OLD, NEW._replace(client_urls=("http://b:3",))))  # it has run there, and is made anew
-    refuse_added(config, (OLD._replace(client_urls=()), NEW))  # they are all just starting
+    refuse_added(
+        config, (OLD, NEW._replace(client_urls=("http://b:3",)))
+    )  # it has run in that cluster before, and was recreated
+    refuse_added(config, (OLD._replace(client_urls=()), NEW))  # all of them are still starting
     refuse_added(config, (OLD,))
 
 

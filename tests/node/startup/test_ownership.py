@@ -1,4 +1,4 @@
-"""The data directory is marked as ours, and that of another program refused."""
+"""The data directory is marked as trioetcd's, and another program's directory is rejected."""
 
 from __future__ import annotations
 

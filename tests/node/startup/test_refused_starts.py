@@ -1,4 +1,4 @@
-"""Starts that are refused: with one line that names the file, and nothing changed on the disk."""
+"""A refused start reports one line that names the file, and changes nothing on disk."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SNAP = DATA / "member" / "snap"
 
 @asynccontextmanager
 async def stopped_member(**settings: Any) -> AsyncIterator[MemoryMember]:
-    """A member alone that has written some keys and was stopped."""
+    """A stopped single member that has written some keys."""
     async with MemoryCluster(1, **settings) as cluster:
         (member,) = cluster.members
         for number in range(20):
@@ -31,7 +31,7 @@ async def stopped_member(**settings: Any) -> AsyncIterator[MemoryMember]:
 
 
 def on_disk(member: MemoryMember) -> dict[Path, bytes]:
-    """All files with their bytes."""
+    """Return all files with their contents."""
     disk = member.filesystem
     directories = (DATA, DATA / "member", WAL, SNAP)
     return {
@@ -42,7 +42,7 @@ def on_disk(member: MemoryMember) -> dict[Path, bytes]:
 
 
 async def refusal(member: MemoryMember) -> str:
-    """Return the message that a start is refused with; neither attempt changes anything on the disk."""
+    """Return the error message of a refused start, checking that two attempts change nothing on disk."""
     before = on_disk(member)
     with pytest.raises(StartRefused) as caught:
         await member.start()
@@ -55,7 +55,7 @@ async def refusal(member: MemoryMember) -> str:
 
 
 def segment(member: MemoryMember) -> Path:
-    """The only segment of the log."""
+    """Return the only WAL segment."""
     (name,) = member.filesystem.list_directory(WAL)
     return WAL / name
 

@@ -1,15 +1,15 @@
-"""A simulator of the consensus core alone: an event loop, faults of every kind, every rule checked at each step.
+"""Simulates the consensus core in isolation, with random faults, and checks Raft's invariants after every step.
 
     python -m tests.raft.simulate --seeds 2000
 
-    world.py     one run: the loop, the members, the chaos and then the healing
-    faults.py    what goes wrong in a run, how often: drawn anew by every seed
-    actors.py    who makes it happen: crashes, partitions, clients, operators
-    network.py   messages that are lost, doubled, delayed, reordered, cut off
-    disk.py      what is written, what is durable, what a crash leaves
-    node.py      a member: the core and the driver that does what each Ready says
-    checks.py    the rules, and what is remembered to check them after every step
-    bugs.py      planted bugs, to see that the rules catch them
+    world.py     one run: the event loop, the members, a period of faults and then healing
+    faults.py    the kinds and rates of faults, drawn from the seed
+    actors.py    crashes, partitions, clients and operators
+    network.py   lost, duplicated, delayed and reordered messages
+    disk.py      written and durable state, and the effect of a crash
+    node.py      a member: the core and a driver that processes each Ready
+    checks.py    the rules, and the history needed to check them
+    bugs.py      planted bugs, which the rules must catch
 
-A run is a function of its seed: every concern draws from its own `Random`, and time is a number.
+A run depends only on its seed: each concern has its own `Random`, and time is simulated.
 """

@@ -1,4 +1,4 @@
-"""The command: run seeds, say what happened; on a broken rule say which, and how to see it again."""
+"""Runs seeds and prints statistics. If a rule is violated, prints the rule and how to reproduce the failure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FAILURES_SHOWN = 10
 
 
 def main() -> int:
-    """Parse the arguments and run; 1 if a rule was broken."""
+    """Parse the arguments and run. Return 1 if a rule was violated."""
     arguments = _parser().parse_args()
     bug = bug_named(arguments.bug)
     if arguments.seed is not None:
@@ -55,7 +55,7 @@ def _report(summary: Summary, seconds: float, bug: str) -> None:
 
 
 def describe(outcome: Outcome, bug: str) -> str:
-    """A failure, and how to see it again."""
+    """Report a failure and how to reproduce it."""
     option = "" if bug == "none" else f" --bug {bug}"
     return (
         f"seed {outcome.seed} FAILED after {outcome.steps} steps: {outcome.violation}\n"

@@ -1,4 +1,4 @@
-"""Actors of a simulation: clients, operators and misfortune; and in the end a repair of it all."""
+"""The actors of a simulation: clients, operators, faults and the final repair."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _PROBE_EVERY_TICKS = 5
 
 
 class Actors:
-    """Each of them acts at random intervals, by its own chance, until the group is healed."""
+    """Each actor runs at random intervals, with its own `Random`, until the group is healed."""
 
     def __init__(self, *, world: World, network: Network, plan: Plan) -> None:
         self._world = world
@@ -36,7 +36,7 @@ class Actors:
         self._proposed = 0
 
     def begin(self) -> None:
-        """Start all that this run's plan has."""
+        """Start all actors in this run's plan."""
         plan = self._plan
         table: tuple[tuple[str, float, Callable[[Random], None]], ...] = (
             ("proposals", plan.proposals, self._propose),
@@ -67,14 +67,14 @@ class Actors:
             self._again(rate, act, chance)
 
     def _anyone(self, chance: Random) -> Node:
-        """A member: the leader as often as not, as that is where most happens."""
+        """Pick a member, favoring the leader because it has the most activity."""
         leader = self._world.leader()
         if leader is not None and chance.random() < 0.4:
             return leader
         return chance.choice(list(self._world.nodes.values()))
 
     def _any_leader(self, chance: Random) -> Node:
-        """Someone who takes itself for the leader, maybe of a term that is over; without one, anybody."""
+        """Pick a member that considers itself the leader, possibly of an old term, or else any member."""
         leading = [node for node in self._world.nodes.values() if node.is_leading]
         return chance.choice(leading) if leading else self._anyone(chance)
 
@@ -90,10 +90,10 @@ class Actors:
         for _ in range(chance.choice((1, 1, 3))):
             (self._any_leader if chance.random() < 0.5 else self._anyone)(chance).read()
 
-    # -- misfortune ---------------------------------------------------------------------------------------------
+    # -- faults -------------------------------------------------------------------------------------------------
 
     def _crash(self, chance: Random) -> None:
-        """One member crashes, or sometimes all at once; each starts again after a while."""
+        """Crash one member, or occasionally all of them. Each restarts after a delay."""
         nodes = [node for node in self._world.nodes.values() if node.raw is not None]
         if not nodes:
             return
@@ -157,14 +157,14 @@ class Actors:
     # -- the repair ---------------------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """Everybody runs, with a clock that is right."""
+        """Restart all members, with accurate clocks."""
         for node in self._world.nodes.values():
             node.paused_until = 0
             node.tick_length = TICK
             self._world.restart(node)
 
     def is_settled(self, tick: int) -> bool:
-        """True if there is agreement; from time to time an entry is proposed, and a joint configuration is left."""
+        """True if the members have converged. Periodically propose an entry, and leave any joint configuration."""
         self._run_members()
         leader = self._world.leader()
         if leader is None:
@@ -179,12 +179,12 @@ class Actors:
 
     @property
     def is_beyond_repair(self) -> bool:
-        """True if a voter does not know of the last change, and those whom it took the vote stand in its way.
+        """True if a voter has missed the last change, and needs the vote of a member that the change removed.
 
-        Known of this algorithm as the field has it: a leader stops leading as soon as its removal, or its demotion, is
-        applied there (if it is told to step down, or crashes), although the news of the commit may be lost on its way.
-        Who does not know of it still wants its vote, which it refuses if its log is longer; and it may not campaign
-        itself. If all voters know of the change there is no such excuse.
+        This is a known liveness limit of the algorithm. A leader that steps down or crashes after applying its own
+        removal or demotion may never announce the commit. A member that missed it still needs that leader's vote, which
+        is denied if the leader's log is longer, and the former leader cannot campaign. The exception does not apply if
+        all voters know of the change.
         """
         state, since = self._state(), self._world.checks.configured_at[-1]
         voters = [self._world.nodes[voter] for voter in {*state.voters, *state.voters_outgoing}]
@@ -200,7 +200,7 @@ class Actors:
         ]
 
     def _run_members(self) -> None:
-        """Run who is a member, and switch off who is none any more once all others know it; as an operator would."""
+        """Like an operator, run the current members, and stop removed members once all others know of the removal."""
         members = self._members()
         for node in members:
             self._world.restart(node)
@@ -212,7 +212,7 @@ class Actors:
                     node.crash()
 
     def what_is_missing(self) -> str:
-        """Return the reason that there is no agreement yet; empty if there is."""
+        """Return the reason why the members have not converged, or an empty string if they have."""
         leader = self._world.leader()
         if leader is None:
             return "there is no leader"
@@ -236,7 +236,7 @@ def leave_joint() -> ConfChangeV2:
 
 
 def draw_change(state: ConfState, chance: Random) -> ConfChange | ConfChangeV2 | None:
-    """A change of one member, or of several at once; None if it would leave too few voters, or too many."""
+    """Build a change of one or more members. Return None if it would leave too few or too many voters."""
     singles = [_draw_single(state, chance) for _ in range(chance.choice((1, 1, 1, 2, 3)))]
     voters = set(state.voters)
     for kind, member in singles:

@@ -1,7 +1,7 @@
-"""Bugs that are planted on purpose, each in one rule, to see that the simulator finds them.
+"""Planted bugs, each of which breaks one rule, to check that the simulator finds them.
 
-They live here alone: in subclasses of the simulator's own member and disk, or as replacements of single functions of
-the core for the time of one run. Nothing of them is in the core itself.
+They exist only in this module, as subclasses of the simulator's member and disk or as temporary replacements of the
+core's functions.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ from trioetcd.raft.tracker import Tracker
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bug:
-    """One broken rule: another member or disk, or functions that are replaced while it is planted."""
+    """A planted bug: a substitute member or disk class, or functions to replace."""
 
     name: str
     breaks: str
     node: type[Node] = Node
     disk: type[Disk] = Disk
-    ignored: Collection[str] = ()  # rules that are not checked: what the bug leads to is to be found by others
-    patches: Sequence[tuple[Any, Any, object]] = ()  # a class, module or table; the name in it; what stands there then
+    ignored: Collection[str] = ()  # rules to disable, so that other rules must detect the bug's consequences
+    patches: Sequence[tuple[Any, Any, object]] = ()  # a class, module or table; the name to replace; its replacement
 
     @contextmanager
     def planted(self) -> Iterator[None]:
-        """The functions of this bug are in the place of the right ones, and back afterwards."""
+        """Replace the bug's functions for the duration of the block."""
         before = [(owner, name, _exchange(owner, name, broken)) for owner, name, broken in self.patches]
         try:
             yield
@@ -85,14 +85,14 @@ class _StaleSnapshotDisk(Disk):
 
 
 class _HastyNode(Node):
-    """Answers leave before the save that they speak of."""
+    """Sends responses before the state that they depend on is saved."""
 
     def _begin(self, ready: Ready) -> None:
         self._send(ready.messages_after_save)
         super()._begin(ready._replace(messages_after_save=()))
 
     def _finish(self) -> None:
-        # `advance` wants the very Ready that was handed out.
+        # `advance` requires the same Ready object.
         assert self.raw is not None
         self._ready = self.raw._accepted
         super()._finish()
@@ -106,14 +106,14 @@ class _HastyNode(Node):
 
 
 class _HastyCandidateNode(Node):
-    """Requests for votes leave at once, as the Ready of asynchronous storage lists them."""
+    """Sends vote requests immediately, in the order of an asynchronous Ready."""
 
     def _in_order(self, messages: Sequence[Message]) -> Sequence[Message]:
         return messages
 
 
 class _EagerNode(Node):
-    """The core is told that a Ready is done before its entries are applied."""
+    """Calls `advance` before the Ready's entries are applied."""
 
     def start(self) -> None:
         self._backlog: deque[Entry] = deque()
@@ -137,7 +137,7 @@ class _EagerNode(Node):
 
 
 class _EarlyApplyingNode(Node):
-    """Applies committed entries before they are saved here."""
+    """Applies committed entries before they are saved locally."""
 
     def _begin(self, ready: Ready) -> None:
         if ready.snapshot is None:
@@ -145,7 +145,7 @@ class _EarlyApplyingNode(Node):
         super()._begin(ready)
 
 
-# -- who counts ----------------------------------------------------------------------------------------------
+# -- quorums -------------------------------------------------------------------------------------------------
 
 
 def _committed_with_learners(tracker: Tracker) -> int:
@@ -213,7 +213,7 @@ def _refused_only_if_joint(core: Core, entry: Entry) -> bool:
 
 
 class _OneReadIdNode(Node):
-    """Every read of a member has the same id."""
+    """Use the same ID for all of a member's reads."""
 
     def _read_context(self) -> bytes:
         return b"%d" % self.id

@@ -1,19 +1,19 @@
-"""The rules of Raft, checked by one who sees everything: all logs, all disks, all messages.
+"""Raft's invariants, checked with global knowledge of all logs, disks and messages.
 
-Every check looks only at what changed in the step that was just made, and relies on what was checked before: two
-logs match because every entry is registered with the one before it; a committed entry stays because no save may
-remove it. What is checked, and where:
+Each check covers only what changed in the last step, and relies on the earlier checks. Two logs match because every
+entry is registered with its predecessor, and a committed entry persists because no save may remove it. An entry is
+*chosen* once a leader has committed it.
 
-    observe        one leader a term; terms, votes and commit indexes never go back; only what is chosen is committed
-    _elected       a leader has a quorum's votes, learners not counted; its log has all that was chosen in earlier terms
-    _committed     the leader's commit is of its own term and durable on a quorum of its configuration, learners aside
-    handed_out     log matching; a save never removes what is chosen
-    sent           nothing leaves before what it depends on is durable; one vote a term
-    saved          one durable vote a term
-    started        after a restart, term, vote and commit are what was durable, and no less than what was said
-    applied        the same entries in the same order, each durable here before; the same configuration after it
-    installed      a snapshot is the state, and the configuration, that others had at its index
-    read_*         a read index is no older than what was committed when it was asked for
+    observe      one leader per term; terms, votes and commit indexes never regress; only chosen entries are committed
+    _elected     a leader has votes from a quorum of voters, and all entries chosen in earlier terms
+    _committed   a leader commits only entries of its own term that are durable on a quorum of its voters
+    handed_out   log matching; a save never removes a chosen entry
+    sent         no message is sent before the state that it depends on is durable; one vote per term
+    saved        one durable vote per term
+    started      a restart recovers the durable term, vote and commit index, and no less than the member reported
+    applied      all members apply the same locally durable entries in order, and reach the same configuration
+    installed    a snapshot has the state and configuration that other members had at its index
+    read_*       a read index covers everything that was committed when it was requested
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ SAVED_FIRST = "nothing is sent before what it depends on is saved"
 
 
 class Violation(Exception):
-    """A rule was broken. `rule` is its name; `str()` has the numbers."""
+    """A rule was violated. `rule` is its name, and `str()` gives the details."""
 
     def __init__(self, rule: str, what: str) -> None:
         super().__init__(f"{rule}: {what}")
@@ -79,28 +79,28 @@ class Seen(NamedTuple):
 
 
 class Checks:
-    """Everything that was ever said, saved or chosen, as far as a rule needs it."""
+    """The history of messages, saves and commits that the rules need."""
 
     def __init__(self, *, ignored: Collection[str] = ()) -> None:
-        self._ignored = ignored  # rules that are not checked, to see that others catch what they would
+        self._ignored = ignored  # rules to disable, to show that other rules catch the same bugs
         self.chosen: list[Entry] = []  # the committed log: chosen[i] has index first_index + i
         self.first_index = 0
         self.digests: dict[int, int] = {}  # the state machine's digest after each applied index
-        self.configurations: list[ConfState] = []  # each active one, and from which index on
+        self.configurations: list[ConfState] = []  # each configuration, and the index at which it became active
         self.configured_at: list[int] = []
         self._nodes: dict[int, Node] = {}
         self._seen: dict[int, Seen] = {}
         self._leaders: dict[int, int] = {}  # by term
-        self._votes: dict[tuple[int, int], int] = {}  # (member, term): for whom
-        self._granted: defaultdict[tuple[int, int], set[int]] = defaultdict(set)  # (candidate, term): by whom
-        self._said_term: defaultdict[int, int] = defaultdict(int)  # by member: the highest that others rely on
+        self._votes: dict[tuple[int, int], int] = {}  # (member, term): the candidate
+        self._granted: defaultdict[tuple[int, int], set[int]] = defaultdict(set)  # (candidate, term): the voters
+        self._said_term: defaultdict[int, int] = defaultdict(int)  # by member: the highest value that others rely on
         self._entries: dict[tuple[int, int], tuple[int, EntryType, bytes]] = {}  # (index, term): the one before, ...
-        self._chosen_by_term: dict[int, int] = {}  # by the term of the leader that chose: up to which index
+        self._chosen_by_term: dict[int, int] = {}  # by leader term: the highest index committed
         self.reads_answered = 0
-        self._reads: dict[tuple[int, bytes], int] = {}  # (member, context): the lowest index that may be answered
+        self._reads: dict[tuple[int, bytes], int] = {}  # (member, context): the lowest valid read index
 
     def begin(self, index: int, term: int, conf_state: ConfState) -> None:
-        """The group begins with this as its committed, applied state."""
+        """Set the group's initial committed and applied state."""
         self.first_index = index
         self.chosen = [Entry(term, index)]
         self.digests[index] = 0
@@ -117,7 +117,7 @@ class Checks:
 
     @property
     def leaders(self) -> int:
-        """In how many terms there was a leader."""
+        """The number of terms that had a leader."""
         return len(self._leaders)
 
     def configuration_at(self, index: int) -> ConfState:
@@ -127,7 +127,7 @@ class Checks:
     # -- after every step ---------------------------------------------------------------------------------------
 
     def observe(self, node: Node) -> None:
-        """Something happened to this member."""
+        """Check a member after a step."""
         core = node.core
         seen = self._seen[node.id]
         term, vote, state, committed = core.term, core.vote, core.state, core.log.committed
@@ -170,7 +170,7 @@ class Checks:
         self._require_chosen(node, core, before, "leader completeness")
 
     def _require_chosen(self, node: Node, core: Core, index: int, rule: str) -> None:
-        """The log has the chosen entry, and by log matching all before it, unless it is compacted."""
+        """Check that the log has the committed entry, and thus all earlier entries, unless it is compacted."""
         if index < core.log.first_index() - 1:
             return
         term, expected = core.log.term_or_zero(index), self.chosen[index - self.first_index].term
@@ -210,7 +210,7 @@ class Checks:
     # -- logs and disks -----------------------------------------------------------------------------------------
 
     def handed_out(self, node: Node, ready: Ready) -> None:
-        """A Ready was made: its entries are new to storage, its reads are answered."""
+        """Check the entries and read states of a new Ready."""
         for read in ready.read_states:
             self._read_answered(node, read.index, read.request_context)
         if not ready.entries:
@@ -237,7 +237,7 @@ class Checks:
                 self._fail("a save keeps what is chosen", f"{node.id} replaces {index} of {chosen}: {new}")
 
     def saved(self, node: Node) -> None:
-        """This member's disk was synced."""
+        """Check a member whose disk was just synced."""
         term, vote, _ = node.disk.durable.hard_state
         if vote != NO_NODE:
             self._vote(node.id, term, vote)
@@ -248,7 +248,7 @@ class Checks:
             self._fail("one vote a term", f"{member} voted for {given} and {candidate} in {term}")
 
     def started(self, node: Node) -> None:
-        """This member started, maybe for the first time."""
+        """Check a member that has just started or restarted."""
         core = node.core
         self._nodes[node.id] = node
         hard_state = node.disk.durable.hard_state
@@ -275,7 +275,7 @@ class Checks:
     # -- messages -----------------------------------------------------------------------------------------------
 
     def sent(self, node: Node, message: Message) -> None:
-        """A message leaves this member."""
+        """Check a message that a member sends."""
         kind, term = message.type, message.term
         if not term or kind in _PROMISES_NOTHING:
             return
@@ -291,8 +291,8 @@ class Checks:
             self._granted[message.to, term].add(node.id)
             if state.term == term and state.vote != message.to:
                 self._fail(SAVED_FIRST, f"{node.id} votes for {message.to} in {term}, durable is {state}")
-        # In a later term what is acknowledged may be replaced by the same save, as if the answer had been on its way
-        # for long: this member's vote in that term, if it gave one, went to a log that held it.
+        # In a later term, the same save may replace the acknowledged entries, as if the response had been delayed.
+        # That is safe: any vote of this member in that term went to a log that contained them.
         elif kind is MessageType.APP_RESP and not message.reject and state.term == term:
             self._require_saved(node, message.index)
 
@@ -304,7 +304,7 @@ class Checks:
     # -- state machines -----------------------------------------------------------------------------------------
 
     def applied(self, node: Node, entry: Entry) -> None:
-        """This member applied an entry."""
+        """Check an entry that a member applied."""
         index = entry.index
         if index > self.last_chosen or self.chosen[index - self.first_index] != entry:
             self._fail("only what is chosen is applied", f"{node.id} applied {entry}, chosen to {self.last_chosen}")
@@ -320,7 +320,7 @@ class Checks:
             self._require_configuration(node.machine.conf_state, node)
 
     def installed(self, node: Node, snapshot: Snapshot) -> None:
-        """This member's state was replaced by a snapshot."""
+        """Check a snapshot that a member installed."""
         metadata = snapshot.metadata
         if self.digests.get(metadata.index) != node.machine.digest:
             self._fail("a snapshot is the state at its index", f"{node.id} installed {metadata}")
@@ -332,13 +332,13 @@ class Checks:
             self._fail("what is applied is durable here", f"{node.id} installed {metadata}")
 
     def compacted(self, node: Node) -> None:
-        """This member made a snapshot."""
+        """Check a snapshot that a member created."""
         self._require_configuration(node.disk.durable.snapshot().metadata.conf_state, node)
 
     # -- reads --------------------------------------------------------------------------------------------------
 
     def read_asked(self, node: Node, context: bytes) -> None:
-        """A client asks this member for a read index: whatever is acknowledged by now was committed before."""
+        """Record a read request. Its index must cover every write acknowledged so far."""
         self._reads[node.id, context] = self.last_chosen
 
     def _read_answered(self, node: Node, index: int, context: bytes) -> None:
@@ -354,5 +354,5 @@ class Checks:
 
 
 def is_majority(members: Collection[int], of: Collection[int]) -> bool:
-    """True if these are more than half, counted without the core's help."""
+    """True if these members are a majority, computed independently of the core."""
     return 2 * sum(1 for member in of if member in members) > len(of)

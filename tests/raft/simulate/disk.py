@@ -1,4 +1,4 @@
-"""A member's disk: what is written is readable at once, and durable only when it is synced."""
+"""A member's disk. Writes are readable immediately, but durable only after a sync."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from trioetcd.raft import ConfState, Entry, HardState, MemoryStorage, Snapshot
 
 
 class Image(MemoryStorage):
-    """A stored log, snapshot and hard state that can be compared and copied: hence the use of its base's privates."""
+    """A stored log, snapshot and hard state that can be compared and copied, using its base class's private fields."""
 
     @property
     def hard_state(self) -> HardState:
         return self._hard_state
 
     def holds(self, index: int, term: int) -> bool:
-        """True if this entry is here, or is part of the snapshot."""
+        """True if this entry is in the log or covered by the snapshot."""
         position = index - self._entries[0].index
         if position < 0:
             return True
         return position < len(self._entries) and self._entries[position].term == term
 
     def stored_term(self, index: int) -> int:
-        """The term of an entry that is here, 0 if it is not or is compacted."""
+        """Return an entry's term, or 0 if it is missing or compacted."""
         position = index - self._entries[0].index
         return self._entries[position].term if 0 <= position < len(self._entries) else 0
 
@@ -35,7 +35,7 @@ class Image(MemoryStorage):
 
 
 class Record(NamedTuple):
-    """A unit of writing. A snapshot and the hard state that goes with it are one: else neither counts."""
+    """An atomic write. A snapshot and its hard state form one write, because neither is valid without the other."""
 
     hard_state: HardState | None = None
     entries: Sequence[Entry] = ()
@@ -46,13 +46,13 @@ class Record(NamedTuple):
             image.apply_snapshot(self.snapshot)
         image.append(self.entries)
         if self.hard_state is not None:
-            # A commit index that waited longer than the snapshot after it would leave the snapshot uncommitted.
+            # A commit index that was saved later than its snapshot would leave the snapshot uncommitted.
             commit = max(self.hard_state.commit, image.snapshot().metadata.index)
             image.set_hard_state(self.hard_state._replace(commit=commit))
 
 
 class Disk:
-    """`live` is what the core reads, `durable` what a crash leaves; between them lies what is not synced yet."""
+    """The core reads `live`, and a crash leaves `durable`. They differ by the unsynced writes."""
 
     def __init__(self) -> None:
         self.live = Image()
@@ -60,7 +60,7 @@ class Disk:
         self._unsynced: list[Record] = []
 
     def write(self, hard_state: HardState | None, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
-        """Write, without a sync: the log first, then the state, as both are appended to one file."""
+        """Write without syncing: first the log, then the state, as if appending to one file."""
         if snapshot is not None:
             self._write(Record(hard_state, (), snapshot))
             hard_state = None
@@ -74,13 +74,13 @@ class Disk:
         self._unsynced.append(record)
 
     def sync(self) -> None:
-        """Make everything durable that was written."""
+        """Make all writes durable."""
         for record in self._unsynced:
             record.write(self.durable)
         self._unsynced.clear()
 
     def crash(self, chance: Random) -> int:
-        """Lose what was not synced, but for as much of its beginning as happened to be written; how many were lost."""
+        """Keep only a random prefix of the unsynced writes, and return the number lost."""
         survivors = chance.randrange(len(self._unsynced) + 1)
         lost = len(self._unsynced) - survivors
         for record in self._unsynced[:survivors]:
@@ -92,7 +92,7 @@ class Disk:
         return lost
 
     def make_snapshot(self, index: int, conf_state: ConfState, data: bytes, *, keep: int) -> None:
-        """Put a snapshot in the place of the log up to `index`, but keep some entries before it; durable at once."""
+        """Durably replace the log up to `index` with a snapshot, retaining some earlier entries."""
         self.sync()
         for image in (self.live, self.durable):
             image.create_snapshot(index, conf_state, data)

@@ -1,7 +1,7 @@
-"""Settings of a run: those of its members, and which faults there are and how strong.
+"""The settings of a run: the members' configuration, and the kinds and rates of faults.
 
-Swarm testing: every seed switches each kind of fault on or off by itself and draws its strength, so that runs are
-found in which a rare thing happens often, and others in which nothing disturbs it.
+This is swarm testing: each seed enables each kind of fault independently and draws its rate. Rare events are then
+frequent in some runs, and undisturbed by other faults in others.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from random import Random
 
 TICK = 1000
-"""Units of simulated time in one tick of a clock that is right."""
+"""Units of simulated time per tick of an accurate clock."""
 
 MEMBERS_MAX = 7
-"""Ids that can ever be members: 1 to this."""
+"""Member IDs range from 1 to this value."""
 
 
 class Chance:
-    """A `Random` for every concern, so that a change in one does not change what the others draw."""
+    """A separate `Random` for each concern, so that changing one does not affect the others' values."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
@@ -28,7 +28,7 @@ class Chance:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """One seed's draw. Rates are in events a tick for the whole group; times are in units of `TICK`."""
+    """The plan for one seed. Rates are events per tick for the whole group, and times are in units of `TICK`."""
 
     voters: int
     learners: int
@@ -46,23 +46,23 @@ class Plan:
     max_committed_size_per_ready: int
     max_uncommitted_entries_size: int
     # Storage.
-    asynchronous: int  # members with asynchronous storage writes: those with an id up to this
-    save_delay_max: int  # 0: saved on the spot
+    asynchronous: int  # members with an ID up to this use asynchronous storage writes
+    save_delay_max: int  # 0 saves immediately
     apply_delay_max: int
     snapshots_overtake: bool  # a snapshot is taken while entries from before it are being applied
-    applies_later: bool  # synchronous storage: the core goes on while changes and snapshots are being applied
+    applies_later: bool  # synchronous storage: the core continues while changes and snapshots are being applied
     # Network.
     delay_max: int
     loss: float
     duplicates: float
     reorders: float
-    reports: float  # how many of the messages that are lost their sender is told of
+    reports: float  # the fraction of lost messages that are reported to their sender
     clock_drift: float
-    # What happens, and how often.
+    # Event rates.
     proposals: float
     reads: float
     crashes: float
-    crashes_at_work: float  # how many of the saves, and of the turns to apply, a crash comes before
+    crashes_at_work: float  # the fraction of saves and applies that a crash precedes
     partitions: float
     one_way: float
     pauses: float
@@ -74,17 +74,17 @@ class Plan:
 
 
 def draw_plan(chance: Random) -> Plan:
-    """Draw a run."""
+    """Draw the plan for a run."""
 
     def maybe(probability: float, low: float, high: float) -> float:
-        """A strength, or nothing."""
+        """Return a random rate, or zero."""
         on, strength = chance.random() < probability, chance.uniform(low, high)
         return strength if on else 0.0
 
     voters = chance.choice((1, 2, 3, 3, 3, 3, 4, 5, 5))
     lease_reads = chance.random() < 0.1
-    # A lease is as good as the clocks and the links are. It also rests on nobody campaigning before the timeout: not by
-    # a transfer, not when told to. Within that, members still crash, and come and go.
+    # Lease-based reads require accurate clocks and links. They also require that no member campaigns before the
+    # timeout, whether by transfer or on request. Members still crash, join and leave.
     calm = 0.0 if lease_reads else 1.0
     max_size_per_msg = chance.choice((0, 60, 1_000_000))
     return Plan(

@@ -1,4 +1,4 @@
-"""The network between members: it loses, doubles, delays and reorders messages, and cuts links in either direction."""
+"""The simulated network, which drops, duplicates, delays and reorders messages, and cuts links in either direction."""
 
 from __future__ import annotations
 
@@ -16,31 +16,31 @@ _SNAP = MessageType.SNAP
 
 
 class Network:
-    """Every message is put into the world's queue once, twice or not at all."""
+    """Schedules each message once, twice or not at all."""
 
     def __init__(self, *, world: World, plan: Plan, chance: Random) -> None:
         self._world = world
         self._plan = plan
         self._chance = chance
-        self._cut: set[tuple[int, int]] = set()  # (from, to): nothing passes
+        self._cut: set[tuple[int, int]] = set()  # (from, to) pairs that drop all messages
         self._last: dict[tuple[int, int], int] = {}  # when the last message of a link arrives
         self._healed = False
 
     def cut(self, links: Iterable[tuple[int, int]]) -> None:
-        """Let nothing pass on these links from now on."""
+        """Drop all messages on these links from now on."""
         self._cut.update(links)
 
     def restore(self, links: Iterable[tuple[int, int]]) -> None:
-        """Let messages pass on these links again."""
+        """Restore these links."""
         self._cut.difference_update(links)
 
     def heal(self) -> None:
-        """No more faults; messages on their way arrive."""
+        """Stop injecting faults. Messages in flight are still delivered."""
         self._cut.clear()
         self._healed = True
 
     def send(self, message: Message) -> None:
-        """Take a message from its sender."""
+        """Accept a message from its sender."""
         if self._healed:
             self._deliver_after(TICK // 20, message)
             return
@@ -57,7 +57,7 @@ class Network:
                 self._deliver_after(chance.randrange(plan.delay_max * 4), message)
 
     def _delay(self, link: tuple[int, int]) -> int:
-        """Links keep the order of messages, unless one of them is to arrive late or early."""
+        """Links preserve message order, unless a message is chosen to arrive early or late."""
         chance, plan = self._chance, self._plan
         delay = 1 + chance.randrange(plan.delay_max)
         if plan.reorders and chance.random() < plan.reorders:
@@ -89,7 +89,7 @@ class Network:
             self._world.schedule(TICK // 2, sender.report_unreachable, sender.incarnation, message.to)
 
     def _report(self, message: Message, *, ok: bool) -> None:
-        """Tell the sender of a snapshot how that went, sooner or later: the core waits for it."""
+        """Eventually report a snapshot's outcome to its sender, whose core waits for it."""
         sender = self._world.nodes[message.from_]
         delay = self._chance.randrange(1, 3 * TICK)
         self._world.schedule(delay, sender.report_snapshot, sender.incarnation, message.to, ok)

@@ -1,4 +1,4 @@
-"""A member: the core, and a driver that does what each Ready says in the order it says, and can be cut short."""
+"""A simulated member: the core, and a driver that processes each Ready in order and can crash between steps."""
 
 from __future__ import annotations
 
@@ -38,32 +38,32 @@ _THREADS = frozenset({LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD})
 
 
 class Machine:
-    """A state machine that is its history: a checksum over every entry, and the configuration."""
+    """A state machine that consists of a checksum of all applied entries, and the configuration."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
         self.digest = int.from_bytes(snapshot.data, "big")
-        self.is_overtaken = False  # a snapshot is on its way: the core tells its configuration, not that of this state
+        self.is_overtaken = False  # a snapshot is pending, so the core reports the snapshot's configuration
 
     def apply(self, entry: Entry) -> None:
         self.index = entry.index
         self.digest = crc32(entry.data, crc32(entry.term.to_bytes(8, "big"), self.digest))
 
     def data(self) -> bytes:
-        """The state, as a snapshot carries it."""
+        """Return the state as snapshot data."""
         return self.digest.to_bytes(4, "big")
 
 
 class Node:
-    """A member that can be started, crashed and started again; `raw` is None while it is down."""
+    """A member that can be started, crashed and restarted. `raw` is None while it is down."""
 
     def __init__(self, member: int, *, world: World, plan: Plan, disk: Disk, chance: Random) -> None:
         self.id = member
         self.disk = disk
         self.raw: RawNode | None = None
         self.machine = Machine(Snapshot())
-        self.incarnation = 0  # what was begun before a crash is not finished after it
+        self.incarnation = 0  # work started before a crash must not finish after it
         self.asynchronous = member <= plan.asynchronous
         self.tick_length = TICK
         self.paused_until = 0
@@ -72,28 +72,28 @@ class Node:
         self._checks = world.checks
         self._chance = chance
         self._disk_chance = world.chance.of(f"disk {member}")
-        self._ready: Ready | None = None  # synchronous storage: the one that is being worked on
-        self._unapplied: deque[Ready] = deque()  # and those that are done but for that
-        self._appends: deque[Message] = deque()  # asynchronous storage: what the two threads have to do
+        self._ready: Ready | None = None  # synchronous storage: the Ready being processed
+        self._unapplied: deque[Ready] = deque()  # and those that only remain to be applied
+        self._appends: deque[Message] = deque()  # asynchronous storage: the queues of the two threads
         self._applies: deque[Message] = deque()
         self._reads = 0
-        self._save_delay_max = self._disk_chance.choice((0, plan.save_delay_max))  # disks differ
+        self._save_delay_max = self._disk_chance.choice((0, plan.save_delay_max))  # disks differ in speed
 
     @property
     def core(self) -> Core:
-        """The state of the core: nothing public tells all that the rules are about."""
+        """The core's private state, which the rules need."""
         assert self.raw is not None
         return self.raw._core
 
     @property
     def is_leading(self) -> bool:
-        """True if it runs and takes itself for the leader."""
+        """True if the member is running and considers itself the leader."""
         return self.raw is not None and self.core.state is StateType.LEADER
 
-    # -- life ---------------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start from what is on disk."""
+        """Start from the state on disk."""
         plan = self._plan
         storage = self.disk.live
         self.machine = Machine(storage.snapshot())
@@ -124,7 +124,7 @@ class Node:
         self._world.schedule(self._chance.randrange(TICK), self._tick, self.incarnation)
 
     def crash(self) -> None:
-        """Stop at once, and forget what is not durable."""
+        """Stop immediately, and lose all state that is not durable."""
         self.raw = None
         self.incarnation += 1
         self._ready = None
@@ -134,7 +134,7 @@ class Node:
         if self.disk.crash(self._disk_chance):
             self._world.count("crash lost unsynced writes")
 
-    # -- what goes in -------------------------------------------------------------------------------------------
+    # -- input --------------------------------------------------------------------------------------------------
 
     def _tick(self, incarnation: int) -> None:
         if incarnation != self.incarnation or self.raw is None:
@@ -146,7 +146,7 @@ class Node:
             self._work()
 
     def receive(self, message: Message) -> bool:
-        """Take a message from the network; false if it was not taken."""
+        """Step a message from the network. Return False if it was rejected."""
         if self._world.now < self.paused_until:
             self._world.schedule(self.paused_until - self._world.now, self.receive, message)
             return True
@@ -158,17 +158,17 @@ class Node:
         return True
 
     def _is_applying(self) -> bool:
-        """True if entries were handed out and are not applied yet."""
+        """True if committed entries are waiting to be applied."""
         return bool(self._applies or self._unapplied or (self._ready is not None and self._ready.committed_entries))
 
     def ask(self, wish: str, *arguments: object) -> None:
-        """Call a method of the core by its name: a proposal, a transfer, a campaign."""
+        """Call a method of the core by name, for a proposal, a transfer or a campaign."""
         if self.raw is None or self._world.now < self.paused_until:
             return
         self._attempt(getattr(self.raw, wish), *arguments)
 
     def read(self) -> None:
-        """Ask for a read index."""
+        """Request a read index."""
         if self.raw is not None and self._world.now >= self.paused_until:
             context = self._read_context()
             self._checks.read_asked(self, context)
@@ -180,12 +180,12 @@ class Node:
         return b"%d-%d-%d" % (self.id, self.incarnation, self._reads)
 
     def report_unreachable(self, incarnation: int, member: int) -> None:
-        """A message was lost."""
+        """Report a lost message."""
         if incarnation == self.incarnation:
             self.ask("report_unreachable", member)
 
     def report_snapshot(self, incarnation: int, member: int, ok: bool) -> None:
-        """A snapshot arrived, or was lost."""
+        """Report whether a snapshot was delivered."""
         if incarnation == self.incarnation and self.raw is not None:
             self._attempt(self.raw.report_snapshot, member, ok)
 
@@ -196,10 +196,10 @@ class Node:
             self._world.count("refused by the core")
         self._work()
 
-    # -- what comes out -----------------------------------------------------------------------------------------
+    # -- output -------------------------------------------------------------------------------------------------
 
     def _work(self) -> None:
-        """Begin what can be begun."""
+        """Start any pending work."""
         self._checks.observe(self)
         while self.raw is not None and self._ready is None and self.raw.has_ready():
             ready = self.raw.ready()
@@ -214,7 +214,7 @@ class Node:
             self._checks.sent(self, message)
             self._world.send(message)
 
-    # Synchronous storage: one Ready at a time, in steps between which there may be a crash.
+    # Synchronous storage: one Ready at a time, with possible crashes between its steps.
 
     def _begin(self, ready: Ready) -> None:
         self._ready = ready
@@ -251,7 +251,7 @@ class Node:
         self._checks.observe(self)
 
     def _advance_early(self, ready: Ready) -> None:
-        """Let the core go on, and tell it later that the changes of the configuration and snapshots are applied."""
+        """Advance the core now, and report later that configuration changes and snapshots are applied."""
         assert self.raw is not None
         if ready.snapshot is not None or ready.committed_entries:
             self._unapplied.append(ready)
@@ -275,7 +275,7 @@ class Node:
             self._world.count("applied after the core went on")
         self._checks.observe(self)
 
-    # Asynchronous storage: two threads with work of their own, in order.
+    # Asynchronous storage: two threads, each with its own ordered queue.
 
     def _dispatch(self, messages: Sequence[Message]) -> None:
         for message in self._in_order(messages):
@@ -291,10 +291,10 @@ class Node:
                 self._send((message,))
 
     def _in_order(self, messages: Sequence[Message]) -> Sequence[Message]:
-        """Hold requests for votes back until the term is saved that they are of; the Ready lists them before it.
+        """Hold vote requests until their term is saved, although the Ready lists them first.
 
-        Else a member could win its term, lead in it, crash before it is saved, and win it once more: with other
-        entries of the same term at the same index.
+        Otherwise a member could win a term, crash before saving it, and win the same term again, appending different
+        entries at the same index.
         """
         requests = [message for message in messages if message.type is MessageType.VOTE]
         for message in messages if requests else ():
@@ -328,16 +328,16 @@ class Node:
         assert self.raw is not None
         for response in message.responses:
             if response.to == self.id:
-                with suppress(RaftError):  # the own acknowledgement of a member that is removed by now
+                with suppress(RaftError):  # the acknowledgement to itself from a member that has since been removed
                     self.raw.step(response)
                 self._checks.observe(self)
             else:
                 self._send((response,))
 
-    # What both do.
+    # Shared by both modes.
 
     def _later(self, delay_max: int, action: Callable[[], None]) -> None:
-        """Do it after a while, unless there is a crash before; or right now."""
+        """Run an action now, or after a delay unless the member crashes first."""
         if delay_max:
             delay = 1 + self._disk_chance.randrange(TICK // 20 if self._world.healed else delay_max)
             self._world.schedule(delay, self._resume, self.incarnation, action)
@@ -369,7 +369,7 @@ class Node:
         assert self.raw is not None
         for entry in entries:
             if entry.index <= self.machine.index:
-                continue  # a snapshot that was saved meanwhile has it
+                continue  # a snapshot saved in the meantime includes it
             self.machine.apply(entry)
             if entry.type is not EntryType.NORMAL:
                 if self.core.log.unstable.snapshot is not None:
@@ -384,7 +384,7 @@ class Node:
         self._world.ensure_started((*conf_state.voters, *conf_state.learners))
 
     def compact(self, keep: int) -> None:
-        """Make a snapshot of what is applied, in the place of the log."""
+        """Take a snapshot of the applied state, and compact the log."""
         machine = self.machine
         if self.raw is None or machine.is_overtaken:
             return

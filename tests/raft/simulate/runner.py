@@ -1,4 +1,4 @@
-"""Many runs: over several processes, summed up."""
+"""Runs many seeds in several processes, and sums their results."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Summary:
     failures: list[Outcome] = field(default_factory=list)
 
     def add(self, outcome: Outcome) -> None:
-        """Count one run."""
+        """Add one run's outcome."""
         self.seeds += 1
         self.steps += outcome.steps
         self.convergence_ticks_max = max(self.convergence_ticks_max, outcome.convergence_ticks)
@@ -36,17 +36,17 @@ class Summary:
 
 
 def bug_named(name: str) -> Bug:
-    """The planted bug of this name; `KeyError` if there is none."""
+    """Return the planted bug with this name, or raise `KeyError`."""
     return {bug.name: bug for bug in (NO_BUG, *BUGS)}[name]
 
 
 def run_seed(seed: int, bug: Bug = NO_BUG) -> Outcome:
-    """One run."""
+    """Run one seed."""
     return World(seed, bug=bug).run()
 
 
 def seeds_until_found(bug: Bug, *, limit: int) -> Outcome | None:
-    """The first outcome, from seed 0 on, that breaks a rule; None if none of `limit` seeds does."""
+    """Return the outcome of the first seed that violates a rule, or None if none of the first `limit` does."""
     for seed in range(limit):
         outcome = run_seed(seed, bug)
         if outcome.violation is not None:
@@ -55,7 +55,7 @@ def seeds_until_found(bug: Bug, *, limit: int) -> Outcome | None:
 
 
 def run_seeds(start: int, count: int, *, jobs: int, bug: Bug = NO_BUG) -> Summary:
-    """All runs of [start, start + count), over so many processes."""
+    """Run the seeds in [start, start + count) in the given number of processes."""
     summary = Summary()
     for outcomes in _tasks(start, count, jobs, bug):
         for outcome in outcomes:
@@ -71,7 +71,7 @@ def _tasks(start: int, count: int, jobs: int, bug: Bug) -> Iterator[list[Outcome
     if jobs <= 1:
         yield from map(_run_range, ranges)
         return
-    # New processes, not forked ones: they begin alike wherever they are started from.
+    # Spawn instead of forking, so that the processes start in the same state regardless of their parent.
     with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as pool:
         yield from pool.map(_run_range, ranges)
 
@@ -79,7 +79,7 @@ def _tasks(start: int, count: int, jobs: int, bug: Bug) -> Iterator[list[Outcome
 def _run_range(task: tuple[int, int, str]) -> list[Outcome]:
     first, end, name = task
     bug = bug_named(name)
-    gc.disable()  # a run makes few cycles, and they are let go with it
+    gc.disable()  # a run creates few reference cycles
     try:
         return [run_seed(seed, bug) for seed in range(first, end)]
     finally:

@@ -1,4 +1,4 @@
-"""One run: a queue of events in simulated time, faults for a while, then healing, and the rules throughout."""
+"""One run: an event queue in simulated time, a period of faults, and then healing. Rules are checked throughout."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from trioetcd.raft import (
 )
 
 CONVERGENCE_TICKS_MAX = 400
-"""Within this, a healed group has a leader and all its members have applied the same."""
+"""The time within which a healed group must elect a leader and converge."""
 
 STUCK_REMOVAL = "removal that not all voters know of"
 """Counted instead of a failure: see `Actors.is_beyond_repair`."""
 
 STEPS_MAX = 200_000
-"""No run is near this: it would be a loop without end."""
+"""Far more than any run needs, so reaching it indicates an infinite loop."""
 
 _FIRST_INDEX = 1
 
@@ -73,12 +73,12 @@ class World:
     # -- what members and actors use --------------------------------------------------------------------------
 
     def schedule(self, delay: int, action: Callable[..., object], *arguments: Any) -> None:
-        """Call an action later, in units of `TICK`; of those at one time, in the order they were scheduled."""
+        """Schedule an action after a delay in units of `TICK`. Simultaneous actions run in scheduling order."""
         self._order += 1
         heappush(self._queue, (self.now + delay, self._order, action, arguments))
 
     def send(self, message: Message) -> None:
-        """Give a message to the network."""
+        """Send a message through the network."""
         m = message
         self._fingerprint = hash((self._fingerprint, self.now, m.type, m.from_, m.to, m.term, m.index, m.commit))
         if self._trace is not None:
@@ -86,17 +86,17 @@ class World:
         self._network.send(message)
 
     def count(self, what: str) -> None:
-        """Note a fault."""
+        """Count a fault."""
         self.counts[what] += 1
 
     def say(self, what: str) -> None:
-        """Note a fault, and show it in a verbose run."""
+        """Count a fault, and print it in a verbose run."""
         self.counts[what.partition(":")[0]] += 1
         if self._trace is not None:
             self._trace(f"{self.now / TICK:8.3f}  ** {what}")
 
     def note_delivery(self, message: Message) -> None:
-        """A message arrives."""
+        """Deliver a message."""
         if self._trace is not None:
             self._trace(f"{self.now / TICK:8.3f}  {message.from_} => {message.to}  {_describe(message)}")
 
@@ -107,26 +107,26 @@ class World:
                 self._make(member).start()
 
     def crash(self, node: Node) -> None:
-        """A member crashes, and starts again after a while."""
+        """Crash a member, and restart it after a delay."""
         self.say(f"crash: {node.id}")
         node.crash()
         self.schedule(1 + round(self._downtime.expovariate(0.2 / TICK)), self.restart, node)
 
     def restart(self, node: Node) -> None:
-        """A member starts again, if it does not run."""
+        """Restart a member if it is down."""
         if node.raw is None:
             self.say(f"restart: {node.id}")
             node.start()
 
     def leader(self) -> Node | None:
-        """Return the leader of the latest term, as far as one who sees everything can tell."""
+        """Return the leader of the latest term, using global knowledge."""
         leading = [node for node in self.nodes.values() if node.is_leading]
         return max(leading, key=lambda node: node.core.term, default=None)
 
     # -- the run ------------------------------------------------------------------------------------------------
 
     def run(self) -> Outcome:
-        """Live through the faults, then heal. A broken rule ends it."""
+        """Run the fault period, then heal. A violated rule stops the run."""
         violation = None
         ticks = 0
         with self._bug.planted():
@@ -159,7 +159,7 @@ class World:
         return node
 
     def _found(self) -> None:
-        """The first members begin with a snapshot that holds nothing but the configuration."""
+        """Start the initial members from a snapshot that contains only the configuration."""
         voters = self.plan.voters
         state = ConfState(
             voters=tuple(range(1, voters + 1)),
@@ -186,7 +186,7 @@ class World:
         self.now = end
 
     def _converge(self) -> int:
-        """Heal, and require agreement within the bound; how many ticks it took."""
+        """Heal, require convergence within the bound, and return the ticks that it took."""
         self.healed = True
         self._network.heal()
         self._actors.heal()

@@ -1,4 +1,4 @@
-"""Compare transcripts with what the core does, or rewrite them."""
+"""Compare transcripts with the core's behavior, or regenerate them."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class ConfChanges:
 
     def __init__(self) -> None:
         self._tracker = Tracker(inflight_messages_max=10, inflight_bytes_max=0)
-        self._last_index = 0  # one more for each command, so that `next` tells when a member was added
+        self._last_index = 0  # incremented by each command, so that `next` shows when a member was added
 
     def __call__(self, case: Case) -> str:
         try:

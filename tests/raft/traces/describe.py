@@ -1,4 +1,4 @@
-"""The core's values in the words of the transcripts."""
+"""Formats the core's values as the transcripts do."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def message_type_name(message: Message) -> str:
 
 
 def quoted(data: bytes) -> str:
-    """Bytes between quotes, what cannot be printed escaped."""
+    """Quote bytes, escaping unprintable characters."""
     return '"' + "".join(map(_quoted_character, data.decode(errors="surrogateescape"))) + '"'
 
 
@@ -83,7 +83,7 @@ def _quoted_character(character: str) -> str:
 
 
 def conf_changes(text: str) -> list[ConfChangeSingle]:
-    """Changes from their letters and members, as `v1 l2 r3 u4`; ValueError with the words for what is wrong."""
+    """Parse changes such as `v1 l2 r3 u4`. Raises ValueError with the transcript's error text."""
     singles = []
     for token in text.split():
         if len(token) < 2:

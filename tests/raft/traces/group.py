@@ -1,4 +1,4 @@
-"""A group of members in memory, moved by hand: what the commands of an interaction transcript act upon."""
+"""A manually driven group of in-memory members, on which the commands of an interaction transcript act."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _THREADS = (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)
 
 
 class Refused(Exception):
-    """A command that the group cannot carry out; the text is printed."""
+    """The group cannot execute a command. The message is printed."""
 
 
 class Options(TypedDict, total=False):
@@ -53,7 +53,7 @@ class Options(TypedDict, total=False):
 
 
 class Storage(MemoryStorage):
-    """Asked for a snapshot, it gives the state as of the last applied entry."""
+    """Storage whose snapshot is the state at the last applied entry."""
 
     def __init__(self, first: Snapshot) -> None:
         super().__init__()
@@ -63,7 +63,7 @@ class Storage(MemoryStorage):
         return self.history[-1]
 
     def apply_entries(self, node: RawNode, entries: Iterable[Entry]) -> None:
-        """A state machine that appends all it is given."""
+        """A state machine that appends all applied data."""
         for entry in entries:
             before = self.history[-1]
             conf_state, update = before.metadata.conf_state, entry.data
@@ -111,7 +111,7 @@ class Member:
 class Group:
     def __init__(self) -> None:
         self.members: list[Member] = []
-        self.messages: list[Message] = []  # under way
+        self.messages: list[Message] = []  # in flight
         self.lines: list[str] = []
         self.quiet = False  # log level none: nothing is printed but errors
 
@@ -121,7 +121,7 @@ class Group:
 
     @contextmanager
     def headed(self, head: str | None) -> Iterator[None]:
-        """Under a heading what is printed is indented."""
+        """Indent the output under a heading."""
         if head is None:
             yield
             return
@@ -193,7 +193,7 @@ class Group:
     # -- messages -------------------------------------------------------------------------------------------------
 
     def take(self, to: int, message_type: str | None, *, to_drop: bool = False) -> list[Message]:
-        """Take the messages to a member out of those under way; those to itself are never dropped."""
+        """Remove the in-flight messages to a member. Self-addressed messages are never dropped."""
         taken = [m for m in self.messages if self._is_meant(m, to, message_type, to_drop=to_drop)]
         self.messages = [m for m in self.messages if not self._is_meant(m, to, message_type, to_drop=to_drop)]
         return taken
@@ -226,7 +226,7 @@ class Group:
         return len(messages)
 
     def stabilize(self, members: Sequence[Member]) -> None:
-        """Let these members work and talk until nothing is left to do."""
+        """Process work and messages for these members until none remain."""
         while any([self._work_ready(members), self._receive(members), self._append(members), self._apply(members)]):
             continue
 
@@ -238,7 +238,7 @@ class Group:
         return bool(busy)
 
     def _receive(self, members: Sequence[Member]) -> bool:
-        # Looked at one by one: what one receives can be for a later one only after it has worked.
+        # Members are checked one at a time, because one may produce messages for a later one.
         busy = False
         for member in members:
             if self.has_messages(member.id):

@@ -1,4 +1,4 @@
-"""The commands of interaction transcripts: a table of what each does to a group of members."""
+"""The commands of interaction transcripts, as a table of actions on a group of members."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Interaction:
         return "\n".join(group.lines) or "ok"
 
     def _execute(self, case: Case) -> str | None:
-        """Carry out the command and those in its input lines; what refused it, else None."""
+        """Execute the command and those in its input lines. Return the error, or None."""
         if case.command == "propose-conf-change":
             return self._refusal(partial(_propose_conf_change, self._group, case.arguments, case.input))
         commands = [(case.command, case.arguments), *map(parse_line, case.input.splitlines())]
@@ -97,7 +97,7 @@ def _first(group: Group, arguments: Arguments) -> Member:
 
 
 def _named(arguments: Arguments) -> dict[str, list[str]]:
-    """The values of the arguments that have any, by key; those of a repeated key together."""
+    """Return the argument values by key, combining the values of repeated keys."""
     named: dict[str, list[str]] = {}
     for argument in arguments:
         if argument.values:
@@ -115,7 +115,7 @@ def _boolean(text: str) -> bool:
     return _one_of(_BOOLEANS, text.lower(), f'strconv.ParseBool: parsing "{text}": invalid syntax')
 
 
-# -- commands that set the stage --------------------------------------------------------------------------------------
+# -- setup commands ---------------------------------------------------------------------------------------------------
 
 
 def _add_nodes(group: Group, arguments: Arguments) -> None:
@@ -192,10 +192,10 @@ def _set_randomized_election_timeout(group: Group, arguments: Arguments) -> None
 
 
 def _breakpoint(_group: Group, _arguments: Arguments) -> None:
-    """A mark for people who debug a transcript."""
+    """Do nothing. This is a place for a breakpoint when debugging a transcript."""
 
 
-# -- commands that members are given ----------------------------------------------------------------------------------
+# -- input commands ---------------------------------------------------------------------------------------------------
 
 
 def _campaign(group: Group, arguments: Arguments) -> None:
@@ -279,7 +279,7 @@ def _send_snapshot(group: Group, arguments: Arguments) -> None:
     group.print(describe.message(message))
 
 
-# -- commands that let members work -----------------------------------------------------------------------------------
+# -- processing commands ----------------------------------------------------------------------------------------------
 
 
 def _deliver_msgs(group: Group, arguments: Arguments) -> None:
@@ -302,7 +302,7 @@ def _deliver_msgs(group: Group, arguments: Arguments) -> None:
 
 
 def _each(work: Callable[[Group, Member], None], doing: str) -> Callable[[Group, Arguments], None]:
-    """Let members work in turn; with a heading for each if there are several."""
+    """Process each member in turn, with a heading for each if there are several."""
 
     def command(group: Group, arguments: Arguments) -> None:
         members = _members(group, arguments)
@@ -325,7 +325,7 @@ def _stabilize(group: Group, arguments: Arguments) -> None:
         group.quiet = was_quiet
 
 
-# -- commands that show something -------------------------------------------------------------------------------------
+# -- inspection commands ----------------------------------------------------------------------------------------------
 
 
 def _raft_log(group: Group, arguments: Arguments) -> None:

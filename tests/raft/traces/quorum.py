@@ -1,7 +1,7 @@
 """The commands of quorum transcripts: `committed` and `vote` on simple and joint majorities.
 
-Each result is computed in other ways too (by counting, with the halves exchanged, and so on), which must agree; where
-one does not, it is printed, and so the transcript fails.
+Each result is also computed in other ways, such as by counting or with the halves swapped. Any disagreement is printed,
+which fails the transcript.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _VOTES = {"y": 2, "n": 1, "_": 0}
 
 
 class Quorums:
-    """Executes cases; none depends on another."""
+    """Executes independent cases."""
 
     def __call__(self, case: Case) -> str:
         values = {key: [v for a in case.arguments if a.key == key for v in a.values] for key in _KEYS}
@@ -81,7 +81,7 @@ def _committed(incoming: set[int], outgoing: set[int] | None, acked: Mapping[int
         ways = iter([("via symmetry", _by_both(outgoing, incoming, acked))])
     described = _described(sorted(incoming | (outgoing or set())), acked)
     differences = [f"{_told(index)} <-- {way}" for way, index in ways if index != result]
-    # The drawing of no voters has no line of its own.
+    # An empty voter set is drawn without a trailing newline.
     lines = [*described, *differences, _told(result)]
     if not (incoming or outgoing):
         lines = ["".join(lines)]
@@ -95,7 +95,7 @@ def _other_ways(voters: set[int], acked: Mapping[int, int], result: int) -> Iter
     for member in sorted(voters):
         index = acked.get(member, 0)
         if 0 < index < result:
-            # What lies below the result may as well lie lower.
+            # Lowering an index that is below the result must not change the result.
             yield f"overlaying {member}->{index}", _by_majority(voters, {**acked, member: index - 1})
             yield f"overlaying {member}->0", _by_majority(voters, {**acked, member: 0})
 
@@ -109,7 +109,7 @@ def _by_both(incoming: set[int], outgoing: set[int], acked: Mapping[int, int]) -
 
 
 def _by_counting(voters: set[int], acked: Mapping[int, int]) -> int:
-    """The highest of the indexes that enough voters have reached."""
+    """Return the highest index that a quorum has reached."""
     if not voters:
         return COMMITTED_ALL
     indexes = [acked.get(voter, 0) for voter in voters]
@@ -118,7 +118,7 @@ def _by_counting(voters: set[int], acked: Mapping[int, int]) -> int:
 
 
 def _described(voters: list[int], acked: Mapping[int, int]) -> Iterator[str]:
-    """A bar for each voter: how many others its index is above."""
+    """Draw a bar for each voter, whose length is the number of voters with a lower index."""
     if not voters:
         yield "<empty majority quorum>"
         return

@@ -1,4 +1,4 @@
-"""Finds transcripts, executes them, and compares or rewrites what they print."""
+"""Finds and executes transcripts, and compares or regenerates their output."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trioetcd.raft import RaftError, RaftInvariantError
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The first case of a transcript that did not print what it should; what follows depends on it."""
+    """The first case in a transcript with unexpected output. Later cases depend on it."""
 
     path: Path
     line: int
@@ -26,7 +26,7 @@ class Failure:
 
 
 def transcripts(paths: Iterable[Path]) -> Iterator[Path]:
-    """The files among the paths, and those below the folders, in order."""
+    """Return the given files and the files in the given directories, in order."""
     for path in paths:
         if path.is_dir():
             yield from sorted(p for p in path.rglob("*.txt") if p.is_file())
@@ -35,7 +35,7 @@ def transcripts(paths: Iterable[Path]) -> Iterator[Path]:
 
 
 def handler(transcript: Transcript) -> Handler:
-    """Return the handler of this transcript: the commands tell of which kind it is."""
+    """Return the handler for a transcript, based on its commands."""
     commands = {case.command for case in transcript.cases}
     if commands & confchange.COMMANDS:
         return confchange.ConfChanges()
@@ -45,7 +45,7 @@ def handler(transcript: Transcript) -> Handler:
 
 
 def check(path: Path) -> Failure | None:
-    """Execute a transcript; its first difference, or None."""
+    """Execute a transcript, and return its first difference or None."""
     transcript, line = Transcript(), 0
     try:
         transcript = parse(path.read_text())
@@ -61,7 +61,7 @@ def check(path: Path) -> Failure | None:
 
 
 def compare(case: Case, printed: str) -> str:
-    """The difference as text; empty if there is none but in log lines."""
+    """Return the difference as text, ignoring log lines. It is empty if the outputs match."""
     expected, actual = without_log(case.expected), without_log(printed)
     if expected == actual:
         return ""
@@ -70,7 +70,7 @@ def compare(case: Case, printed: str) -> str:
 
 
 def rewrite(path: Path) -> None:
-    """Put what is printed now into the transcript; review the change before it is kept."""
+    """Replace the transcript's expected output with the actual output. Review the diff before committing it."""
     transcript = parse(path.read_text())
     handle = handler(transcript)
     path.write_text(transcript.rewritten([without_log(handle(case)) for case in transcript.cases]))

@@ -1,12 +1,12 @@
-"""A transcript as text: its cases, and the text between them, so that it can be written back.
+"""Parses a transcript into cases, preserving the text between them so that it can be written back.
 
     # a comment
     command positional key=value key=(value, value)
     input lines
     ----
-    what the command prints, up to a blank line
+    expected output, up to a blank line
 
-Output that has blank lines in it stands between two double fences (`----` twice). A backslash at the end of the
+Output that contains blank lines is enclosed in two double fences (`----` twice). A backslash at the end of the
 command's line continues it.
 """
 
@@ -22,7 +22,7 @@ _LOG_LINE = re.compile(r"\s*(DEBUG|INFO|WARN|ERROR|FATAL) ")
 
 
 class TranscriptError(Exception):
-    """The transcript, not the core, is wrong."""
+    """The transcript is malformed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +42,10 @@ class Case:
 
 @dataclass(slots=True)
 class Transcript:
-    """Cases in order; the text between their outputs is kept as it is."""
+    """Cases in order. The text between their outputs is preserved."""
 
     cases: list[Case] = field(default_factory=list)
-    heads: list[str] = field(default_factory=list)  # what stands before the output of a case, its fence included
+    heads: list[str] = field(default_factory=list)  # the text before each case's output, including its fence
     tail: str = ""
 
     def rewritten(self, outputs: list[str]) -> str:
@@ -68,7 +68,7 @@ def _values(text: str) -> tuple[str, ...]:
 class _Lines:
     def __init__(self, text: str) -> None:
         self.lines = text.splitlines()
-        self.number = 0  # of lines taken
+        self.number = 0  # number of lines consumed
         self.taken: list[str] = []  # since the last case
 
     def __bool__(self) -> bool:
@@ -128,7 +128,7 @@ def _expected(lines: _Lines) -> str:
 
 
 def _heads(lines: list[str], cases: list[Case]) -> Iterator[str]:
-    """From the end of one case's output to the fence of the next."""
+    """Return the text from the end of one case's output to the next case's fence."""
     start = 0
     for case in cases:
         fence = lines.index(_FENCE, case.line - 1)
@@ -147,10 +147,10 @@ def _fenced(output: str) -> str:
 
 
 def without_log(text: str) -> str:
-    """Leave the lines of the log out, which are not compared; nothing left is what a command without output prints."""
+    """Remove log lines, which are not compared. An empty result becomes the output of a silent command."""
     kept = [line for line in text.splitlines() if not _LOG_LINE.match(line)]
     return "\n".join(kept).rstrip() or "ok"
 
 
 Handler = Callable[[Case], str]
-"""Executes one case of a transcript, after those before it, and returns what it prints."""
+"""Executes the next case of a transcript and returns its output."""
