@@ -82,13 +82,16 @@ def _fail_over(endpoints: list[str], kill_leader: Callable[[], object], wait: Ca
 
 def page(results: dict[str, Any]) -> str:
     rows = [
-        (
-            name,
-            *(f"{statistics.median(run[part] for run in runs) * 1000:.0f}" for part in ("start", "failover", "total")),
-        )
+        (name, *(_summary([run[part] for run in runs]) for part in ("start", "failover", "total")))
         for name, runs in results["runs"].items()
     ]
     return table(("cluster", "start, ms", "failover test, ms", "total with teardown, ms"), rows) + (
-        "\n\nMedians, excluding the one-time import of the server. The test writes a key, kills the leader, waits for "
-        "a new one, reads the key and writes again. `etcd_cluster` and etcd both use a 200 ms election timeout."
+        "\n\nMedians and ranges, excluding the one-time import of the server. The test writes a key, kills the leader, "
+        "waits for a new one, reads the key and writes again. `etcd_cluster` and etcd both use a 200 ms election "
+        "timeout."
     )
+
+
+def _summary(seconds: list[float]) -> str:
+    """Include the range, because etcd's start time is bimodal and its median alone varies widely between runs."""
+    return f"{statistics.median(seconds) * 1000:.0f} ({min(seconds) * 1000:.0f} to {max(seconds) * 1000:.0f})"
