@@ -8,7 +8,11 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import click
+from click.testing import CliRunner
+
 from trioetcd.api.messages import DefragmentRequest
+from trioetcd.cli import main
 from trioetcd.client import aio, blocking
 
 COMMAND = (sys.executable, "-m", "trioetcd")
@@ -16,6 +20,16 @@ COMMAND = (sys.executable, "-m", "trioetcd")
 
 def cli(*arguments: str) -> str:
     return subprocess.run([*COMMAND, *arguments], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def check_help(command: click.Command) -> None:
+    """Load and parse every command, because a version of click can break any one of them."""
+    result = CliRunner().invoke(command, ["--help"], catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            check_help(command.get_command(context, name))
 
 
 def check_client() -> None:
@@ -36,6 +50,7 @@ def check_client() -> None:
         endpoint = f"--endpoints={etcd.endpoints[0]}"
         assert "snapshot" in cli("--help")
         assert "--prefix" in cli("get", "--help")
+        check_help(main)
         assert cli("put", "k", "v", endpoint) == "OK\n"
         assert cli(endpoint, "get", "k") == "k\nv\n"
         assert "m0" in cli(endpoint, "member", "list", "-w", "table")
