@@ -218,7 +218,7 @@ async def test_a_proxy_finds_members_whose_certificates_are_good(nameserver: Nam
             f"https://localhost:{closed_port}",
             "http://localhost:2379",
         }
-        with pytest.raises(StartRefused, match="no member with TLS verified by the system CAs"):
+        with pytest.raises(StartRefused, match="no member with a certificate trusted by the system CAs"):
             await found(None)
         nursery.cancel_scope.cancel()
 

@@ -92,7 +92,7 @@ def test_a_barrier_covers_what_was_written_before_it(tmp_path: Path) -> None:
     (log,) = (tmp_path / "db").glob("*.log")
     whole = log.read_bytes()
     log.write_bytes(whole[: len(whole) // 2 - 1])
-    with pytest.raises(EngineDamage, match="was synced"):
+    with pytest.raises(EngineDamage, match="within synced data"):
         LevelEngine.open(tmp_path / "db", create=False)
     log.write_bytes(whole[:-1])
     with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:

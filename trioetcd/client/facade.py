@@ -273,7 +273,7 @@ class TurnFacade(Facade[RunnerT, TurnT]):
 
     @property
     def lost(self) -> bool:
-        """True if the lease is lost, so that another client may have taken over."""
+        """True if the lease is lost, in which case another client may have taken over."""
         return LossFacade(self.runner, self._lease).is_set()
 
 

@@ -1,8 +1,9 @@
 """Linearizable reads without a log entry: ReadIndex (thesis 6.4), confirmed by a quorum or by the leader's lease.
 
 A read is safe if, after it began, a quorum was still in the leader's term. Two members confirm this without a
-heartbeat: the leader, by handling the request, and the requester, by accepting the response (it ignores those of
-earlier terms). If these are a quorum, as for a follower in a cluster of three, the leader responds immediately.
+heartbeat: the leader, by handling the request, and the requester, by accepting the response (it ignores responses from
+earlier terms). If the two form a quorum, as a leader and a follower do in a cluster of three, the leader responds
+immediately.
 
 Otherwise the leader sends heartbeats. Only heartbeats to the members that confirmed the previous read are urgent
 (`Message.may_wait`). If one of these members is slow, another confirms a moment later and takes its place.

@@ -69,7 +69,7 @@ class SortedKeys(SortedList):  # type: ignore[misc] # sortedcontainers is untype
         return keys
 
     def _expand(self, pos: int) -> None:
-        """`SortedList` calls this after an insertion, to split a long sublist and update its positional index."""
+        """Split a long sublist and update the positional index. `SortedList` calls this after an insertion."""
         if not self._index and len(self._lists[pos]) <= 2 * self._load:
             return
         parts = len(self._lists)

@@ -13,11 +13,11 @@ SECTOR_BYTES: Final = 512
 class CrashMode(Enum):
     """The treatment of unsynced changes in a crash."""
 
-    DROP = "all are lost"
-    KEEP = "all arrive"
-    TORN = "they arrive in order, up to some byte of one of them"
-    SUBSET = "some sectors arrive as of some change, others not; so do names and sizes"
-    ZEROED = "as SUBSET, but the file has its new size: what did not arrive of it is zero"
+    DROP = "all changes are lost"
+    KEEP = "all changes survive"
+    TORN = "a prefix of the changes survives, possibly ending in a partial write"
+    SUBSET = "sectors, names and sizes each survive independently"
+    ZEROED = "like SUBSET, but files keep their new size, and lost data reads as zeros"
 
 
 class Change(NamedTuple):

@@ -183,7 +183,7 @@ class MemoryServer:
             closed.set()
 
     async def _close_broken_relays(self) -> None:
-        """Make a fault visible on the clients' sockets before the test continues."""
+        """Close the client sockets whose connections a fault has broken, before the test continues."""
         for inside, (scope, closed) in [*self._relays.items()]:
             if inside.is_broken:
                 scope.cancel()

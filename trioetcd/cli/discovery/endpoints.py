@@ -38,7 +38,7 @@ async def discover_endpoints(
     if not records:
         trusted = "the system CAs" if authorities is None else str(authorities)
         raise StartRefused(
-            f"--discovery-srv={discovery.domain} found no member with TLS verified by {trusted}; add "
+            f"--discovery-srv={discovery.domain} found no member with a certificate trusted by {trusted}; add "
             "--insecure-discovery to accept unverified members"
         )
     return records

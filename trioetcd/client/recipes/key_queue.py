@@ -51,7 +51,7 @@ class Turn:
 
     @property
     def lost(self) -> bool:
-        """True if the lease is lost, so that another client may have taken over."""
+        """True if the lease is lost, in which case another client may have taken over."""
         return self.lease.is_lost
 
     @property

@@ -114,7 +114,7 @@ def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -
 
 
 async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: _TaskCall) -> None:
-    """Send a response. A large one waits until the client has read enough of the earlier ones."""
+    """Send a response. A large response waits until the client has read enough earlier output."""
     if not is_sliced(response):
         _respond(rpc, session, stream, encode(response))
         return

@@ -48,7 +48,7 @@ class Authenticator:
         return RaftRequest(op, *self.identify(context))
 
     def identify(self, context: CallContext) -> AuthInfo:
-        """Return the caller, or `NOBODY` if anonymous or auth is disabled. May raise INVALID_AUTH_TOKEN."""
+        """Return the caller, or `NOBODY` if it is anonymous or auth is disabled. May raise INVALID_AUTH_TOKEN."""
         auth = self.machine.auth
         if not auth.enabled:
             return NOBODY

@@ -34,7 +34,7 @@ class WalBatch:
     messages: dict[object, Message] = field(default_factory=dict)
 
     def add_entries(self, entries: Sequence[Entry]) -> None:
-        """Append entries, replacing those of an earlier leader from the same index on."""
+        """Append entries, replacing any earlier leader's entries at or after their first index."""
         if self.entries:
             del self.entries[max(entries[0].index - self.entries[0].index, 0) :]
         self.entries += entries

@@ -20,7 +20,7 @@ HEALTH_SECONDS: Final = 5.0
 
 
 class ReconfigCheck:
-    """Raises `ApiError` for unsafe membership changes. `clock` must match the transport's clock."""
+    """Rejects unsafe membership changes with `ApiError`. `clock` must match the transport's clock."""
 
     def __init__(
         self,

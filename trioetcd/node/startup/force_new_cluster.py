@@ -58,8 +58,8 @@ def remove_others(
     members = members_at_end(contents, machine)
     if member_id not in {one.id for one in members}:
         raise StartRefused(
-            f"member {member_id:x} is not in the cluster according to its own log: --force-new-cluster needs "
-            "the data of a member that was not removed"
+            f"member {member_id:x} is missing from the membership in its own log; use --force-new-cluster "
+            "on a member that was not removed"
         )
     own = next(one for one in members if one.id == member_id)
     others = [one for one in members if one.id != member_id]

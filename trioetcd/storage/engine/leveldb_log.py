@@ -96,7 +96,7 @@ def cut_broken_logs(directory: Path, first_number: int) -> list[Cut]:
         if what is None:
             continue
         if LogPosition(number, end) < synced:
-            raise LevelDamage(f"its log file {path.name} is damaged at offset {end}, which was synced: {what}")
+            raise LevelDamage(f"its log file {path.name} is damaged at offset {end}, within synced data: {what}")
         _cut(directory, path, end, newer)
         return [Cut(path, end, len(data) - end, tuple(file.name for file in newer), what)]
     if files and LogPosition(number, len(data)) < synced:

@@ -116,7 +116,7 @@ class KeyIndex:
     def scan(
         self, key: bytes, end: bytes | None, position: int, keys_max: int, *, with_deleted: bool = True
     ) -> tuple[list[int], bytes | None, int]:
-        """Look up the first keys of a range as of a position: up to `keys_max` live ones and as many deleted ones.
+        """Look up the first keys of a range as of a position: at most `keys_max` live and `keys_max` deleted keys.
 
         Returns their revisions in key order, the key to resume from (None at the end) and the number of lookups.
         `with_deleted` may be False if no key has been deleted since the position.

@@ -76,8 +76,8 @@ class RecordView:
 class Versions:
     """The retained versions of all keys.
 
-    Revisions are main revisions unless named `rev`. As in etcd, `compact_revision` is -1 before the first compaction,
-    which determines whether zero and negative revisions are rejected as compacted.
+    Revisions are main revisions unless named `rev`. As in etcd, `compact_revision` is -1 before the first compaction.
+    This affects whether zero and negative revisions are rejected as compacted.
     """
 
     def __init__(

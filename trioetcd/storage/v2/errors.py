@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class V2ErrorKind(Enum):
-    """Each value is an (error code, message, HTTP status) tuple."""
+    """The predefined v2 errors, as (error code, message, HTTP status) tuples."""
 
     KEY_NOT_FOUND = (100, "Key not found", 404)
     TEST_FAILED = (101, "Compare failed", 412)
