@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
 import shutil
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 
 from tests.clients.etcdctl import released_etcdctl
+from tests.harness.calls import wait_for
 from tests.harness.programs import program
 from tests.harness.servers import REPOSITORY, Server, cluster_of, command_of, lone_member, running
 from tests.process.client import b64, call, everything, put
@@ -23,9 +26,10 @@ from tests.process.test_backup import save
 from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.files.conversion import convert_in_place
+from trioetcd.cli.files.etcd_files import import_source
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import blocking
-from trioetcd.config import MemberConfig
+from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
 from trioetcd.storage.filesystem import OsFileSystem
 
@@ -238,6 +242,33 @@ def test_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: P
         assert put(member, "b", "1") == 3
 
 
+@each_etcd
+def test_an_etcd_that_starts_during_the_conversion_keeps_its_directory(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A service manager restarts etcd, which waits for the lock on its database and then accepts writes."""
+    etcd = lone_member(kind, tmp_path)
+    with running(etcd):
+        put(etcd, "a", "1")
+    config, snap = MemberConfig(data_dir=etcd.data_dir), etcd.data_dir / "member" / "snap"
+
+    def start_etcd_and_import(*args: Any, **options: Any) -> None:
+        before = snap.stat().st_mtime_ns
+        etcd.spawn()
+        stack.callback(etcd.stop)
+        wait_for(lambda: snap.stat().st_mtime_ns != before or None, "etcd to reach its database", seconds_max=60)
+        import_source(*args, **options)
+
+    with ExitStack() as stack, monkeypatch.context() as patch:
+        patch.setattr("trioetcd.cli.files.conversion.import_source", start_etcd_and_import)
+        with pytest.raises(StartRefused, match="etcd was started"):
+            convert_in_place(config, OsFileSystem(), null_logger())
+        etcd.wait_ready()
+        put(etcd, "b", "2")
+    with running(member := switched(etcd, "trioetcd")):
+        assert set(everything(member)[1]) == {"a", "b"}
+
+
 class Crash(BaseException):
     pass
 
@@ -292,6 +323,22 @@ def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path
         if crashing.syncs >= 0:
             break
     assert step > 10
+
+
+def test_etcds_database_stays_locked_until_its_wal_is_out_of_reach(killed_etcd: Path, tmp_path: Path) -> None:
+    """Otherwise an etcd that is already past its check of the directory could accept writes into the original files."""
+    data_dir, checked = shutil.copytree(killed_etcd, tmp_path / "data"), []
+
+    class Probing(OsFileSystem):
+        def rename(self, source: Path, target: Path, /) -> None:
+            if target.parent.name == "trioetcd-converted":
+                with (source / "snap" / "db").open("rb") as database, pytest.raises(BlockingIOError):
+                    fcntl.flock(database, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                checked.append(source)
+            super().rename(source, target)
+
+    convert_in_place(MemberConfig(data_dir=data_dir), Probing(), null_logger())
+    assert checked == [data_dir / "member"]
 
 
 def test_a_restore_script_may_replace_only_the_member_directory(killed_etcd: Path, tmp_path: Path) -> None:

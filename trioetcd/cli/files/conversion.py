@@ -6,12 +6,16 @@
 3. Move etcd's `member` into `trioetcd-converted` and the new one into its place. These steps resume after a crash.
 4. Rename `trioetcd-converted` to `etcd-original`, which is a complete data directory for etcd.
 
+An etcd that starts before step 2 waits for the lock on its database, and would then accept writes that the copy lacks.
+The conversion therefore gives way to such an etcd, and holds that lock until the end in case it has missed one.
+
 A separate `--wal-dir` may be a mount point, so it has its own work directory and its files are moved one by one.
 """
 
 from __future__ import annotations
 
 import shutil
+from contextlib import ExitStack
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -38,12 +42,17 @@ def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) 
     """Convert the data directory, or finish an interrupted conversion. Raises `StartRefused`."""
     data_dir = config.data_dir
     try:
-        with explained(), filesystem.lock(data_dir):
+        with explained(), filesystem.lock(data_dir), ExitStack() as locked:
             if not needs_conversion(filesystem, data_dir):  # another process got the lock first
                 return
             wal_dir = _separate_wal_dir(config)
             if not (data_dir / CONVERTED).exists():
-                _build(config, wal_dir, filesystem, log)
+                started_ns = _last_etcd_start_ns(data_dir)
+                _build(locked.enter_context(open_source(data_dir, wal_directory=wal_dir)), config, wal_dir, log)
+                if _last_etcd_start_ns(data_dir) != started_ns:
+                    raise StartRefused("etcd was started during the conversion: stop it, and keep it from restarting")
+                lock_out_etcd(filesystem, data_dir)
+                _move(filesystem, data_dir / _CONVERTING, data_dir / CONVERTED)
             original = _swap(data_dir, wal_dir, filesystem)
     except click.ClickException as error:
         raise StartRefused(f"cannot convert the etcd data directory {data_dir}: {error.message}") from error
@@ -63,18 +72,20 @@ def _separate_wal_dir(config: MemberConfig) -> Path | None:
     return wal_dir
 
 
-def _build(config: MemberConfig, wal_dir: Path | None, filesystem: FileSystem, log: Logger) -> None:
+def _last_etcd_start_ns(data_dir: Path) -> int:
+    """Before etcd opens its database, it creates and removes a file to check that this directory is writable."""
+    return (data_dir / "member" / "snap").stat().st_mtime_ns
+
+
+def _build(source: Source, config: MemberConfig, wal_dir: Path | None, log: Logger) -> None:
     data_dir = config.data_dir
     staged = replace(config, data_dir=data_dir / _CONVERTING / _NEW, wal_dir=wal_dir and wal_dir / _CONVERTING / _NEW)
-    with open_source(data_dir, wal_directory=wal_dir) as source:
-        identity = _identity(source, config)
-        log.info("converting etcd's data directory", data_dir=str(data_dir), size_bytes=source.database.size_bytes)
-        for leftover in (staged.data_dir, staged.wal_directory):
-            if leftover.exists():
-                shutil.rmtree(leftover)
-        import_source(source, staged, log, identity=identity)
-        lock_out_etcd(filesystem, data_dir)
-        _move(filesystem, data_dir / _CONVERTING, data_dir / CONVERTED)
+    identity = _identity(source, config)
+    log.info("converting etcd's data directory", data_dir=str(data_dir), size_bytes=source.database.size_bytes)
+    for leftover in (staged.data_dir, staged.wal_directory):
+        if leftover.exists():
+            shutil.rmtree(leftover)
+    import_source(source, staged, log, identity=identity)
 
 
 def _identity(source: Source, config: MemberConfig) -> Identity:
