@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from collections.abc import Callable
@@ -75,7 +76,11 @@ def init(snapshot: Path, **settings: str) -> None:
     from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # loads the storage engine
 
     os.umask(UMASK)
-    import_files([snapshot], skip_hash_check=False, flags=member_flags(settings), finish=make_standby)
+    flags = member_flags(settings)
+    # Members created from different snapshots would share a log but not their data. Their cluster IDs keep them apart.
+    with explained_failures(), snapshot.open("rb") as file:
+        flags["initial-cluster-token"] += hashlib.file_digest(file, "sha256").hexdigest()
+    import_files([snapshot], skip_hash_check=False, flags=flags, finish=make_standby)
 
 
 @standby.command()
