@@ -71,9 +71,9 @@ def measure(options: Options) -> dict[str, Any]:
 
         stack.enter_context(started([*put, f"--rate={rate}", f"--total={rate * STEP_SECONDS_MAX}"], quiet=True))
         wait_for(lambda: revision(old) > keys + 1 or None, "the load to start", seconds_max=60, every=0.1)
-        figures = {"target updates/s": rate} | measure_lag(old, new, follower.pid, 5 * options.seconds)
+        figures = {"target updates/s": rate} | measure_lag(old, new, follower.pid, standby, 5 * options.seconds)
         promotion = stack.enter_context(started([*TRIOETCD, "standby", "promote", *both, "--fence-source"]))
-        figures["write pause, s"] = measure_pause(old, new, promotion)
+        figures |= measure_pause(old, new, promotion)
         figures["standby member peak RSS, MB"] = max(status_bytes(one.pid, "VmHWM") for one in standby) / 1e6
         if promotion.wait(STEP_SECONDS_MAX):
             raise BenchError("the promotion failed its final hash check")
@@ -94,29 +94,39 @@ def peak_update_rate(members: int, certificates: Certificates, options: Options)
         return generator.run().rate
 
 
-def measure_lag(old: blocking.Client, new: blocking.Client, follower_pid: int, seconds: float) -> dict[str, float]:
+def measure_lag(
+    old: blocking.Client, new: blocking.Client, follower_pid: int, standby: Sequence[Server], seconds: float
+) -> dict[str, float]:
     """Sample the time from a write's acknowledgement by the source until the standby serves its revision."""
     lags, began, first, cpu = [], time.monotonic(), revision(old), Usage.of(follower_pid).cpu_seconds
+    members_cpu = sum(Usage.of(one.pid).cpu_seconds for one in standby)
     while time.monotonic() < began + seconds:
         target, written_at = old.put("probe", "").header.revision, time.monotonic()
         wait_for(lambda target=target: revision(new) >= target or None, "the standby", seconds_max=STEP_SECONDS_MAX)
         lags.append(time.monotonic() - written_at)
         time.sleep(0.1)
     updates = revision(old) - first
+    members_cpu = sum(Usage.of(one.pid).cpu_seconds for one in standby) - members_cpu
     return {
         "achieved updates/s": updates / (time.monotonic() - began),
         "median lag, s": statistics.median(lags),
         "maximum lag, s": max(lags),
+        "all standby members' CPU, µs/update": members_cpu / updates * 1e6,
         "follower CPU, µs/update": (Usage.of(follower_pid).cpu_seconds - cpu) / updates * 1e6,
         "follower peak RSS, MB": status_bytes(follower_pid, "VmHWM") / 1e6,
     }
 
 
-def measure_pause(old: blocking.Client, new: blocking.Client, promotion: subprocess.Popen[bytes]) -> float:
-    """Return the time between the source's last and the standby's first acknowledged write."""
+def measure_pause(old: blocking.Client, new: blocking.Client, promotion: subprocess.Popen[bytes]) -> dict[str, float]:
+    """Write until the promotion has exited, and measure the gaps between acknowledgements.
+
+    The pause is the gap between the two clusters. Other gaps matter too, because etcd stalls writes while it hashes.
+    """
     client, last_revision, last_at = old, 0, time.monotonic()
-    deadline = last_at + STEP_SECONDS_MAX
-    while not promotion.poll() and time.monotonic() < deadline:
+    deadline, pause, longest_other = last_at + STEP_SECONDS_MAX, None, 0.0
+    while pause is None or promotion.poll() is None:
+        if promotion.poll() or time.monotonic() > deadline:
+            raise BenchError("the promotion failed")
         try:
             response = client.put("probe", "", prev_kv=True)
         except EtcdError as error:
@@ -124,13 +134,16 @@ def measure_pause(old: blocking.Client, new: blocking.Client, promotion: subproc
                 raise
             client = new
         else:
-            if client is new:
-                if response.prev_kv.mod_revision != last_revision:
-                    raise BenchError(f"the standby lacks the write at revision {last_revision}")
-                return time.monotonic() - last_at
-            last_revision, last_at = response.header.revision, time.monotonic()
+            now = time.monotonic()
+            if client is old or pause is not None:
+                longest_other = max(longest_other, now - last_at)
+            elif response.prev_kv.mod_revision == last_revision:
+                pause = now - last_at
+            else:
+                raise BenchError(f"the standby lacks the write at revision {last_revision}")
+            last_revision, last_at = response.header.revision, now
         time.sleep(0.01)
-    raise BenchError("the promotion failed")
+    return {"write pause, s": pause, "longest other stall during promotion, s": longest_other}
 
 
 def revision(client: blocking.Client) -> int:
