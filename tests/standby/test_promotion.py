@@ -161,6 +161,29 @@ async def test_a_disarmed_fence_fails_the_promotion(autojump_clock: MockClock, p
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.parametrize("is_rearmed", [False, True])
+async def test_a_fence_disarmed_during_the_switch_fails_the_promotion(
+    autojump_clock: MockClock, pair: Pair, is_rearmed: bool
+) -> None:
+    client = pair.source_client
+
+    async def disarm() -> None:
+        (fence,) = (await client.call(m.AlarmRequest())).alarms
+        await client.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, fence.memberID, fence.alarm))
+        if is_rearmed:
+            await client.put("only in the source", "v")
+            await client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, fence.memberID, fence.alarm))
+
+    with pytest.raises(PromotionFailed, match="disarmed"):
+        await pair.promote(switch=disarm)
+    assert await writable(pair) == ["source"]
+
+
+async def test_the_switch_may_stop_the_source(autojump_clock: MockClock, pair: Pair) -> None:
+    assert (await pair.promote(switch=pair.source.members[0].kill)).pause_seconds < 1
+    await pair.standby_client.put("k", "v")
+
+
 async def test_force_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
     with pytest.raises(PromotionFailed, match="running and not fenced"):
         await force_promotion(bump=1000, **pair.arguments)

@@ -1,6 +1,6 @@
 """Promotes a standby so that no acknowledged write is lost and the two clusters never both accept writes.
 
-    claim --> catch up, compare hashes --> fence --> drain, verify --> switch clients --> open
+    claim --> catch up, compare hashes --> fence --> drain, verify --> switch clients --> check fence --> open
 
 The fence is a CORRUPT alarm in the source. It goes through the source's log, so every later write fails, including
 lease expiry. Its member ID is not a real member's: the high half identifies the standby, and the low half the attempt.
@@ -29,6 +29,7 @@ from trioetcd.storage.changes import Diverged
 _LIFT_SECONDS: Final = 30.0
 _CAUGHT_UP_SECONDS: Final = 0.25
 _CATCH_UP_ROUNDS: Final = 20
+_RECHECK_SECONDS: Final = 0.5
 _RECOVERY: Final = "run `trioetcd standby promote` again, or `trioetcd standby unfence` to keep using the source"
 
 
@@ -97,14 +98,15 @@ class Promotion:
                 async with follower.running():
                     revision, verified = await self._fence_and_drain(follower, session)
                 await self._switch()
+                await self._recheck_fence(session, revision)
             self._may_open = True
             await session.open(revision)
             return Promoted(revision, verified, trio.current_time() - self._fenced_at)
         raise PromotionFailed(f"the promotion did not finish within {self._pause_seconds_max:g} s of fencing")
 
     async def _fence_and_drain(self, follower: Follower, session: StandbySession) -> tuple[int, int]:
-        source, tag = follower.source, _tag_of(session.status)
-        await _own_fences(source, tag)
+        source = follower.source
+        await _own_fences(source, _tag_of(session.status))
         await _drain(follower)
         started = trio.current_time()
         verified = await verify(follower, session)
@@ -128,9 +130,25 @@ class Promotion:
             verified = await verify(follower, session)
         if await source.auth_version() != follower.position.auth_version:
             raise PromotionFailed("users or roles changed during the promotion")
-        if self._fence_id not in await _own_fences(source, tag) or await follower.catch_up() != revision:
-            raise PromotionFailed("the source's alarm was disarmed during the promotion")
+        await self._check_fence(session, revision)
         return revision, verified
+
+    async def _check_fence(self, session: StandbySession, revision: int) -> None:
+        fences = await _own_fences(self._source, _tag_of(session.status))
+        if self._fence_id not in fences or (await self._source.head()).revision != revision:
+            raise PromotionFailed("the source's alarm was disarmed during the promotion")
+
+    async def _recheck_fence(self, session: StandbySession, revision: int) -> None:
+        """Check the fence after the switch, unless the switch has made the source unreachable."""
+        reason = f"no response within {_RECHECK_SECONDS:g} s"
+        with trio.move_on_after(_RECHECK_SECONDS):
+            try:
+                await self._check_fence(session, revision)
+            except (EtcdError, WrongCluster) as error:
+                reason = str(error)
+            else:
+                return
+        self._runtime.log.info("the source's fence was not checked after the switch", reason=reason)
 
     async def _roll_back(self) -> str:
         """Lift the fence if that is safe. Return a description of the resulting state."""
