@@ -1,5 +1,5 @@
-// Package kubernetes runs the tests that k8s.io/apiserver brings for its storage, with its own etcd client, on the
-// cluster that is named by ENDPOINTS. Each has a prefix of its own.
+// Package kubernetes runs the storage tests of k8s.io/apiserver, with its etcd client, against the cluster in
+// ENDPOINTS. Each test uses its own prefix.
 package kubernetes
 
 import (
@@ -53,7 +53,7 @@ type fixture struct {
 	reads       *storagetesting.KVRecorder
 }
 
-// secured returns what CACERT, CERT and KEY name, nil without them.
+// secured returns the TLS configuration from CACERT, CERT and KEY, or nil if they are not set.
 func secured(t *testing.T) *tls.Config {
 	t.Helper()
 	if os.Getenv("CACERT") == "" {
@@ -65,7 +65,7 @@ func secured(t *testing.T) *tls.Config {
 	return config
 }
 
-// transformer is one that a test may exchange for a while.
+// transformer is a value transformer that a test can replace temporarily.
 type transformer struct{ value.Transformer }
 
 func (f fixture) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
@@ -79,7 +79,7 @@ func connect(t *testing.T) (context.Context, fixture) {
 	t.Helper()
 	endpoints := os.Getenv("ENDPOINTS")
 	if endpoints == "" {
-		t.Skip("ENDPOINTS names no cluster: tests/clients/test_clients_kubernetes.py starts one")
+		t.Skip("ENDPOINTS is not set; run this through tests/clients/test_clients_go.py")
 	}
 	client, err := kubernetes.New(clientv3.Config{Endpoints: strings.Split(endpoints, ","), TLS: secured(t)})
 	must(t, err)
@@ -110,13 +110,13 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// stored checks what a value looks like in etcd: an object that can be decoded, without its resource version.
+// stored checks that a value in etcd is a decodable object without a resource version.
 func (f fixture) stored(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	found, err := f.client.Get(ctx, f.prefix+key)
 	must(t, err)
 	if len(found.Kvs) != 1 {
-		t.Fatalf("%s is not there", f.prefix+key)
+		t.Fatalf("%s does not exist", f.prefix+key)
 	}
 	object, err := runtime.Decode(codec, found.Kvs[0].Value[len(valuePrefix):])
 	must(t, err)
@@ -130,7 +130,7 @@ func (f fixture) compact(ctx context.Context, t *testing.T, resourceVersion stri
 	revision, err := f.Versioner().ParseResourceVersion(resourceVersion)
 	must(t, err)
 	version, _, compacted, err := etcd3.Compact(ctx, f.client, 0, int64(revision))
-	if err == nil && compacted != int64(revision) { // somebody has compacted before: again, knowing the version
+	if err == nil && compacted != int64(revision) { // already compacted, so retry with the current version
 		_, _, _, err = etcd3.Compact(ctx, f.client, version, int64(revision))
 	}
 	must(t, err)
@@ -188,7 +188,7 @@ func TestGuaranteedUpdate(t *testing.T) {
 	storagetesting.RunTestGuaranteedUpdate(ctx, t, store, store.stored)
 }
 
-// The API server lists by RangeStream from 1.37 on, where the server says that it has it.
+// Since 1.37, the API server lists with RangeStream if the server supports it.
 func TestList(t *testing.T) {
 	ctx, store := connect(t)
 	storagetesting.RunTestList(ctx, t, store, store.compact, false, store.lists)
@@ -217,7 +217,7 @@ func TestWatchFromZero(t *testing.T) {
 	storagetesting.RunTestWatchFromZero(ctx, t, store, store.compact)
 }
 
-// A bookmark tells that a watch has seen everything up to a revision; the API server's cache asks for it.
+// A bookmark reports that a watch has seen all events up to a revision. The API server's cache requests them.
 func TestWatchProgress(t *testing.T) {
 	ctx, store := connect(t)
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -245,7 +245,7 @@ func TestWatchProgress(t *testing.T) {
 				return
 			}
 		case <-ctx.Done():
-			t.Fatal("no bookmark came")
+			t.Fatal("no bookmark was received")
 		}
 	}
 }

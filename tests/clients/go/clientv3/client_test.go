@@ -1,4 +1,4 @@
-// Package clientv3 uses etcd's own Go client on a cluster that is named by ENDPOINTS. Each test has keys of its own.
+// Package clientv3 runs etcd's Go client against the cluster in ENDPOINTS. Each test uses its own keys.
 package clientv3
 
 import (
@@ -18,12 +18,12 @@ func endpoints(t *testing.T) []string {
 	t.Helper()
 	told := os.Getenv("ENDPOINTS")
 	if told == "" {
-		t.Skip("ENDPOINTS names no cluster: tests/clients/test_clients_go.py starts one")
+		t.Skip("ENDPOINTS is not set; run this through tests/clients/test_clients_go.py")
 	}
 	return strings.Split(told, ",")
 }
 
-// secured returns what CACERT, CERT and KEY name, nil without them.
+// secured returns the TLS configuration from CACERT, CERT and KEY, or nil if they are not set.
 func secured(t *testing.T) *tls.Config {
 	t.Helper()
 	if os.Getenv("CACERT") == "" {
@@ -61,7 +61,7 @@ func expect(t *testing.T, got, wanted any) {
 	}
 }
 
-// take returns the next value of a channel, which must come in time.
+// take returns the next value from a channel, or fails the test after a timeout.
 func take[T any](t *testing.T, channel <-chan T) T {
 	t.Helper()
 	select {
@@ -71,7 +71,7 @@ func take[T any](t *testing.T, channel <-chan T) T {
 		}
 		return value
 	case <-time.After(15 * time.Second):
-		t.Fatal("nothing came for 15 s")
+		t.Fatal("timed out after 15 s")
 	}
 	panic("unreachable")
 }

@@ -27,7 +27,7 @@ func TestKeys(t *testing.T) {
 		must(t, err)
 	}
 	page := &clientv3.GetResponse{}
-	for page.Count < 10 { // the read is serializable: a follower answers before it has the last puts
+	for page.Count < 10 { // the read is serializable, so a follower may not have the latest puts
 		page, err = client.Get(ctx, "kv/n", clientv3.WithPrefix(), clientv3.WithLimit(3),
 			clientv3.WithSort(clientv3.SortByKey, clientv3.SortDescend), clientv3.WithSerializable())
 		must(t, err)
@@ -102,7 +102,7 @@ func TestNamespace(t *testing.T) {
 
 func TestMirror(t *testing.T) {
 	client, ctx := connect(t)
-	const keys = 1200 // more than a page of the syncer
+	const keys = 1200 // more than one page of the syncer
 	for start := 0; start < keys; start += 100 {
 		ops := make([]clientv3.Op, 100)
 		for offset := range ops {

@@ -48,7 +48,7 @@ func TestWatchInFragments(t *testing.T) {
 	}
 	done, err := client.Txn(ctx).Then(ops...).Commit()
 	must(t, err)
-	for range 3 { // 3.6 MB of history, in messages of 1.5 MB at most
+	for range 3 { // 3.6 MB of history, in messages of at most 1.5 MB
 		done, err = client.Txn(ctx).Then(ops...).Commit()
 		must(t, err)
 	}
@@ -60,11 +60,11 @@ func TestWatchInFragments(t *testing.T) {
 	}
 }
 
-// The test is told who leads, and kills it: the watch goes on at another member, without a gap and without a repetition.
+// After the leader is killed, the watch resumes on another member without missing or repeating events.
 func TestWatchOverTheLeadersDeath(t *testing.T) {
 	leader, err := strconv.Atoi(os.Getenv("LEADER_PID"))
 	if err != nil {
-		t.Skip("LEADER_PID names no process")
+		t.Skip("LEADER_PID is not set")
 	}
 	client, ctx := connect(t)
 	first, err := client.Put(ctx, "leader/0", "")
@@ -84,7 +84,7 @@ func TestWatchOverTheLeadersDeath(t *testing.T) {
 			} else if ctx.Err() != nil {
 				return
 			} else {
-				time.Sleep(10 * time.Millisecond) // not known whether it was made: the same key again
+				time.Sleep(10 * time.Millisecond) // the outcome is unknown, so retry the same key
 			}
 		}
 	}()

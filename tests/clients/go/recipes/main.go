@@ -1,4 +1,4 @@
-// Recipes does what it is told on standard input with the locks and queues of etcd's own client, and says when it is done.
+// Command recipes runs lock and queue commands from stdin with etcd's Go client, and reports when each completes.
 package main
 
 import (
