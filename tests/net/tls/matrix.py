@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -28,6 +29,7 @@ class Issued(NamedTuple):
     name: str
     key: Any
     pem: str
+    key_id: bytes | None = None
 
 
 def san(*names: str) -> x509.SubjectAlternativeName:
@@ -70,10 +72,19 @@ def issue(
     key: Any = None,
     days: tuple[int, int] = (-1, 1),
     legacy: str = "",
+    identified: bool = False,
 ) -> Issued:
-    """Create a certificate without key identifiers. `legacy` is "v1", "sha1" or "serial 0"."""
+    """Create a certificate. `legacy` is "v1", "sha1" or "serial 0".
+
+    It has key identifiers if it is `identified` or its issuer has them.
+    """
     key = key or ec.generate_private_key(ec.SECP256R1())
     signer = issuer or Issued(name, key, "")
+    key_id = os.urandom(20) if (identified or signer.key_id) and legacy != "v1" else None
+    if key_id:
+        extensions += (x509.SubjectKeyIdentifier(key_id),)
+        if signer.key_id:
+            extensions += (x509.AuthorityKeyIdentifier(signer.key_id, None, None),)
     start, end = (datetime.now(UTC) + timedelta(days=count) for count in days)
     names = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)]) for text in (signer.name, name))
     serial = 1 if legacy else x509.random_serial_number()
@@ -82,7 +93,7 @@ def issue(
         builder = builder.add_extension(extension, critical=extension is UNKNOWN_CRITICAL)
     made = builder.sign(signer.key, None if isinstance(signer.key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
     der = _sign_legacy(made, signer.key, legacy) if legacy else made.public_bytes(Encoding.DER)
-    return Issued(name, key, ssl.DER_cert_to_PEM_cert(der))
+    return Issued(name, key, ssl.DER_cert_to_PEM_cert(der), key_id)
 
 
 def _sign_legacy(certificate: x509.Certificate, key: Any, legacy: str) -> bytes:
@@ -128,13 +139,62 @@ ALL, NONE = "client peer server", ""
 
 @cache
 def chain_cases() -> list[Case]:
-    """Every property in three layouts, because a different code path builds the chain in each."""
-    return [case for layout in ("plain", "same subject", "twin CAs") for case in _layout_cases(layout)]
+    """Every property in four layouts, because a different code path builds the chain in each."""
+    layouts = ("plain", "same subject", "twin CAs", "key identifiers")
+    return [case for layout in layouts for case in _layout_cases(layout)] + _renewal_cases()
+
+
+def _renewal_cases() -> list[Case]:
+    """CAs that exist in several certificates with one key, as they do after renewal or cross-signing."""
+    cases: list[Case] = []
+
+    def root(**options: Any) -> Issued:
+        return issue(f"renewed {len(cases)}", None, IS_CA, identified=True, **options)
+
+    def add(name: str, etcd: str, chain: list[Issued], trusted: list[Issued], exception: str | None = None) -> None:
+        cases.append(Case(f"renewal: {name}", chain, trusted, etcd, exception))
+
+    def by_serial(issuer: Issued) -> Issued:
+        """Issue a leaf as OpenSSL does for `authorityKeyIdentifier=issuer:always`."""
+        parsed = x509.load_pem_x509_certificate(issuer.pem.encode())
+        identifier = x509.AuthorityKeyIdentifier(None, [x509.DirectoryName(parsed.issuer)], parsed.serial_number)
+        return issue("leaf", issuer._replace(key_id=None), LOCALHOST, identifier)
+
+    old = root()
+    add("CA with a new key identifier", ALL, [issue("leaf", old, LOCALHOST)], [root(key=old.key)])
+    old = root()
+    add("CA with a new serial number", ALL, [by_serial(old)], [root(key=old.key)])
+    old = root()
+    add("CA with a new serial number, old one included", ALL, [by_serial(old), old], [root(key=old.key)])
+    add("CA with a new key", NONE, [by_serial(root())], [root()])
+    old = root()
+    add("renewed CA has expired", NONE, [by_serial(old)], [root(key=old.key, days=EXPIRED)])
+    old = root()
+    add("expired leaf", NONE, [issue("leaf", old, LOCALHOST, days=EXPIRED)], [root(key=old.key)])
+    old = root(days=EXPIRED)
+    add("expired CA is still in the file", ALL, [issue("leaf", old, LOCALHOST)], [old, root(key=old.key)])
+    old = root(days=EXPIRED)
+    add("only the expired CA", NONE, [issue("leaf", old, LOCALHOST)], [old, root()])
+    old = root()
+    via = issue("intermediate", old, IS_CA)
+    add("CA above an intermediate", ALL, [issue("leaf", via, LOCALHOST), via], [root(key=old.key)])
+    old = root()
+    add("leaf forged under a genuine CA", NONE, [issue("leaf", root(), LOCALHOST), old], [root(key=old.key)])
+    old = root()
+    via = issue("intermediate", old, IS_CA)
+    forged = issue("leaf", via._replace(key=root().key), LOCALHOST)
+    add("leaf forged under a genuine intermediate", NONE, [forged, via], [root(key=old.key)])
+    for name, exception in (("first", None), ("last", NONE)):
+        trusted, other = root(), issue("intermediate", issue("stranger", None, IS_CA), IS_CA)
+        both = [issue(other.name, trusted, IS_CA, key=other.key), other]
+        chain = [issue("leaf", other, LOCALHOST), *(both if name == "first" else reversed(both))]
+        add(f"cross-signed intermediate, trusted one {name}", ALL, chain, [trusted], exception)
+    return cases
 
 
 def _layout_cases(layout: str) -> list[Case]:
     cases: list[Case] = []
-    same_subject = layout == "same subject"
+    same_subject, identified = layout == "same subject", layout == "key identifiers"
 
     def add(
         name: str,
@@ -142,7 +202,7 @@ def _layout_cases(layout: str) -> list[Case]:
         *extensions: x509.ExtensionType,
         names: x509.ExtensionType | None = LOCALHOST,
         common_name: str = "leaf",
-        root: Callable[[str], Issued] = lambda name: issue(name, None, IS_CA),
+        root: Callable[[str], Issued] = lambda name: issue(name, None, IS_CA, identified=identified),
         via: Callable[[Issued], Issued] | None = None,
         send: str = "leaf via",
         trust: str = "root",
@@ -150,7 +210,7 @@ def _layout_cases(layout: str) -> list[Case]:
         **leaf: Any,
     ) -> None:
         parts = {"root": root(f"{layout} {len(cases)}")}
-        parts["twin"] = issue(parts["root"].name, None, IS_CA)
+        parts["twin"] = issue(parts["root"].name, None, IS_CA, identified=identified)
         parts["stranger"] = issue("stranger", None, IS_CA)
         if via:
             parts["via"] = via(parts["root"])
@@ -165,7 +225,7 @@ def _layout_cases(layout: str) -> list[Case]:
         cases.append(Case(f"{layout}: {name}", chain, trusted, etcd, exception))
 
     def ca(*extensions: x509.ExtensionType, **options: Any) -> Callable[[str], Issued]:
-        return lambda name: issue(name, None, *extensions, **options)
+        return lambda name: issue(name, None, *extensions, identified=identified, **options)
 
     def intermediate(*extensions: x509.ExtensionType, **options: Any) -> Callable[[Issued], Issued]:
         return lambda root: issue(f"{root.name} intermediate", root, *extensions, **options)
@@ -227,17 +287,26 @@ def _layout_cases(layout: str) -> list[Case]:
         NONE,
         root=ca(x509.BasicConstraints(ca=True, path_length=0)),
         via=lambda root: issue(root.name, root, IS_CA),
+        exception=ALL if identified else None,
     )
 
     add("name permitted", ALL, root=ca(IS_CA, permitted("localhost")))
     add("name not permitted", NONE, root=ca(IS_CA, permitted("store")))
     add("name excluded", NONE, root=ca(IS_CA, x509.NameConstraints(None, [x509.DNSName("localhost")])))
+    add(
+        "wildcard covers an excluded name",
+        NONE,
+        names=san("localhost", "*.a.store"),
+        root=ca(IS_CA, x509.NameConstraints(None, [x509.DNSName("b.a.store")])),
+        exception=None if same_subject else ALL,
+    )
     add("CN outside constraints", "client peer", names=None, common_name="a.b", root=ca(IS_CA, permitted("store")))
     add("host name only in CN", "client peer", names=None, common_name="localhost")
     add("own address", "client peer", names=san("IP:127.0.0.1"))
     add("IPv4-mapped address", "client peer", names=san("IP:::ffff:127.0.0.1"))
     add("other address", "client", names=san("IP:127.0.0.2"))
     add("other address and own name", ALL, names=san("IP:127.0.0.2", "localhost"))
+    add("own name before a NUL", "client", names=san("localhost\0.store"))
     add("network as address", NONE, names=san("localhost", "IP:127.0.0.0/8"))
 
     add("P-384", ALL, key=ec.generate_private_key(ec.SECP384R1()))

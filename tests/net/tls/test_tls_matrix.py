@@ -25,7 +25,7 @@ from trioetcd.client.transport import endpoints
 from trioetcd.config.tls import KeyPair, TlsConfig
 from trioetcd.log import null_logger
 from trioetcd.net.tls.client import TlsClient
-from trioetcd.net.tls.contexts import server_context
+from trioetcd.net.tls.contexts import client_context, server_context
 from trioetcd.net.tls.files import BadFile
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.server import TlsServer
@@ -148,6 +148,21 @@ async def test_a_rejection_names_certificate_property_and_fix(
     (case,) = (case for case in chain_cases() if case.name == name)
     reason = await listener_verdict(case, authority.issue("localhost"), tmp_path, "client")
     assert all(part in reason for part in parts), reason
+
+
+async def test_a_client_of_another_ca_with_the_same_name_gets_an_alert(authority: Authority, tmp_path: Path) -> None:
+    (case,) = (case for case in chain_cases() if case.name == "renewal: CA with a new key")
+    pair, ca = case.write(tmp_path)
+    own = authority.issue("localhost")
+    server = server_context(TlsConfig(own=own, trusted_ca=ca), protocols=(), read=Path.read_bytes).accept()
+    client = client_context(TlsConfig(own=pair, trusted_ca=authority.file), read=Path.read_bytes).connect("localhost")
+    client.handshake(b"")
+    server.handshake(client.take_output())
+    client.handshake(server.take_output())
+    with pytest.raises(TlsFailure, match="not signed by a trusted CA"):
+        server.handshake(client.take_output())
+    with pytest.raises(TlsFailure, match="does not trust the CA"):
+        client.decrypt(server.take_output())
 
 
 @pytest.mark.parametrize("index", range(3))

@@ -94,6 +94,8 @@ async def _reverse_lookup(address: IpAddress) -> str:
 
 
 async def _forward_lookup(host: str) -> set[IpAddress | None]:
+    if "\0" in host:  # the resolver would look up only the part before it
+        return set()
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, ValueError):  # ValueError: a label is empty or longer than 63 bytes

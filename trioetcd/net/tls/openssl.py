@@ -83,12 +83,12 @@ class Context:
         return _OpenSslSession(connection, verification, self._buffer)
 
 
-def _verify_callback(connection: SSL.Connection, certificate: crypto.X509, code: int, _depth: int, ok: int) -> bool:
+def _verify_callback(connection: SSL.Connection, certificate: crypto.X509, code: int, depth: int, ok: int) -> bool:
     if ok:
         return True
     _clear_errors()
     verification: Verification = connection.get_app_data()
-    return verification.permits(certificate, code)
+    return verification.permits(certificate, code, depth)
 
 
 class _OpenSslSession(Session):

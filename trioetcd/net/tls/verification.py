@@ -6,7 +6,8 @@ Purpose. OpenSSL also checks key usage bits and rejects `anyExtendedKeyUsage`. G
 so Go's rule replaces that one check.
 
 Path building. Without key identifiers, OpenSSL selects an issuer by name and never backtracks. It fails if two CAs have
-the same name, and it takes a certificate with the same subject as its CA to be self-signed. After such an error the
+the same name, and it takes a certificate with the same subject as its CA to be self-signed. With key identifiers, it
+requires them to match, which they may not after a CA is renewed; Go treats them as hints. After such an error the
 handshake continues, but nothing OpenSSL concluded is trusted: `Verification.finish` validates the chain from scratch,
 with OpenSSL and one CA at a time, and then with `cryptography`, which backtracks. `cryptography` cannot be the only
 validator, because it rejects certificates that etcd accepts, such as those of X.509 version 1.
@@ -25,6 +26,7 @@ from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.utils import CryptographyDeprecationWarning
 from cryptography.x509.verification import Criticality, ExtensionPolicy, PolicyBuilder, Store
 from OpenSSL import SSL, crypto
@@ -89,6 +91,17 @@ class Trust:
         names = dict.fromkeys([*(_fields(certificate).issuer for certificate in chain), _fields(chain[0]).subject])
         return [authority for name in names for authority in self._by_subject.get(name, ())]
 
+    def has_signed(self, certificate: crypto.X509) -> bool:
+        """Return whether one of the CAs signed the certificate. This is only a hint that a retry may succeed."""
+        for authority in self._by_subject.get(_fields(certificate).issuer, ()):
+            with (
+                suppress(InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError, x509.InvalidVersion),
+                warnings.catch_warnings(action="ignore", category=CryptographyDeprecationWarning),
+            ):
+                certificate.to_cryptography().verify_directly_issued_by(authority.to_cryptography())
+                return True
+        return False
+
 
 class Verification:
     """Verifies one connection's remote side: the server `host`, or a client if `host` is None."""
@@ -100,8 +113,8 @@ class Verification:
         self.rejection: str | None = None
         """Why OpenSSL rejected the chain. If it is set, only a successful retry in `finish` admits the connection."""
 
-    def permits(self, certificate: crypto.X509, code: int) -> bool:
-        """Return whether the handshake may continue after an OpenSSL verification error."""
+    def permits(self, certificate: crypto.X509, code: int, depth: int) -> bool:
+        """Return whether the handshake may continue after an OpenSSL verification error. The leaf has depth 0."""
         if self.rejection is not None:
             return True  # further errors concern a path that will be discarded
         if code == _Code.ERR_INVALID_PURPOSE:
@@ -116,6 +129,8 @@ class Verification:
         self.rejection = self._message(problem)
         if code == _Code.ERR_SELF_SIGNED_CERT_IN_CHAIN:
             return bool(self._trust.candidates([certificate]))
+        if code == _Code.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY or (code == _Code.ERR_CERT_HAS_EXPIRED and depth):
+            return self._trust.has_signed(certificate)  # otherwise stop now, so that the remote side gets an alert
         return code in _RETRIED
 
     def finish(self, connection: SSL.Connection) -> tuple[Certificate, list[int]]:
