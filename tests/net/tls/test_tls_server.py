@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import ssl
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -137,6 +138,15 @@ async def test_allowed_names_and_hosts(authority: Authority) -> None:
         assert not await accepts(allowing(allowed_hostnames=(host,)), member)
     for host in ("m2.example.org", "a.b.wild.org", "wild.org", "10.0.0.2", "member"):
         assert await accepts(allowing(allowed_hostnames=(host,)), member)
+
+
+@pytest.mark.parametrize("rule", ["allowed_names", "allowed_hostnames", "revoked"])
+async def test_a_rule_that_cannot_take_effect_is_reported(authority: Authority, tmp_path: Path, rule: str) -> None:
+    own, crl = authority.issue("localhost"), NamedFile("--peer-crl-file", tmp_path / "crl")
+    crl.path.write_bytes(revocation_list().public_bytes(Encoding.DER))
+    config = replace(TlsConfig(own=own), **{rule: crl if rule == "revoked" else ("member",)})
+    assert "does not request client certificates" in serving(config)[1].text
+    assert serving(replace(config, trusted_ca=authority.file))[1].text == ""
 
 
 async def test_members_come_from_where_their_certificate_says(authority: Authority) -> None:

@@ -66,6 +66,12 @@ class TlsServer:
             lambda: frozenset() if config.revoked is None else read_revoked(config.revoked, read),
             note_failure=self._note_bad_file,
         )
+        has_rules = config.allowed_names or config.allowed_hostnames or config.revoked
+        if has_rules and config.trusted_ca is None and not config.client_cert_auth:  # etcd also starts, but silently
+            log.warning(
+                f"the {endpoint} listener does not request client certificates, so allowed names and CRLs "
+                "do not restrict who connects; set a trusted CA file"
+            )
 
     async def secure(
         self, stream: trio.SocketStream, *, protocols: tuple[str, ...] = HTTP1, reader: EpollReader | None = None
