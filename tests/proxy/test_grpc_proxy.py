@@ -293,7 +293,13 @@ async def test_errors_are_those_of_the_cluster(autojump_clock: MockClock) -> Non
 
 
 @pytest.mark.parametrize(
-    "flag", ["--trusted-ca-file=ca.pem", "--client-crl-file=crl.pem", "--metrics-addr=https://127.0.0.1:0"]
+    "flag",
+    [
+        "--trusted-ca-file=ca.pem",
+        "--client-crl-file=crl.pem",
+        "--metrics-addr=https://127.0.0.1:0",
+        "--listen-addr=https://127.0.0.1:0",
+    ],
 )
 def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
     (unused,) = free_ports(1)
@@ -319,6 +325,25 @@ def test_clients_of_a_proxy_do_not_become_the_user_of_its_certificate(tmp_path: 
             if status == 0:
                 process.terminate()
             assert process.wait(60) == status
+
+
+@pytest.mark.process
+def test_members_with_unverified_certificates(tmp_path: Path) -> None:
+    port, secure = free_ports(2)
+    member = lone_member("trioetcd", tmp_path)
+    urls = f"{member.client_url},https://127.0.0.1:{secure}"
+    member.command = [*member.command, "--auto-tls", f"--listen-client-urls={urls}"]
+    command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--listen-addr=127.0.0.1:{port}"]
+    command += [f"--endpoints=https://127.0.0.1:{secure}", "--insecure-skip-tls-verify"]
+    with running(member), subprocess.Popen(command, stderr=subprocess.PIPE) as process:
+        try:
+            assert process.stderr is not None
+            assert b"ready to proxy client requests" in process.stderr.readline()
+            with Connection(("127.0.0.1", port)) as connection:
+                assert b'"revision":"2"' in connection.request("POST", "/v3/kv/put", b'{"key":"YQ=="}').body
+                assert b"etcd_server_has_leader" in connection.request("GET", "/metrics").body
+        finally:
+            process.kill()
 
 
 @pytest.mark.process

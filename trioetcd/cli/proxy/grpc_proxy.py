@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import socket
+import ssl
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -17,6 +18,7 @@ import trio
 from trioetcd.cli.ctl.settings import tls_of
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
+from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
@@ -63,15 +65,15 @@ def run_grpc_proxy(options: Mapping[str, Any]) -> int:
 
 
 async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logger) -> None:
-    address = options["listen_addr"].rpartition("://")[2]
+    scheme, _, address = options["listen_addr"].rpartition("://")
     (listen,) = parse_urls(f"http://{address}")
     tls = _client_tls(options, listen, log)
     if tls is not None:
         listen = listen._replace(scheme="https")
+    elif scheme == "https":
+        raise ConfigError(f"--listen-addr={options['listen_addr']} requires TLS; {_ENABLE_TLS}")
     metrics_urls = _metrics_urls(options["metrics_addr"], has_tls=tls is not None)
-    members = tls_of(
-        options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"]
-    )
+    members = _member_tls(options, protocol="h2")
     if options["cert"]:
         _reject_common_name(Path(options["cert"]))
     jitter = random.Random()  # noqa: S311 # only for backoff jitter
@@ -83,7 +85,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     ) as channel:
         upstream = Upstream(
             channel,
-            open_http=client_network(members, has_grpc=False),
+            open_http=client_network(_member_tls(options, protocol="http/1.1"), has_grpc=False),
             namespace=options["namespace"].encode(),
             random=jitter,
         )
@@ -117,6 +119,13 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
 
             await nursery.start(serve)
             ServiceManager(os.environ, log=log).notify("READY=1")
+
+
+def _member_tls(options: Mapping[str, Any], *, protocol: str) -> Tls | ssl.SSLContext | None:
+    tls = tls_of(options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"])
+    if isinstance(tls, ssl.SSLContext):  # the client uses a context unchanged, and gRPC requires ALPN
+        tls.set_alpn_protocols([protocol])
+    return tls
 
 
 def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
