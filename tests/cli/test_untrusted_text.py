@@ -28,6 +28,8 @@ SYNTAX = "$(touch RAN)`touch RAN`;touch RAN|'\"\\ *?[a]{b,c}!!&>RAN #é"
 KEYS = {
     "plain/x$(touch RAN)": "",
     f"syntax/{SYNTAX}": "",
+    "tick/x`make-ran`": "",
+    "backslash/x\\;make-ran": "",
     "value": SYNTAX,
     "host:a=b c": "",
     "two words/$x": "",
@@ -92,10 +94,13 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def shell_session(shell: str, endpoint: str, folder: Path) -> Iterator[int]:
     (folder / "trioetcd").write_text(RECORDER)
     (folder / "trioetcd").chmod(0o755)
+    (folder / "make-ran").write_text("#!/bin/sh\ntouch RAN\n")
+    (folder / "make-ran").chmod(0o755)
     (folder / "script").write_text(CliRunner().invoke(main, ["completion", shell]).stdout)
     (folder / ".local/share/fish/generated_completions").mkdir(parents=True)  # or fish parses every man page
     environment = {
         "PATH": f"{folder}:{os.environ['PATH']}",
+        "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
         "HOME": str(folder),
         "TERM": "dumb",
         "LANG": "C.UTF-8",
@@ -132,13 +137,40 @@ def test_completed_words_reach_the_command_unchanged(shell: str, endpoint: str, 
             assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
 
 
-@pytest.mark.parametrize(("typed", "offered"), [("plain/", ""), ("val", "plain,value")])
-def test_a_saved_bash_script_of_an_earlier_release_gets_only_plain_words(
-    endpoint: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("shell", ["bash", "zsh"])
+@pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
+def test_completion_inside_a_command_substitution(
+    shell: str, before: str, after: str, endpoint: str, tmp_path: Path
+) -> None:
+    require(shell)
+    with shell_session(shell, endpoint, tmp_path) as terminal:
+        for typed in ("tick/", "backslash/"):
+            enter(terminal, f"true {before}trioetcd get {typed}\t{after}; trioetcd")
+            assert not (tmp_path / "RAN").exists(), typed
+
+
+def test_shells_that_do_not_quote_get_no_keys(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Click can also generate a script for PowerShell, which inserts candidates as they are."""
+    monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
+    environment = {
+        "_TRIOETCD_COMPLETE": "powershell_complete",
+        "COMP_WORDS": "trioetcd get plain/",
+        "COMP_CWORD": "2",
+        "ETCDCTL_ENDPOINTS": endpoint,
+    }
+    assert "touch" not in CliRunner().invoke(main, prog_name="trioetcd", env=environment).stdout
+
+
+@pytest.mark.parametrize(
+    ("shell", "typed", "offered"),
+    [("bash", "plain/", ""), ("bash", "val", "plain,value"), ("zsh", "plain/", ""), ("zsh", "val", "plain\nvalue\n_")],
+)
+def test_a_saved_script_of_an_earlier_release_gets_only_plain_words(
+    endpoint: str, shell: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
     environment = {
-        "_TRIOETCD_COMPLETE": "bash_complete",
+        "_TRIOETCD_COMPLETE": f"{shell}_complete",
         "COMP_WORDS": f"trioetcd\nget\n{typed}",
         "COMP_CWORD": "2",
         "ETCDCTL_ENDPOINTS": endpoint,

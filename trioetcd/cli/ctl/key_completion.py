@@ -48,6 +48,8 @@ def _candidates(words: Iterable[str]) -> list[CompletionItem]:
 
 def _fetch(context: click.Context, request: m.RangeRequest) -> list[m.KeyValue]:
     """Return the matching keys, or none after an error or timeout, because completion cannot display errors."""
+    if os.environ.get("_TRIOETCD_COMPLETE", "").startswith("powershell"):
+        return []  # click's script for PowerShell inserts candidates unquoted, so the shell would execute them
     given = dict(context.params)
     if any(given.get(str(option.name)) is None for option in OPTIONS):  # Click stores None for an invalid value
         return []

@@ -1,7 +1,8 @@
-"""Completion for bash and fish that inserts every candidate as one literal word.
+"""Completion for bash, zsh and fish that inserts every candidate as one literal word.
 
 Candidates include keys and values, which any client of the cluster can write. Click's bash script inserts candidates
-unquoted, so the shell would execute them, and its fish script truncates them at a comma. Its zsh script is used as is.
+unquoted, so the shell would execute them, and its fish script truncates them at a comma. Its zsh script quotes them,
+but the shell removes one level of quoting between backticks.
 """
 
 from __future__ import annotations
@@ -12,7 +13,14 @@ import shlex
 from contextlib import suppress
 from typing import Final
 
-from click.shell_completion import BashComplete, CompletionItem, FishComplete
+from click.shell_completion import (
+    BashComplete,
+    CompletionItem,
+    FishComplete,
+    ShellComplete,
+    ZshComplete,
+    add_completion_class,
+)
 
 _SPECIAL: Final = re.compile(r"[^\w@%+=:,./\x80-\U0010ffff-]")
 
@@ -41,9 +49,7 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
         typed = os.environ.get("COMP_TYPED")
         if typed is None:
             # A saved copy of click's script is calling. It strips backslashes, so quoting would not be safe.
-            items = self.get_completions(*self.get_completion_args())
-            items = [item for item in items if item.type != "plain" or not _SPECIAL.search(item.value)]
-            return "\n".join(map(self.format_completion, items))
+            return _complete_plain_words(self)
         words, _ = _split(typed)
         # Readline replaces only the end of the word, after the last `:`, `=` or unclosed quote.
         unchanged = typed.removesuffix(os.environ["COMP_REPLACED"])
@@ -56,6 +62,17 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
             self.format_completion(CompletionItem(_quote(item.value[len(kept) :], quote), item.type))
             for item in self.get_completions(words[1:-1], words[-1])
         )
+
+
+@add_completion_class
+class Zsh(ZshComplete):
+    """Zsh quotes candidates itself, which is enough except between backticks."""
+
+    source_template = ZshComplete.source_template.replace("$(env ", '$(env COMP_TYPED="$PREBUFFER$BUFFER" ')
+
+    def complete(self) -> str:
+        typed = os.environ.get("COMP_TYPED")  # None if a saved copy of click's script is calling
+        return _complete_plain_words(self) if typed is None or "`" in typed else super().complete()
 
 
 class Fish(FishComplete):
@@ -79,6 +96,13 @@ end
 
 complete --no-files --command %(prog_name)s --arguments "(%(complete_func)s)"
 """
+
+
+def _complete_plain_words(shell: ShellComplete) -> str:
+    """Offer only the candidates that need no quoting."""
+    items = shell.get_completions(*shell.get_completion_args())
+    plain = [item for item in items if item.type != "plain" or not _SPECIAL.search(item.value)]
+    return "\n".join(map(shell.format_completion, plain))
 
 
 def _split(line: str) -> tuple[list[str], str]:
