@@ -6,6 +6,7 @@ import json
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +15,13 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.auth.auth_calls import log_in, set_up
+from tests.proxy.rig import raw_client
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
+from trioetcd.api.standby import StandbyRequest
 from trioetcd.client.transport.methods import METHODS
+from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.net.http2 import ErrorCode, frames
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -25,6 +30,7 @@ class Audited:
     def __init__(self, cluster: MemoryCluster, connection: ClientConnection) -> None:
         [self.member] = cluster.members
         self._connection = connection
+        self.dial = partial(cluster.network.host("client").dial, self.member.client_url)
 
     async def http(self, *request: Any) -> dict[str, Any]:
         """Send a request and return its audit record."""
@@ -71,6 +77,57 @@ async def test_an_applied_transaction_is_recorded_in_full(autojump_clock: MockCl
     async with audited() as server:
         record = await server.call_as_root(puts(keys))
         assert [operation["put"]["key"].encode() for operation in record["request"]["success"]] == keys
+
+
+async def test_an_applied_transaction_whose_response_fails_is_recorded_in_full(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trioetcd.storage.mvcc.reader.HELD_BYTES_MAX", 2 << 20)
+    txn = puts([b"k%d" % number for number in range(20)])
+    txn.success.append(m.RequestOp(request_range=m.RangeRequest(b"a", b"b", sort_target=m.SortTarget.VALUE)))
+    async with audited() as server:
+        for number in range(5):
+            await server.call_as_root(m.PutRequest(b"a%d" % number, bytes(1 << 20)))
+        record = await server.call_as_root(txn)
+        assert server.member.parts.machine.store.revision == 7
+        assert (record["code"], len(record["request"]["success"])) == ("ResourceExhausted", 21)
+
+
+async def test_a_write_that_is_canceled_before_its_large_response_is_recorded(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start_task = GrpcSession.start_task
+
+    def cancel_before_the_task_runs(session: GrpcSession, *arguments: Any, **options: Any) -> None:
+        start_task(session, *arguments, **options)
+        for stream_id in list(session.connection.streams):
+            session.data_received(frames.rst_stream(stream_id, ErrorCode.CANCEL))
+
+    async with audited() as server:
+        member = server.member
+        for number in range(10):
+            await server.call_as_root(puts([b"a%d-%d" % (number, key) for key in range(128)]))
+        token, revision = await log_in(member, "root", "rpw"), member.parts.machine.store.revision
+        member.audit.clear()
+        monkeypatch.setattr(GrpcSession, "start_task", cancel_before_the_task_runs)
+        async with raw_client(await server.dial()) as client:
+            with trio.move_on_after(1):  # the server considers the call canceled and never responds
+                await client.call(m.DeleteRangeRequest(b"a", b"b", prev_kv=True), token)
+        assert member.parts.machine.store.revision == revision + 1
+        [record] = map(json.loads, member.audit)
+        assert (record["user"], record["code"], record["request"]["key"]) == ("root", "Canceled", "a")
+
+
+@pytest.mark.parametrize("message", [StandbyRequest(), m.AlarmRequest()], ids=["standby status", "alarm list"])
+async def test_reads_through_methods_that_can_write_are_not_recorded(
+    autojump_clock: MockClock, message: object
+) -> None:
+    async with audited() as server:
+        token = await log_in(server.member, "root", "rpw")
+        server.member.audit.clear()
+        async with raw_client(await server.dial()) as client:
+            await client.call(message, token)
+        assert not server.member.audit
 
 
 async def test_a_deeply_nested_transaction_is_recorded(autojump_clock: MockClock) -> None:

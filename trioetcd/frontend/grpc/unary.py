@@ -176,14 +176,11 @@ class _InlineCall(InlineCall, StreamOwner):
 
     def respond_later(self, later: Later) -> None:
         self._release()
-        self._stream.owner = _TaskCall()
-        self._session.start_task(partial(self._resume, later))
+        self._stream.owner = owner = _TaskCall()
+        self._session.start_task(partial(self._resume, later, owner))
 
-    async def _resume(self, later: Later) -> None:
-        owner = self._stream.owner
-        if owner is None:  # canceled before this task started
-            self._rpc.calls.handled(Code.CANCELED)
-            return
+    async def _resume(self, later: Later, owner: _TaskCall) -> None:
+        """Finish the call even if it is already canceled: its write was applied, and `resume` reports it."""
         with owner.scope:
             try:
                 response = await self._rpc.resume(later)

@@ -19,6 +19,7 @@ import orjson
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import Rpc
+from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import CODE_NAMES
 from trioetcd.node.diagnostics.slow_work import LOG_INTERVAL_SECONDS
@@ -32,6 +33,8 @@ _READS: Final = frozenset(
     }
 )
 _OUTCOME_UNKNOWN: Final = frozenset({Code.CANCELED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.UNKNOWN})
+_RESPONSE_FAILED: Final = frozenset({Code.RESOURCE_EXHAUSTED, Code.OUT_OF_RANGE})
+"""A transaction can fail with these codes after its writes were applied, while its response is being read."""
 
 
 class AuditLog:
@@ -59,7 +62,7 @@ class AuditLog:
 
     def tell(self, call: EndedCall) -> None:
         """Record a call unless it is read-only."""
-        if not self.wants(call.rpc) or (isinstance(call.message, m.TxnRequest) and _only_reads(call.message)):
+        if not self.wants(call.rpc) or _only_reads(call.message):
             return
         more: dict[str, Any] = {}
         if isinstance(call.response, m.TxnResponse):
@@ -76,7 +79,8 @@ class AuditLog:
         )
 
     def _may_have_applied(self, call: EndedCall) -> bool:
-        if call.code in _OUTCOME_UNKNOWN and call.rpc.name != "Authenticate":
+        is_unknown = call.code in _OUTCOME_UNKNOWN or (call.code in _RESPONSE_FAILED and call.rpc.name == "Txn")
+        if is_unknown and call.rpc.name != "Authenticate":
             return bool(call.user) or not self._is_auth_enabled()
         return call.code is Code.OK
 
@@ -94,12 +98,13 @@ class AuditLog:
                 self._log.error("failed to write an audit log record", error=str(error), held_back=held_back)
 
 
-def _only_reads(request: m.TxnRequest) -> bool:
-    return all(
-        operation.request_range is not None
-        or (operation.request_txn is not None and _only_reads(operation.request_txn))
-        for operation in (*request.success, *request.failure)
-    )
+def _only_reads(request: object) -> bool:
+    if isinstance(request, m.TxnRequest):
+        operations = (*request.success, *request.failure)
+        return all(one.request_range is not None or _only_reads(one.request_txn) for one in operations)
+    if isinstance(request, m.AlarmRequest):
+        return request.action == m.AlarmAction.GET
+    return isinstance(request, StandbyRequest) and request.action == Action.STATUS
 
 
 def _encode(line: dict[str, Any]) -> bytes:
