@@ -69,8 +69,9 @@ class TlsServer:
         has_rules = config.allowed_names or config.allowed_hostnames or config.revoked
         if has_rules and config.trusted_ca is None and not config.client_cert_auth:  # etcd also starts, but silently
             log.warning(
-                f"the {endpoint} listener does not request client certificates, so allowed names and CRLs "
-                "do not restrict who connects; set a trusted CA file"
+                "the listener does not request client certificates, so allowed names and CRLs "
+                "do not restrict who connects; set a trusted CA file",
+                endpoint=endpoint,
             )
 
     async def secure(
