@@ -1,0 +1,23 @@
+"""The certificate matrix also holds on the newest Python, whose `ssl` module verifies more strictly since 3.13."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.tiers import require
+from tests.installation.test_wheel import NEWEST_PYTHON, PINNED, ROOT, install, run
+
+
+@pytest.mark.process
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="the matrix runs on this Python directly")
+def test_the_certificate_matrix(tmp_path: Path) -> None:
+    prefix = tmp_path / "python"
+    run(require("micromamba"), "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={NEWEST_PYTHON}")
+    tools = ("pytest", "pytest-trio", "pytest-timeout", "trustme")
+    python = install(tmp_path, *PINNED, "--requirements", ROOT / "pyproject.toml", *tools, python=prefix / "bin/python")
+    matrix = Path(__file__).with_name("test_tls_matrix.py")
+    run(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not conformance", matrix, cwd=ROOT)
