@@ -80,7 +80,7 @@ async def run_member(
     await _check_environment(config, environment)
     joining = await probe_cluster(config, environment)
     with recover(config, environment, joining) as recovered:
-        if recovered.knows_nobody:
+        if recovered.has_no_known_peers:
             recovered = await fetch_peer_members(config, environment, recovered)
         if config.initial_corrupt_check:
             await refuse_corrupt_start(

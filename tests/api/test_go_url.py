@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_url, normalise_peer_urls
+from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_url, normalize_peer_urls
 
 TAKEN = {
     "HTTP://Host:1": "http://Host:1",
@@ -48,17 +48,17 @@ REFUSED = (
 
 @pytest.mark.parametrize("url", TAKEN)
 def test_a_url_is_written_as_etcd_writes_it(url: str) -> None:
-    assert normalise_peer_url(url) == TAKEN[url]
-    assert normalise_peer_url(TAKEN[url]) == TAKEN[url]
+    assert normalize_peer_url(url) == TAKEN[url]
+    assert normalize_peer_url(TAKEN[url]) == TAKEN[url]
 
 
 @pytest.mark.parametrize("url", REFUSED)
 def test_what_etcd_refuses_is_refused(url: str) -> None:
     with pytest.raises(BadPeerUrls):
-        normalise_peer_url(url)
+        normalize_peer_url(url)
 
 
 def test_urls_are_sorted_and_there_is_one() -> None:
-    assert normalise_peer_urls(["http://b:2", "http://a:1", "http://a:1"]) == ("http://a:1", "http://a:1", "http://b:2")
+    assert normalize_peer_urls(["http://b:2", "http://a:1", "http://a:1"]) == ("http://a:1", "http://a:1", "http://b:2")
     with pytest.raises(BadPeerUrls, match="no peer URL was given"):
-        normalise_peer_urls([])
+        normalize_peer_urls([])

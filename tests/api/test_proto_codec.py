@@ -70,13 +70,13 @@ def test_other_spellings_are_read(cls: type, encoded: str, message: object) -> N
 def test_refusals_say_what_is_wrong(encoded: str, message: str) -> None:
     with pytest.raises(proto_codec.ProtoError, match=message) as caught:
         proto_codec.decode(m.PutRequest, bytes.fromhex(encoded))
-    assert caught.value.told == "proto: cannot parse invalid wire-format data"
+    assert caught.value.go_message == "proto: cannot parse invalid wire-format data"
 
 
 def test_text_must_be_utf8() -> None:
     with pytest.raises(proto_codec.NotUtf8, match=r"AuthRoleAddRequest\.name: not UTF-8") as caught:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x01\xff")
-    assert caught.value.told == "string field contains invalid UTF-8"
+    assert caught.value.go_message == "string field contains invalid UTF-8"
     with pytest.raises(proto_codec.ProtoError, match="truncated"):
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x02\xff")
 

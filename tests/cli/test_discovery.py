@@ -133,7 +133,7 @@ async def test_members_are_named_by_their_records(nameserver: Nameserver) -> Non
 async def test_records_that_are_not_there(
     nameserver: Nameserver, monkeypatch: pytest.MonkeyPatch, records: dict[str, list[str]], reason: str
 ) -> None:
-    monkeypatch.setattr("trioetcd.cli.discovery.srv.PATIENCE_SECONDS", 0.2)
+    monkeypatch.setattr("trioetcd.cli.discovery.srv.WAIT_SECONDS", 0.2)
     nameserver.records.update(records)
     config = config_of(discovery_srv=DOMAIN, discovery_srv_nameserver=nameserver.address)
     with pytest.raises(StartRefused, match=reason):

@@ -22,7 +22,7 @@ def completed(*words: str) -> list[str]:
 
 def test_completion_with_tls_and_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
-    monkeypatch.setattr("trioetcd.cli.ctl.settings.ask_password", pytest.fail)
+    monkeypatch.setattr("trioetcd.cli.ctl.settings.prompt_password", pytest.fail)
     server, certificates = lone_member("trioetcd", tmp_path, extra=["--bcrypt-cost=4"]), Certificates(tmp_path)
     certificates.secure([server])
     for name, value in (certificates.variables | {"ENDPOINTS": f"127.0.0.1:{server.client_port}"}).items():

@@ -73,8 +73,8 @@ class Call:
     async def end(self) -> None:
         await self._connection.end_stream()
 
-    async def wait_departure(self) -> None:
-        await self._connection.wait_departure()
+    async def wait_disconnect(self) -> None:
+        await self._connection.wait_disconnect()
         raise trio.ClosedResourceError
 
     async def hang_up(self) -> None:

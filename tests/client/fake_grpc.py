@@ -89,7 +89,7 @@ class GrpcCall:
         self._server.http.reset(self._stream, ErrorCode.REFUSED_STREAM)
         await self._server.flush()
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         await self.departed.wait()
 
     async def hang_up(self) -> None:

@@ -33,7 +33,7 @@ async def test_many_calls_share_a_connection_and_a_cancelled_one_gives_up_its_ow
     async def handle(call: GrpcCall) -> None:
         put = await call.read(m.PutRequest)
         if put.key == b"slow":
-            await call.wait_departure()
+            await call.wait_disconnect()
             departed.append(put.key)
         else:
             await trio.sleep(5 - int(put.value))  # respond in reverse order

@@ -114,7 +114,7 @@ async def test_a_grant_that_is_cancelled_before_its_answer_is_revoked(autojump_c
     async def handle(call: Call) -> None:
         if call.path == "/v3/lease/grant":
             granted.append((await call.read(m.LeaseGrantRequest)).ID)
-            await call.wait_departure()
+            await call.wait_disconnect()
         else:
             revoked.append((await call.read(m.LeaseRevokeRequest)).ID)
             await call.answer(m.LeaseRevokeResponse())

@@ -21,7 +21,7 @@ async def answer(call: Call) -> None:
     if call.path == "/v3/watch":
         await call.begin()
         await call.tell(m.WatchResponse(header=m.ResponseHeader(revision=7), created=True))
-        await call.wait_departure()
+        await call.wait_disconnect()
     await call.answer(m.PutResponse() if call.path == "/v3/kv/put" else m.RangeResponse(count=1))
 
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from trioetcd.config import ConfigError
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS, SECTIONS
 from trioetcd.config.sources import gather, look_up
 from trioetcd.config.unserved import IGNORED, REFUSED
@@ -15,12 +15,12 @@ def test_without_anything_every_served_flag_has_its_default() -> None:
     assert settings.given() == {}
     assert settings.warnings == ()
     assert settings.text("heartbeat-interval") == "100"
-    assert set(settings.values) == {name for name, flag in FLAGS.items() if flag.standing is Standing.SERVED}
+    assert set(settings.values) == {name for name, flag in FLAGS.items() if flag.support is Support.SERVED}
 
 
 def test_every_default_is_a_value_that_its_flag_takes() -> None:
     for flag in FLAGS.values():
-        if flag.standing is Standing.SERVED:
+        if flag.support is Support.SERVED:
             check(flag, flag.default)
 
 

@@ -46,7 +46,7 @@ class FakeKv:
 class FakeSession:
     """A watch stream that delivers the responses queued by a test."""
 
-    takes_more = True
+    accepts_more = True
 
     def __init__(self) -> None:
         self.requests: list[m.WatchRequest] = []

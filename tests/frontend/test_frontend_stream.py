@@ -228,11 +228,11 @@ async def test_a_client_that_asks_and_does_not_read_is_read_from_no_more(serve, 
         await exchange.receive_head()
         await exchange.receive_some()
         session = session_of(member)
-        session.takes_more = False
+        session.accepts_more = False
         await exchange.send(CREATE * 3)
         await trio.testing.wait_all_tasks_blocked()
         assert len(session.requests) == 1
-        session.takes_more = True
+        session.accepts_more = True
         session.tell(WatchDelivery(0, 3, canceled=True))
         await trio.testing.wait_all_tasks_blocked()
         assert len(session.requests) == 4

@@ -52,7 +52,7 @@ class MessageWire:
             raise request
         return request
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         await self.gone.wait()
 
     async def send(self, answer: object) -> None:

@@ -10,7 +10,7 @@ import trio
 from tests.frontend.fakes import HEADER_JSON, FakeMember
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.frontend.v3_http import UNFIT_BODY_BYTES_MAX
+from trioetcd.frontend.v3_http import OVERSIZED_BODY_BYTES_MAX
 from trioetcd.net.http11 import ClientConnection, Headers
 
 CORS = {
@@ -156,7 +156,7 @@ async def test_others_are_served_while_a_large_body_is_decoded(serve, path: str,
 
 
 async def test_bodies_beyond_the_limit(serve, member: FakeMember) -> None:
-    limit = UNFIT_BODY_BYTES_MAX
+    limit = OVERSIZED_BODY_BYTES_MAX
     text = f"grpc: received message larger than max ({limit + 1} vs. 2097152)"
     async with serve() as server:
         client = server.client()

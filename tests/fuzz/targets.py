@@ -156,7 +156,7 @@ def http2_client(_: Path) -> Target:
     def parse(data: bytes) -> None:
         client = ClientConnection()
         for is_unary in (False, True):
-            client.open(http2.TRAILERS, b"request", ends=is_unary, is_read_whole=is_unary)
+            client.open(http2.TRAILERS, b"request", ends=is_unary, is_fully_read=is_unary)
         for piece in _pieces(data):
             client.receive(piece)
 

@@ -29,7 +29,7 @@ DISK_SECONDS = 0.02
 RUN_SECONDS = 60.0
 TTL_SECONDS_MAX = 12
 CALL_SECONDS = 8.0
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 ELECTION_SECONDS = 1.0
 SLACK_SECONDS = 3.0
 
@@ -126,7 +126,7 @@ class Observer:
         while True:
             for member in self._world.cluster.running:
                 self._look(member)
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     def _look(self, member: MemoryMember) -> None:
         machine = member.parts.machine

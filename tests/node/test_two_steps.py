@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.schema import Encoding
 from trioetcd.api.services import RPCS
-from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, whole
+from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, run_steps
 from trioetcd.node.parking import Waiter
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -242,7 +242,7 @@ async def test_auth_that_is_switched_on_before_a_write_is_applied(
 async def test_writes_are_not_begun_while_there_may_be_no_room(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=10_000_000) as cluster:
         (member,) = cluster.members
-        member.parts.quota.is_tight = True
+        member.parts.quota.is_nearly_full = True
         for request in (PUT, TXN, READ_TXN):
             with pytest.raises(WouldBlock):
                 begin(member, request, Heard())
@@ -304,7 +304,7 @@ async def test_the_whole_waits_only_when_the_first_step_says_so() -> None:
     def answer(*given: object) -> tuple[object, ...]:
         return given
 
-    assert await whole(lambda *_: False, answer, "request", ANYONE) == ("request", ANYONE, None)
+    assert await run_steps(lambda *_: False, answer, "request", ANYONE) == ("request", ANYONE, None)
     waiters: list[Waiter] = []
 
     def keep(_: str, __: CallContext, waiter: Waiter) -> bool:
@@ -318,7 +318,7 @@ async def test_the_whole_waits_only_when_the_first_step_says_so() -> None:
             waiters[0].wake("value")
 
         nursery.start_soon(wake)
-        assert await whole(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
+        assert await run_steps(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
 
 
 async def test_a_whole_that_is_cancelled_waits_no_more() -> None:
@@ -329,6 +329,6 @@ async def test_a_whole_that_is_cancelled_waits_no_more() -> None:
         return True
 
     with trio.move_on_after(0):
-        await whole(keep, lambda *_: pytest.fail("there was no result"), "request", ANYONE)
+        await run_steps(keep, lambda *_: pytest.fail("there was no result"), "request", ANYONE)
     assert not waiters[0].is_waiting
     waiters[0].wake("too late")

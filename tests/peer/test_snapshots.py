@@ -77,5 +77,5 @@ def test_slots_are_bounded() -> None:
     slots = SnapshotSlots(slots=1)
     assert slots.take()
     assert not slots.take()
-    slots.give_back()
+    slots.release()
     assert slots.take()

@@ -18,7 +18,7 @@ from tests.simulation.workload import ALL_KEYS, Workload
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
-from trioetcd.storage.etcd_files.summary import summarise_database
+from trioetcd.storage.etcd_files.summary import summarize_database
 from trioetcd.storage.members import Member
 from trioetcd.testing.cluster import MemoryCluster, _peer_url
 from trioetcd.testing.member import MemoryMember
@@ -131,7 +131,7 @@ class Operations(Faults):
                     async for piece in pieces:
                         file.write(piece)
                 if member.is_running and member.parts is run:  # after a restart it may still be replaying its log
-                    assert summarise_database(Path(file.name)).revision >= revision, "a backup lacks a deletion"
+                    assert summarize_database(Path(file.name)).revision >= revision, "a backup lacks a deletion"
 
     async def _compare_hashes(self, revision: int) -> None:
         hashes: dict[int, int] = {}

@@ -71,7 +71,7 @@ class Archive:
         engine = MemoryEngine()
         with open_source(self.output) as source:
             engine.write(list(engine_pairs(source.database)))
-        return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.answer(0)).hash
+        return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.for_revision(0)).hash
 
 
 @pytest.fixture

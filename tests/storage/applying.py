@@ -21,7 +21,7 @@ def entry(machine: StateMachine, *ops: object, term: int = 1) -> Committed:
 def do(machine: StateMachine, *ops: object, term: int = 1) -> list[Any]:
     """Apply requests as one entry, and return their results."""
     results: list[Any] = []
-    machine.apply([entry(machine, *ops, term=term)], tell=lambda _, found: results.extend(found))
+    machine.apply([entry(machine, *ops, term=term)], on_results=lambda _, found: results.extend(found))
     return [*map(finish, results)]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from trioetcd.api import messages as m
 from trioetcd.raft.types import ConfState
-from trioetcd.storage.backup import BackupDamage, read_stream, summarise
+from trioetcd.storage.backup import BackupDamage, read_stream, summarize
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.engine.transfer import TransferReader, write_engine
 from trioetcd.storage.machine import AppliedPosition, Committed, StateMachine
@@ -36,7 +36,7 @@ def file(engine: MemoryEngine, tmp_path: Path) -> Path:
 
 
 def test_what_a_file_holds(file: Path, engine: MemoryEngine) -> None:
-    summary = summarise(file)
+    summary = summarize(file)
     assert summary.revision == 201
     assert summary.total_keys == len(list(engine.range(b"", None)))
     assert summary.size_bytes == file.stat().st_size == summary.stream_bytes + 32
@@ -47,20 +47,20 @@ def test_what_a_file_holds(file: Path, engine: MemoryEngine) -> None:
 
 def test_a_file_without_its_digest_is_taken_only_if_asked_for(file: Path) -> None:
     data = file.read_bytes()
-    whole = summarise(file)
+    whole = summarize(file)
     for cut in (data[:-32], data[:-32] + bytes(32)):
         file.write_bytes(cut)
         with pytest.raises(BackupDamage, match="SHA-256"):
-            summarise(file)
-        found = summarise(file, check_hash=False)
+            summarize(file)
+        found = summarize(file, check_hash=False)
         assert found._replace(size_bytes=0) == whole._replace(size_bytes=0)
 
 
 def test_zeros_may_fill_it_up(file: Path) -> None:
-    whole = summarise(file)
+    whole = summarize(file)
     stream = file.read_bytes()[:-32] + bytes(500)
     file.write_bytes(stream + sha256(stream).digest())
-    assert summarise(file)[:3] == whole[:3]
+    assert summarize(file)[:3] == whole[:3]
 
 
 @pytest.mark.parametrize("check_hash", [True, False])
@@ -78,7 +78,7 @@ def test_what_is_damaged_is_never_taken(file: Path, check_hash: bool) -> None:
     for one in damaged:
         file.write_bytes(one)
         with pytest.raises(BackupDamage, match="cannot be used"):
-            summarise(file, check_hash=check_hash)
+            summarize(file, check_hash=check_hash)
 
 
 def test_a_state_is_given_to_other_members(engine: MemoryEngine) -> None:

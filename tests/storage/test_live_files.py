@@ -13,7 +13,7 @@ from typing import Never
 import pytest
 
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb, live_files
-from trioetcd.storage.engine.live_files import HELD_MAX, LOOK_BYTES, LiveFiles
+from trioetcd.storage.engine.live_files import CHECK_INTERVAL_BYTES, HELD_MAX, LiveFiles
 from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 
 
@@ -52,18 +52,18 @@ def descriptors(directory: Path) -> list[str]:
 
 def test_each_part_of_the_newest_table_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "000007.ldb", b"x" * 100)
     make(tmp_path / "000009.log", b"x" * 100)
-    files.note_written(LOOK_BYTES)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     with (tmp_path / "000007.ldb").open("ab") as file:
         file.write(b"x" * 50)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "000010.ldb", b"x" * 10)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "1000000.ldb", b"x" * 20)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     assert begun == [
         ("000007.ldb", 0, 100),
         ("000007.ldb", 100, 50),
@@ -76,7 +76,7 @@ def test_each_part_of_the_newest_table_once(tmp_path: Path, begun: list[tuple[st
 def test_it_looks_when_enough_was_written(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     make(tmp_path / "000007.ldb")
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES - 1)
+    files.note_written(CHECK_INTERVAL_BYTES - 1)
     assert begun == []
     files.note_written(1)
     assert begun == [("000007.ldb", 0, 1)]
@@ -88,7 +88,7 @@ def test_a_table_that_was_removed_meanwhile_is_passed_over(
 ) -> None:
     monkeypatch.setattr(live_files.os, "listdir", lambda _: ["000007.ldb"])
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     assert begun == []
     assert descriptors(tmp_path) == []
 
@@ -97,7 +97,7 @@ def test_removed_files_are_held_until_they_are_let_go(tmp_path: Path) -> None:
     for name in ("000003.log", "000004.ldb", "CURRENT"):
         make(tmp_path / name)
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     assert descriptors(tmp_path) == ["000003.log", "000004.ldb"]
     assert files.release_removed() is None
     (tmp_path / "000003.log").unlink()
@@ -115,10 +115,10 @@ def test_what_came_in_the_same_tick_is_found_by_the_next_look(tmp_path: Path) ->
     make(tmp_path / "000003.log")
     changed_ns = tmp_path.stat().st_mtime_ns
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     (tmp_path / "000004.ldb").write_bytes(b"x")
     os.utime(tmp_path, ns=(changed_ns, changed_ns))
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     assert descriptors(tmp_path) == ["000003.log", "000004.ldb"]
     files.close()
 
@@ -126,7 +126,7 @@ def test_what_came_in_the_same_tick_is_found_by_the_next_look(tmp_path: Path) ->
 def test_what_was_let_go_and_not_closed_by_a_thread_is_closed_at_the_end(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     files = LiveFiles(tmp_path)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     (tmp_path / "000003.log").unlink()
     let_time_pass(tmp_path)
     close = files.release_removed()
@@ -141,16 +141,16 @@ def test_a_process_without_descriptors_goes_on(tmp_path: Path, monkeypatch: pyte
         raise OSError(errno.EMFILE, "Too many open files")
 
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
-        level.write([(b"k", b"v" * LOOK_BYTES)])
+        level.write([(b"k", b"v" * CHECK_INTERVAL_BYTES)])
         assert descriptors(tmp_path / "db")
         monkeypatch.setattr(live_files.os, "listdir", refuse)
         monkeypatch.setattr(live_files.os, "open", refuse)
         let_time_pass(tmp_path / "db")
-        level.write([(b"k", b"w" * LOOK_BYTES)])
+        level.write([(b"k", b"w" * CHECK_INTERVAL_BYTES)])
         close = level.release_removed()
         assert close is not None
         close()
-        assert level.get(b"k") == b"w" * LOOK_BYTES
+        assert level.get(b"k") == b"w" * CHECK_INTERVAL_BYTES
 
 
 def test_what_a_compaction_writes_is_held_without_another_write(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def test_only_the_newest_files_are_held(tmp_path: Path) -> None:
     files = LiveFiles(tmp_path)
     for number in range(999_990, 999_990 + HELD_MAX + 5):
         make(tmp_path / f"{number:06d}.ldb")
-        files.note_written(LOOK_BYTES)
+        files.note_written(CHECK_INTERVAL_BYTES)
     assert len(descriptors(tmp_path)) == HELD_MAX + 5  # until they are released
     close = files.release_removed()
     assert close is not None
@@ -184,7 +184,7 @@ def test_a_directory_that_is_gone_leaves_nothing_held(tmp_path: Path) -> None:
     directory.mkdir()
     make(directory / "000003.log")
     files = LiveFiles(directory)
-    files.note_written(LOOK_BYTES)
+    files.note_written(CHECK_INTERVAL_BYTES)
     shutil.rmtree(directory)
     close = files.release_removed()
     assert close is not None

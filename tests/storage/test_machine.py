@@ -62,11 +62,11 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
     told: dict[int, list[object]] = {}
     writes_when_told: list[int] = []
 
-    def tell(proposal_id: int, results: Sequence[object]) -> None:
+    def on_results(proposal_id: int, results: Sequence[object]) -> None:
         told[proposal_id] = list(results)
         writes_when_told.append(len(engine.writes))
 
-    machine.apply(batch, tell=tell)
+    machine.apply(batch, on_results=on_results)
     assert list(told) == [10, 12]
     assert told[10] == [m.PutResponse(m.ResponseHeader(revision=revision)) for revision in (2, 3)]
     assert told[12] == []
@@ -78,7 +78,7 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
 def test_a_refusal_holds_no_request(machine: StateMachine) -> None:
     told: list[object] = []
     proposal = Proposal(1, (RaftRequest(put(b"a", bytes(1_000_000), lease=7)),))
-    machine.apply([Committed(1, 1, proposal)], tell=lambda _, results: told.extend(results))
+    machine.apply([Committed(1, 1, proposal)], on_results=lambda _, results: told.extend(results))
     [refusal] = told
     assert refusal == of(ErrorKind.LEASE_NOT_FOUND)
     assert isinstance(refusal, ApiError)

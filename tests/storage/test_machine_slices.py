@@ -16,7 +16,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage import leases
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine.memory import MemoryEngine
-from trioetcd.storage.machine import Committed, StateMachine, Tell
+from trioetcd.storage.machine import Committed, OnResults, StateMachine
 from trioetcd.storage.mvcc import watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -64,7 +64,7 @@ class Member:
         self.stream.create(m.WatchCreateRequest(key=b"\0", range_end=b"\0", prev_kv=True))
         self.stream.create(m.WatchCreateRequest(key=KEYS[7]))
 
-    def tell(self, proposal_id: int, results: Sequence[object]) -> None:
+    def on_results(self, proposal_id: int, results: Sequence[object]) -> None:
         self.results[proposal_id] = list(results)
 
     def hear(self) -> None:
@@ -98,14 +98,14 @@ def read_both(one: StateMachine, other: StateMachine, random: Random) -> None:
         assert one.store.range(request) == other.store.range(request), request
 
 
-def apply_whole(machine: StateMachine, entry: Committed, tell: Tell = lambda *_: None) -> None:
+def apply_whole(machine: StateMachine, entry: Committed, on_results: OnResults = lambda *_: None) -> None:
     """Apply an entry as the node does, with no other work between steps."""
     assert entry.proposal is not None
     if machine.is_large(entry.proposal):
-        for _ in machine.apply_in_slices(entry, tell=tell):
+        for _ in machine.apply_in_slices(entry, on_results=on_results):
             continue
     else:
-        machine.apply([entry], tell=tell)
+        machine.apply([entry], on_results=on_results)
 
 
 def write_behind(machine: StateMachine) -> Iterator[None]:
@@ -144,7 +144,7 @@ def test_slices_come_to_the_same_as_one_go(seed: int, monkeypatch: pytest.Monkey
         passed += machine.is_behind
         entry = Committed(index, 1, Proposal(index, tuple(map(RaftRequest, requests))))
         for member in (plain, sliced):
-            apply_whole(member.machine, entry, member.tell)
+            apply_whole(member.machine, entry, member.on_results)
         read_both(plain.machine, machine, random)
         while random.random() < 0.9:
             next(behind)
@@ -172,7 +172,7 @@ def test_what_a_large_deletion_returns_is_looked_up_while_others_go_on() -> None
     puts = tuple(RaftRequest(m.PutRequest(key=b"%04d" % number)) for number in range(300))
     member.machine.apply([Committed(1, 1, Proposal(1, puts))])
     deletion = Proposal(2, (RaftRequest(m.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)),))
-    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), tell=member.tell)], "one step"
+    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], "one step"
     member.machine.apply([Committed(3, 1, Proposal(3, (RaftRequest(m.PutRequest(key=b"0007")),)))])
     steps = write_behind(member.machine)
     result, taken = member.results[2][0], 0
@@ -191,10 +191,10 @@ def test_a_deletion_counts_at_once_however_many_keys_it_has(request_: Any) -> No
     requests = tuple(map(RaftRequest, [m.LeaseGrantRequest(ID=1, TTL=100), *leased]))
     member.machine.apply([Committed(1, 1, Proposal(1, requests))])
     deletion = Proposal(2, (RaftRequest(request_),))
-    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), tell=member.tell)], "one step"
+    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], "one step"
     assert len(member.results[2]) == 1
     put = Proposal(3, (RaftRequest(m.PutRequest(key=b"2000", prev_kv=True)),))
-    member.machine.apply([Committed(3, 1, put)], tell=member.tell)
+    member.machine.apply([Committed(3, 1, put)], on_results=member.on_results)
     assert member.results[3][0].prev_kv is None
     found = member.machine.store.range(m.RangeRequest(key=b"\0", range_end=b"\0"))
     assert [kv.key for kv in found.kvs] == [b"0000", b"2000"]
@@ -343,7 +343,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_refused() -> None:
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
     results = []
     refused = next_entry(machine, m.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True))
-    run_to_completion(machine.apply_in_slices(refused, tell=lambda _, found: results.extend(found)))
+    run_to_completion(machine.apply_in_slices(refused, on_results=lambda _, found: results.extend(found)))
     assert results == [ApiError.of(ErrorKind.CORRUPT)]
 
 
@@ -354,7 +354,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() 
     large = m.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[5], prev_kv=True)
     long = next_entry(machine, large, *(m.DeleteRangeRequest(key=key) for key in KEYS[5:]))
     writing = machine.write_behind()  # as it would for an earlier entry
-    for _ in machine.apply_in_slices(long, tell=lambda _, found: results.extend(found)):
+    for _ in machine.apply_in_slices(long, on_results=lambda _, found: results.extend(found)):
         next(writing)
     for write in filter(None, writing):
         write()

@@ -189,10 +189,10 @@ def test_a_start_reads_behind_its_marker_and_older_segments_can_go() -> None:
             log.save_snapshot(WalSnapshot(index, 1, voters))
     log.sync()
     assert read_markers(fs, WAL) == [START, WalSnapshot(90, 1, voters), WalSnapshot(180, 1, voters)]
-    assert log.give_up(1) == []
+    assert log.untrack_oldest(1) == []
     log.release_to(90)
     before = len(segments(fs))
-    removed = log.give_up(1)
+    removed = log.untrack_oldest(1)
     assert removed
     assert len(segments(fs)) == before
     log.remove(removed)
@@ -205,8 +205,8 @@ def test_a_start_reads_behind_its_marker_and_older_segments_can_go() -> None:
     with pytest.raises(WalDamage, match="needs an earlier segment"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.release_to(180)
-    assert log.give_up(1000) == []
-    assert log.give_up(1)
+    assert log.untrack_oldest(1000) == []
+    assert log.untrack_oldest(1)
 
 
 def test_a_segment_is_made_by_the_sync_behind_its_first_record() -> None:
@@ -237,13 +237,13 @@ def test_a_marker_counts_and_releases_what_is_before_it_once_it_is_synced() -> N
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.append_marker(WalSnapshot(240, 1))
     log.release_to(240)
-    assert (log.marker, log.give_up(1)) == (START, [])
+    assert (log.marker, log.untrack_oldest(1)) == (START, [])
     image = fs.clone()
     image.crash(Random(1), CrashMode.DROP)
     assert read_markers(image, WAL) == [START]
     log.sync()
     assert log.marker == WalSnapshot(240, 1)
-    log.remove(log.give_up(1))
+    log.remove(log.untrack_oldest(1))
     _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(240, 1))
     assert contents.entries == entries(241, 249)
 
@@ -446,7 +446,7 @@ def test_a_failure_while_a_log_is_made_opened_or_purged_is_one_of_the_disk() -> 
     log.release_to(240)
     fs.fail_sync()
     with pytest.raises(DiskFailure, match="purging"):
-        log.remove(log.give_up(1))
+        log.remove(log.untrack_oldest(1))
 
 
 def test_a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() -> None:

@@ -150,8 +150,8 @@ class Commands(click.Group):
         """Resolve the command, suggesting a similar name if it is unknown."""
         name = args[0]
         if self.get_command(ctx, name) is None:
-            meant = get_close_matches(name, self.list_commands(ctx), n=1) or self._of_groups(ctx, name)
-            ctx.fail(f"No such command {name!r}.{f' Did you mean {meant[0]!r}?' if meant else ''}")
+            suggestion = get_close_matches(name, self.list_commands(ctx), n=1) or self._of_groups(ctx, name)
+            ctx.fail(f"No such command {name!r}.{f' Did you mean {suggestion[0]!r}?' if suggestion else ''}")
         return super().resolve_command(ctx, args)
 
     def _of_groups(self, ctx: click.Context, name: str) -> list[str]:

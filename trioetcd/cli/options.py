@@ -10,7 +10,7 @@ import click
 
 from trioetcd.cli.tokens import is_boolean, scan
 from trioetcd.config.errors import ConfigError
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS, SECTIONS
 
 _HELP: Final = ("-h", "-help", "--help")
@@ -29,7 +29,7 @@ class FlagOption(click.Option):
             multiple=flag.name == "feature-gates",
             **bare,
             help=flag.help,
-            hidden=flag.standing is not Standing.SERVED or name != flag.names[-1],
+            hidden=flag.support is not Support.SERVED or name != flag.names[-1],
         )
         self.flag = flag
 
@@ -90,7 +90,7 @@ def _unknown_flags(params: Iterable[click.Parameter], args: Sequence[str]) -> It
             return
         if flag and option is None:
             is_misread = True
-            yield f"unknown flag {flag}{_meant(flag)}"
+            yield f"unknown flag {flag}{_suggestion(flag)}"
         elif isinstance(option, FlagOption):
             given[flag.lstrip("-")] = "true" if value is None and is_boolean(option) else value or ""
     if is_misread:
@@ -108,8 +108,8 @@ def _wrong_values(given: Mapping[str, str]) -> Iterable[str]:
     return ()
 
 
-def _meant(name: str) -> str:
-    served = [one for one, flag in BY_NAME.items() if flag.standing is Standing.SERVED]
+def _suggestion(name: str) -> str:
+    served = [one for one, flag in BY_NAME.items() if flag.support is Support.SERVED]
     return "".join(f"; did you mean --{one}?" for one in get_close_matches(name.lstrip("-"), served, n=1))
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import click
 
-from trioetcd.go_values import TRUTHS
+from trioetcd.go_values import BOOLEANS
 
 
 class Token(NamedTuple):
@@ -46,4 +46,4 @@ def scan(params: Iterable[click.Parameter], args: Sequence[str]) -> Iterator[Tok
 
 def _takes(option: click.Option, word: str) -> bool:
     """True if the word after a flag is its value."""
-    return not option.is_flag and (not is_boolean(option) or word in TRUTHS)
+    return not option.is_flag and (not is_boolean(option) or word in BOOLEANS)

@@ -112,8 +112,8 @@ def member_config(
             **parts,
         )
     except ConfigError as error:
-        unsure = settings.misread | missing  # these fell back to defaults, which can cause spurious errors
-        problems.found += [one for one in error.args if not unsure.intersection(_FLAG.findall(one))]
+        defaulted = settings.misread | missing  # these fell back to defaults, which can cause spurious errors
+        problems.found += [one for one in error.args if not defaulted.intersection(_FLAG.findall(one))]
     problems.found = [*settings.problems, *(_with_origins(one, settings) for one in problems.found)]
     problems.raise_all()
     return config

@@ -50,9 +50,9 @@ Discovery = SrvDiscovery | KeyDiscovery
 def discovery_of(settings: Settings) -> Discovery | None:
     """Return the configured discovery method, if any. Raises `ConfigError` for combinations that etcd rejects."""
     domain, endpoints = settings.text("discovery-srv"), settings.text("discovery-endpoints")
-    ways = {name: settings.text(name) for name in ("initial-cluster", "discovery-srv", "discovery-endpoints")}
-    if sum(map(bool, ways.values())) > 1:
-        given = " and ".join(f"--{name}" for name, text in ways.items() if text)
+    methods = {name: settings.text(name) for name in ("initial-cluster", "discovery-srv", "discovery-endpoints")}
+    if sum(map(bool, methods.values())) > 1:
+        given = " and ".join(f"--{name}" for name, text in methods.items() if text)
         raise ConfigError(f"{given} are mutually exclusive; use only one")
     if domain:
         return SrvDiscovery(

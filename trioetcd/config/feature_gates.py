@@ -43,6 +43,6 @@ def flags_of_gates(text: str, origin: str) -> list[tuple[str, str, str]]:
 
 def _unknown(name: str) -> str:
     known = sorted({*GATES, *WITHOUT_EFFECT, *NEVER})
-    if meant := get_close_matches(name, known, n=1):
-        return f"unknown feature gate; did you mean {meant[0]}?"
+    if suggestion := get_close_matches(name, known, n=1):
+        return f"unknown feature gate; did you mean {suggestion[0]}?"
     return f"unknown feature gate; expected one of {', '.join(known)}"

@@ -26,7 +26,7 @@ from typing import Final
 import yaml
 
 from trioetcd.config.errors import ConfigError
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME
 
 _TLS_KEYS: Final = (
@@ -60,7 +60,7 @@ _KEYS: Final = {
 
 _SERVED: Final = [
     *_KEYS,
-    *(name for name, flag in BY_NAME.items() if flag.standing is Standing.SERVED),
+    *(name for name, flag in BY_NAME.items() if flag.support is Support.SERVED),
 ]
 _GROUPS: Final = frozenset(key.rpartition(".")[0] for key in _KEYS if "." in key) | {"discovery-config"}
 _BYTE_ORDER_MARKS: Final = {
@@ -72,7 +72,7 @@ _BYTE_ORDER_MARKS: Final = {
 }
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
-_TRUTH: Final = "tag:yaml.org,2002:bool"
+_BOOLEANS: Final = "tag:yaml.org,2002:bool"
 _NUMBERS: Final = (Kind.INTEGER, Kind.DURATION)
 _OCTAL: Final = re.compile(r"[+-]?0[oO]?[0-7]{1,99}")
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]{1,99}|0[bB][01]{1,99}|0|[1-9][0-9]{0,99})")
@@ -93,8 +93,8 @@ def read_config_file(content: bytes, *, path: str, warnings: list[str]) -> Itera
         origin = f"{key} in {path}"
         flag = BY_NAME.get(_KEYS.get(key, key))
         if flag is None or flag.name == "config-file":
-            meant = [] if flag else get_close_matches(key, _SERVED, n=1)
-            hint = f"; did you mean {meant[0]}?" if meant else ""
+            suggestion = [] if flag else get_close_matches(key, _SERVED, n=1)
+            hint = f"; did you mean {suggestion[0]}?" if suggestion else ""
             warnings.append(f"{origin} is not a setting and has no effect{hint}")
         elif value := _text(flag, node, origin, warnings):
             yield flag, value, origin
@@ -177,17 +177,17 @@ def _text(flag: Flag, node: yaml.Node, origin: str, warnings: list[str]) -> str:
     text: str = node.value
     if node.tag == _NULL:
         return ""
-    if flag.kind is Kind.BOOLEAN and node.tag == _TRUTH:  # YAML also has yes and no, on and off
+    if flag.kind is Kind.BOOLEAN and node.tag == _BOOLEANS:  # YAML also has yes and no, on and off
         return "true" if yaml.SafeLoader.bool_values[text.lower()] else "false"
     is_plain = node.style is None  # without quotes
     if is_plain and (flag.kind in _NUMBERS or flag.name == "auto-compaction-retention"):
-        number = _whole_number(text)
+        number = _as_integer(text)
         if number is not None:
             return f"{number}ns" if flag.kind is Kind.DURATION else f"{number}"
     return text
 
 
-def _whole_number(text: str) -> int | None:
+def _as_integer(text: str) -> int | None:
     """Parse an integer like etcd's YAML library (sigs.k8s.io/yaml), or return None."""
     digits = text.replace("_", "")
     if text.startswith("_"):

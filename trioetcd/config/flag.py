@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 _EXPERIMENTAL: Final = "experimental-"
 
 
-class Standing(Enum):
+class Support(Enum):
     """Whether a flag is supported, rejected, or ignored with a warning."""
 
     SERVED = "served"
@@ -37,12 +37,12 @@ class Flag(NamedTuple):
     """The help text or, for an unsupported flag, the reason it is unsupported."""
     kind: Kind = Kind.TEXT
     choices: tuple[str, ...] = ()
-    standing: Standing = Standing.SERVED
+    support: Support = Support.SERVED
 
     @property
     def names(self) -> tuple[str, ...]:
         """The flag's name and, for an experimental flag, the unprefixed name that etcd 3.6 introduced."""
-        if self.standing is Standing.REFUSED:  # removed before etcd 3.6
+        if self.support is Support.REFUSED:  # removed before etcd 3.6
             return (self.name,)
         stable = self.name.removeprefix(_EXPERIMENTAL)
         return (self.name,) if stable == self.name else (self.name, stable)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.unserved import IGNORED, REFUSED
 
 __all__ = ["AUTH", "BY_NAME", "CLUSTERING", "FLAGS", "MEMBER", "OPERATION", "SECTIONS", "SECURITY"]
-__all__ += ["Flag", "Kind", "Standing"]
+__all__ += ["Flag", "Kind", "Support"]
 
 MEMBER: Final = (
     Flag("name", "default", "The member's name, unique in its cluster."),

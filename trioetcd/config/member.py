@@ -163,11 +163,11 @@ class MemberConfig:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Warnings about conflicting settings that do not prevent startup."""
-        asks = self.client_tls.own is not None or self.client_tls.client_cert_auth
+        wants_tls = self.client_tls.own is not None or self.client_tls.client_cert_auth
         clear = [str(url) for url in self.listen_client_urls if not url.is_secure]
         peers = [str(url) for url in self.listen_peer_urls if not url.is_secure]
         found = []
-        if asks and clear:
+        if wants_tls and clear:
             found.append(f"{','.join(clear)} does not use TLS, so certificates and --client-cert-auth are ignored")
         if self.enable_ui and not self.enable_grpc_gateway:
             found.append("the dashboard at /ui cannot show keys without --enable-grpc-gateway")

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
 from trioetcd.config.values import as_typed, check, duration_seconds, is_default
 
@@ -106,7 +106,7 @@ def look_up(
     problems.found += _refused(values)
     warnings += _ignored(values)
     _clamp_progress_interval(values, warnings)
-    served = {name: values[name] for name, flag in FLAGS.items() if flag.standing is Standing.SERVED}
+    served = {name: values[name] for name, flag in FLAGS.items() if flag.support is Support.SERVED}
     return Settings(
         values=served,
         warnings=tuple(warnings),
@@ -131,9 +131,9 @@ def _of_environment(environment: Mapping[str, str], warnings: list[str]) -> Iter
                 if text:
                     found.append((flag, Setting(text, variable)))
             elif not _OF_KUBERNETES.fullmatch(name):
-                served = [one for one, flag in by_variable.items() if flag.standing is Standing.SERVED]
-                meant = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
-                warnings.append(f"the environment variable {variable} matches no flag and has no effect{meant}")
+                served = [one for one, flag in by_variable.items() if flag.support is Support.SERVED]
+                suggestion = "".join(f"; did you mean {prefix}{one}?" for one in get_close_matches(name, served, n=1))
+                warnings.append(f"the environment variable {variable} matches no flag and has no effect{suggestion}")
     return found
 
 
@@ -195,7 +195,7 @@ def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
         f"{setting.origin}{f'={setting.text}' if setting.text else ''} is not supported; remove it. {FLAGS[name].help}"
         for name, setting in values.items()
-        if FLAGS[name].standing is Standing.REFUSED and not is_default(FLAGS[name], setting.text)
+        if FLAGS[name].support is Support.REFUSED and not is_default(FLAGS[name], setting.text)
     ]
 
 
@@ -203,5 +203,5 @@ def _ignored(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
         f"{setting.origin}={setting.text} has no effect. {FLAGS[name].help}"
         for name, setting in values.items()
-        if FLAGS[name].standing is Standing.IGNORED and not is_default(FLAGS[name], setting.text)
+        if FLAGS[name].support is Support.IGNORED and not is_default(FLAGS[name], setting.text)
     ]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from trioetcd.config.flag import Flag, Kind, Standing
+from trioetcd.config.flag import Flag, Kind, Support
 
 _BBOLT: Final = "The storage engine is LevelDB, not bbolt."
 _NO_PROXY: Final = "There is no v2 proxy."
@@ -19,14 +19,14 @@ _GO_FLAG: Final = "Also ignored by etcd."
 _SWITCHES: Final = frozenset({"true", "false"})
 
 
-def _row(standing: Standing, name: str, default: str, reason: str) -> Flag:
+def _row(support: Support, name: str, default: str, reason: str) -> Flag:
     is_duration = re.fullmatch("[0-9]+(s|ms|m)", default)
     kind = Kind.BOOLEAN if default in _SWITCHES else Kind.DURATION if is_duration else Kind.TEXT
-    return Flag(name, default, reason, kind, standing=standing)
+    return Flag(name, default, reason, kind, support=support)
 
 
 REFUSED: Final = tuple(
-    _row(Standing.REFUSED, *row)
+    _row(Support.REFUSED, *row)
     for row in (
         (
             "discovery",
@@ -54,7 +54,7 @@ REFUSED: Final = tuple(
 )
 
 IGNORED: Final = tuple(
-    _row(Standing.IGNORED, *row)
+    _row(Support.IGNORED, *row)
     for row in (
         ("backend-bbolt-freelist-type", "map", _BBOLT),
         ("backend-batch-interval", "0s", "Database writes are batched automatically."),

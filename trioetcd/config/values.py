@@ -10,7 +10,7 @@ from trioetcd import go_values
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.flag import Flag, Kind
 from trioetcd.config.url import parse_urls
-from trioetcd.go_values import TRUTHS
+from trioetcd.go_values import BOOLEANS
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,99}")  # Python refuses to convert thousands of digits
 _QUOTES: Final = ('""', "''", "“”", "„“", "\N{LEFT SINGLE QUOTATION MARK}\N{RIGHT SINGLE QUOTATION MARK}")
@@ -54,9 +54,9 @@ def integer(text: str) -> int:
 
 def boolean(text: str) -> bool:
     """Parse a boolean in any spelling that Go accepts."""
-    if text not in TRUTHS:
+    if text not in BOOLEANS:
         raise ConfigError(f"{text!r} is neither true nor false")
-    return TRUTHS[text]
+    return BOOLEANS[text]
 
 
 def duration_seconds(text: str) -> float:

@@ -14,7 +14,7 @@ from trioetcd.frontend.member import FrontendMember
 _ALARM_REASONS: Final = {"NOSPACE": "ALARM NOSPACE", "CORRUPT": "ALARM CORRUPT"}
 
 
-class Answer(NamedTuple):
+class HealthResult(NamedTuple):
     """The result and response body of a health check."""
 
     ok: bool
@@ -27,14 +27,14 @@ class HealthPage:
     def __init__(self, member: FrontendMember) -> None:
         self._member = member
 
-    async def answer(self, query: str) -> Answer:
+    async def check(self, query: str) -> HealthResult:
         """Run the checks and report the first failure."""
         options = parse_qs(query, keep_blank_values=True)
         serializable = options.get("serializable", [""])[0] == "true"
         reason = await self._reason(excluded=options.get("exclude", []), serializable=serializable)
         self._member.count_health(ok=not reason)
         text = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
-        return Answer(not reason, text.encode() if not reason else text.encode() + b"\n")
+        return HealthResult(not reason, text.encode() if not reason else text.encode() + b"\n")
 
     async def _reason(self, *, excluded: Sequence[str], serializable: bool) -> str:
         for alarm in self._member.active_alarms():
@@ -93,7 +93,7 @@ class ChecksPage:
         self._page = path.removeprefix("/")
         self._checks = checks
 
-    async def answer(self, query: str) -> Answer:
+    async def check(self, query: str) -> HealthResult:
         """Run all checks that are not excluded. With `verbose`, list the results even on success."""
         options = parse_qs(query, keep_blank_values=True)
         excluded = options.get("exclude", [])
@@ -108,5 +108,5 @@ class ChecksPage:
             ok = ok and not failure
         report = "".join(lines)
         if not ok:
-            return Answer(ok, report.encode() + b"\n")
-        return Answer(ok, (report + "ok\n" if "verbose" in options else "ok\n").encode())
+            return HealthResult(ok, report.encode() + b"\n")
+        return HealthResult(ok, (report + "ok\n" if "verbose" in options else "ok\n").encode())

@@ -76,7 +76,7 @@ class ClientListener:
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
         self._reader = self._own_reader or reader
-        self._contains_defects = contains_defects
+        self._isolates_errors = contains_defects
         self._sessions: set[Session] = set()
         self._accepting = trio.CancelScope()
         self._connections: set[trio.CancelScope] = set()
@@ -179,7 +179,7 @@ class ClientListener:
             finally:
                 self._sessions.discard(session)
         except Exception as error:
-            if not self._contains_defects or is_fatal(error):
+            if not self._isolates_errors or is_fatal(error):
                 raise
             self._log.error("closed a client connection after an internal error", exc_info=error)
             await trio.aclose_forcefully(stream)

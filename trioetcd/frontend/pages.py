@@ -6,7 +6,7 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from trioetcd.frontend.health import LIVEZ, READYZ, Answer, ChecksPage, HealthPage
+from trioetcd.frontend.health import LIVEZ, READYZ, ChecksPage, HealthPage, HealthResult
 from trioetcd.frontend.member import FrontendMember
 from trioetcd.frontend.response_headers import JSON, TEXT, Cors, Head
 from trioetcd.metrics import CONTENT_TYPE
@@ -36,15 +36,15 @@ class HealthHandler:
 
     is_stream = False
 
-    def __init__(self, cors: Cors, fields: HeaderList, answer: Callable[[str], Awaitable[Answer]]) -> None:
+    def __init__(self, cors: Cors, fields: HeaderList, check: Callable[[str], Awaitable[HealthResult]]) -> None:
         self._ok = Head(cors, 200, fields)
         self._failed = Head(cors, 503, TEXT)
-        self._respond = answer
+        self._check = check
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
-        answer = await self._respond(request.query)
-        head = self._ok if answer.ok else self._failed
-        await connection.respond_prepared(head.prepared(request.headers), answer.body)
+        result = await self._check(request.query)
+        head = self._ok if result.ok else self._failed
+        await connection.respond_prepared(head.prepared(request.headers), result.body)
 
 
 def version_body(member: FrontendMember) -> bytes:
@@ -66,12 +66,12 @@ def get_pages(member: FrontendMember, cors: Cors) -> dict[str, Page | HealthHand
         "/version": Page(cors, JSON, lambda _: version_body(member)),
         "/debug/vars": Page(cors, _EXPVAR, lambda _: vars_body(member)),
         "/debug/tasks": Page(cors, _PLAIN, lambda request: member.debug_tasks(as_json="json" in request.query)),
-        "/health": HealthHandler(cors, _PLAIN, HealthPage(member).answer),
+        "/health": HealthHandler(cors, _PLAIN, HealthPage(member).check),
     }
     for path, rows in checks.items():
-        pages[path] = HealthHandler(cors, TEXT, ChecksPage(member, path, rows).answer)
+        pages[path] = HealthHandler(cors, TEXT, ChecksPage(member, path, rows).check)
         for row in rows:
-            pages[f"{path}/{row.name}"] = HealthHandler(cors, TEXT, ChecksPage(member, path, (row,)).answer)
+            pages[f"{path}/{row.name}"] = HealthHandler(cors, TEXT, ChecksPage(member, path, (row,)).check)
     return pages
 
 

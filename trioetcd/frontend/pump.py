@@ -37,15 +37,15 @@ class Wire(Protocol):
         """Return the next decoded request, or None after the last. Raises ApiError for an invalid request."""
         ...
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         """Wait for the client to disconnect."""
         ...
 
-    async def send(self, answer: object) -> None:
+    async def send(self, response: object) -> None:
         """Encode and send a response message or `WatchMessage`."""
         ...
 
-    def send_nowait(self, answer: object) -> bool:
+    def send_nowait(self, response: object) -> bool:
         """Like `send`, but return False without sending if it would block."""
         ...
 
@@ -178,7 +178,7 @@ class Pump:
                 if not requests % _REQUESTS_PER_ITERATION:
                     await trio.lowlevel.checkpoint()
             self._call.finish_requests()
-            await self._wire.wait_departure()
+            await self._wire.wait_disconnect()
             self._gone = True
         except _GONE:
             self._gone = True
@@ -187,8 +187,8 @@ class Pump:
             self._calls.stream_failures["receive"] += 1
         scope.cancel()
 
-    def _send_nowait(self, answer: object) -> bool:
-        if not self._wire.send_nowait(answer):
+    def _send_nowait(self, response: object) -> bool:
+        if not self._wire.send_nowait(response):
             return False
         self._responded = True
         return True
@@ -197,9 +197,9 @@ class Pump:
         try:
             await trio.lowlevel.checkpoint_if_cancelled()  # send nothing if the deadline has already passed
             self._call.allow_inline(self._send_nowait)
-            while (answer := await self._call.next_response()) is not None:
+            while (response := await self._call.next_response()) is not None:
                 self._responded = True
-                await self._wire.send(answer)
+                await self._wire.send(response)
         except ApiError as error:
             self._error = error
         except _GONE:

@@ -139,7 +139,7 @@ class _WatchCall:
 
     async def handle(self, request: Any) -> None:
         # The response queue is unbounded, so stop reading from a client that does not consume its responses.
-        while not self._session.takes_more:
+        while not self._session.accepts_more:
             self._received = trio.Event()
             await self._received.wait()
         self._session.handle(request)

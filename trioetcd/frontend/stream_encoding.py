@@ -15,22 +15,22 @@ _EVENTS_PER_SLICE: Final = 1_000
 _BYTES_PER_SLICE: Final = 2 << 20
 
 
-async def prepare_json_line(answer: WatchMessage) -> None:
+async def prepare_json_line(response: WatchMessage) -> None:
     """Pre-encode a large message's events for `json_line` without blocking the event loop."""
-    await _encode_events(answer.delivery, _json_event_with_prev if answer.delivery.prev_kv else _json_event)
+    await _encode_events(response.delivery, _json_event_with_prev if response.delivery.prev_kv else _json_event)
 
 
-async def prepare_protobuf(answer: WatchMessage) -> None:
+async def prepare_protobuf(response: WatchMessage) -> None:
     """Pre-encode a large message's events for `protobuf` without blocking the event loop."""
-    await _encode_events(answer.delivery, _proto_event_with_prev if answer.delivery.prev_kv else _proto_event)
+    await _encode_events(response.delivery, _proto_event_with_prev if response.delivery.prev_kv else _proto_event)
 
 
-def is_large(answer: object) -> TypeGuard[WatchMessage]:
+def is_large(response: object) -> TypeGuard[WatchMessage]:
     """Return True if encoding the response in one step would block the event loop."""
-    if not isinstance(answer, WatchMessage):
+    if not isinstance(response, WatchMessage):
         return False
-    count = len(answer.delivery.events)
-    return count > 1 and (count > _EVENTS_PER_SLICE or answer.delivery.size_bytes > _BYTES_PER_SLICE)
+    count = len(response.delivery.events)
+    return count > 1 and (count > _EVENTS_PER_SLICE or response.delivery.size_bytes > _BYTES_PER_SLICE)
 
 
 async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent], bytes]) -> None:
@@ -49,27 +49,27 @@ async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent]
         continue
 
 
-def json_line(answer: object) -> bytes:
+def json_line(response: object) -> bytes:
     """Encode a response as one newline-terminated line of JSON, as etcd's gateway does."""
-    if not isinstance(answer, WatchMessage):
-        return json_codec.encode_stream_result(json_codec.encode(answer))
-    event = _json_event_with_prev if answer.delivery.prev_kv else _json_event
-    events = [event(shared) for shared in answer.delivery.events]
-    return json_codec.encode_stream_result(json_codec.encode_watch_response(_without_events(answer), events))
+    if not isinstance(response, WatchMessage):
+        return json_codec.encode_stream_result(json_codec.encode(response))
+    event = _json_event_with_prev if response.delivery.prev_kv else _json_event
+    events = [event(shared) for shared in response.delivery.events]
+    return json_codec.encode_stream_result(json_codec.encode_watch_response(_without_events(response), events))
 
 
-def protobuf(answer: object) -> bytes:
-    if not isinstance(answer, WatchMessage):
-        return proto_codec.encode(answer)
-    event = _proto_event_with_prev if answer.delivery.prev_kv else _proto_event
-    events = [event(shared) for shared in answer.delivery.events]
-    return proto_codec.encode_watch_response(_without_events(answer), events)
+def protobuf(response: object) -> bytes:
+    if not isinstance(response, WatchMessage):
+        return proto_codec.encode(response)
+    event = _proto_event_with_prev if response.delivery.prev_kv else _proto_event
+    events = [event(shared) for shared in response.delivery.events]
+    return proto_codec.encode_watch_response(_without_events(response), events)
 
 
-def _without_events(answer: WatchMessage) -> m.WatchResponse:
-    delivery = answer.delivery
+def _without_events(response: WatchMessage) -> m.WatchResponse:
+    delivery = response.delivery
     return m.WatchResponse(
-        answer.header,
+        response.header,
         delivery.watch_id,
         delivery.created,
         delivery.canceled,

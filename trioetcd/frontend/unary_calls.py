@@ -53,7 +53,7 @@ class UnaryRpc:
         assert self._monitor is not None, "observed calls require a monitor"
         return self._monitor.start(context)
 
-    def tell(
+    def report_ended(
         self, message: object, context: CallContext, *, started: CallStart, code: int, response: object = None
     ) -> None:
         """Report the outcome of a call to the monitor."""
@@ -141,7 +141,7 @@ class InlineCall:
         self._began_at = rpc.clock()
         self.is_waiting = True
 
-    def answer(self, response: object) -> None:
+    def respond(self, response: object) -> None:
         """Send the response. May be called before `begin` has returned."""
         raise NotImplementedError
 
@@ -192,7 +192,7 @@ class InlineCall:
                 self.respond_later(rpc.timed(response, self._message, self._context, self._began_at))
             else:
                 rpc.handled(_OK, self._began_at)
-                self.answer(response)
+                self.respond(response)
         except Exception as error:  # noqa: BLE001 # raised again in the connection's task
             self.abort(error)
 
@@ -239,8 +239,8 @@ class ObservedCall(InlineCall):
         self._started = self._rpc.start_observing(self._context)
         return super().begin()
 
-    def answer(self, response: object) -> None:
-        super().answer(response)
+    def respond(self, response: object) -> None:
+        super().respond(response)
         self._report(Code.OK, response)
 
     def refuse(self, error: ApiError) -> None:
@@ -259,7 +259,7 @@ class ObservedCall(InlineCall):
         context = self._context
         if (traceparent := self.find_traceparent()) is not None:
             context = context._replace(traceparent=traceparent.decode("latin-1"))
-        self._rpc.tell(self._message, context, started=self._started, code=code, response=response)
+        self._rpc.report_ended(self._message, context, started=self._started, code=code, response=response)
 
 
 async def _call_with_timeout(method: _Method, message: object, context: CallContext, seconds: float) -> object:

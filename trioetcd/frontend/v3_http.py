@@ -25,7 +25,7 @@ from trioetcd.node.calls import CallContext, Later
 from trioetcd.node.slicing import next_slice
 from trioetcd.storage.engine import EngineClosed
 
-UNFIT_BODY_BYTES_MAX: Final = 32 << 20
+OVERSIZED_BODY_BYTES_MAX: Final = 32 << 20
 """A body up to this size is read even if its message is too large; etcd reads bodies of any size."""
 
 
@@ -70,7 +70,7 @@ class UnaryHandler:
         self._message_bytes_max = message_bytes_max(max_request_bytes)
         # Base64 makes JSON a third larger than protobuf. Oversized bodies are still read up to this limit, so that the
         # error reports the message size, as etcd's does, and the connection can stay open.
-        self._body_bytes_max = max(4 * self._message_bytes_max, UNFIT_BODY_BYTES_MAX)
+        self._body_bytes_max = max(4 * self._message_bytes_max, OVERSIZED_BODY_BYTES_MAX)
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         """Serve one request. Disconnect errors from `ServerConnection` propagate."""
@@ -196,7 +196,7 @@ class _HttpInlineCall(InlineCall):
         self._connection = connection
         self._headers = headers
 
-    def answer(self, response: object) -> None:
+    def respond(self, response: object) -> None:
         handler = self._handler
         data = encode(response)
         handler.rpc.calls.sent_bytes += len(data)

@@ -47,7 +47,7 @@ class LineWire(Protocol):
         """Return more request data, or empty bytes at EOF."""
         ...
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         """Wait for the client to disconnect."""
         ...
 
@@ -78,7 +78,7 @@ class HttpLines:
         self._errors = errors
         self._started = False
         self.read = connection.read_chunk
-        self.wait_departure = connection.wait_departure
+        self.wait_disconnect = connection.wait_disconnect
 
     async def send_line(self, line: bytes) -> None:
         """Send a line as one chunk, preceded by the headers if it is the first."""
@@ -121,7 +121,7 @@ class JsonWire:
         self._has_request = False  # at least one was decoded
         self._requests_ended = False
         self._is_sending = False
-        self.wait_departure = lines.wait_departure
+        self.wait_disconnect = lines.wait_disconnect
 
     async def next_request(self) -> Any | None:
         """Return the next request. An invalid first request raises ApiError; a later one is treated as EOF."""
@@ -159,10 +159,10 @@ class JsonWire:
         """Return False, because JSON responses are always sent by the writer task."""
         return False
 
-    async def send(self, answer: object) -> None:
-        if is_large(answer):
-            await prepare_json_line(answer)
-        line = json_line(answer)
+    async def send(self, response: object) -> None:
+        if is_large(response):
+            await prepare_json_line(response)
+        line = json_line(response)
         self._calls.sent_bytes += len(line)
         self._calls.stream_messages_sent += 1
         self._is_sending = True
@@ -170,18 +170,18 @@ class JsonWire:
         self._is_sending = False
 
     async def refuse(self, error: ApiError) -> None:
-        self._check_whole()
+        self._check_complete()
         await self._lines.refuse(error)
 
     async def fail(self, error: ApiError) -> None:
-        self._check_whole()
+        self._check_complete()
         await self._lines.fail(error)
 
     async def finish(self) -> None:
-        self._check_whole()
+        self._check_complete()
         await self._lines.finish()
 
-    def _check_whole(self) -> None:
+    def _check_complete(self) -> None:
         if self._is_sending:
             raise ClientGone("the stream was interrupted mid-line and cannot be closed cleanly")
 
@@ -313,7 +313,7 @@ class _SingleResponseCall(InlineCall):
         self._connection = connection
         self._headers = headers
 
-    def answer(self, response: object) -> None:
+    def respond(self, response: object) -> None:
         head, line = self._handler.encode_response(response)
         self._connection.respond_inline_as_stream(head.prepared(self._headers), line)
 

@@ -65,7 +65,7 @@ class WebSocketLines:
         self.closed_cleanly = self._protocol.state is ConnectionState.REMOTE_CLOSING
         await self._send(CloseConnection(event.code) if self.closed_cleanly else event)
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         """Discard input until the client disconnects."""
         while True:
             try:

@@ -17,7 +17,7 @@ from trioetcd.metrics.source import MetricsSource
 _UNTYPED: Final = re.compile(rb"^(# TYPE etcd_\S+) untyped$", re.MULTILINE)
 
 # Go omits ".0" from integer values, and scripts depend on that.
-_WHOLE: Final = re.compile(rb"( -?[0-9]+|le=\"[0-9]+)\.0(?=[\"\n])")
+_INTEGRAL: Final = re.compile(rb"( -?[0-9]+|le=\"[0-9]+)\.0(?=[\"\n])")
 
 
 def member_text(source: MetricsSource) -> Callable[[], bytes]:
@@ -25,7 +25,7 @@ def member_text(source: MetricsSource) -> Callable[[], bytes]:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_MemberCollector(source))
     ProcessCollector(registry=registry)
-    return lambda: _WHOLE.sub(rb"\1", _UNTYPED.sub(rb"\1 counter", generate_latest(registry)))
+    return lambda: _INTEGRAL.sub(rb"\1", _UNTYPED.sub(rb"\1 counter", generate_latest(registry)))
 
 
 class _MemberCollector(Collector):

@@ -2,7 +2,7 @@
 
 The most frequent calls wait at most once, for a batch to be applied or for a ReadIndex round. Splitting such a call
 into synchronous steps before and after the wait lets a front end run it inline, without a task. This avoids two event
-loop iterations and a deep await chain. `whole` runs the same two steps as a coroutine.
+loop iterations and a deep await chain. `run_steps` runs the same two steps as a coroutine.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_urls
+from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.schema import Encoding
 from trioetcd.node.parking import Parked, Waiter
 
@@ -79,7 +79,7 @@ class TwoSteps(NamedTuple):
     finish: Callable[[Any, CallContext, Any], object]
 
 
-async def whole(
+async def run_steps(
     begin: Callable[[Request, CallContext, Waiter], bool],
     finish: Callable[[Request, CallContext, Any], Response | Later],
     request: Request,
@@ -98,6 +98,6 @@ async def whole(
 def peer_urls_of(request: m.MemberAddRequest) -> tuple[str, ...]:
     """Return the new member's normalized peer URLs, or raise MEMBER_BAD_URLS."""
     try:
-        return normalise_peer_urls(request.peerURLs)
+        return normalize_peer_urls(request.peerURLs)
     except BadPeerUrls as error:
         raise ApiError.of(ErrorKind.MEMBER_BAD_URLS) from error

@@ -43,7 +43,7 @@ class Dialer(Protocol):
         ...
 
 
-def _notify_nobody(state: str) -> None:
+def _ignore_notification(state: str) -> None:
     """Do nothing. This is the default for a process without a service manager."""
 
 
@@ -77,7 +77,7 @@ class Environment:
     read_file: Callable[[Path], bytes]
     """Reads a small configuration file, such as a key. May raise `OSError`."""
     log: Logger
-    notify: Callable[[str], None] = _notify_nobody
+    notify: Callable[[str], None] = _ignore_notification
     """Sends `READY=1` and `STOPPING=1` to the supervisor of the process, as in sd_notify(3)."""
     resolve: Callable[[str], Awaitable[frozenset[str]]] = _resolve_nothing
     """Resolves a host name to its addresses, or raises `OSError`."""

@@ -31,7 +31,7 @@ class LeaderCalls:
         self._leadership = leadership
         self._timeout_seconds = timeout_seconds
 
-    async def ask(self, here: Callable[[], Awaitable[T]], there: Callable[[int], Awaitable[T]]) -> T:
+    async def call(self, here: Callable[[], Awaitable[T]], there: Callable[[int], Awaitable[T]]) -> T:
         """Return `here()` if this member is the leader, and `there(leader_id)` otherwise.
 
         `NotPrimary` and `ForwardFailed` cause a retry, and other exceptions propagate. Raises `ApiError` when the

@@ -35,7 +35,7 @@ class PeerRefused(PeerFailure):
         super().__init__(f"refused with status {status}: {reason}{hint}")
 
     @property
-    def says_removed(self) -> bool:
+    def reports_removal(self) -> bool:
         """Whether the peer reported that this member has been removed from the cluster."""
         expected = {410: REMOVED_SENDER, 403: REMOVED_PIPELINE_SENDER}.get(self.status)
         return expected is not None and expected in self.reason

@@ -183,7 +183,7 @@ class Link:
 
     def refused(self, refusal: PeerRefused) -> PeerRefused:
         """Notify the handler if `refusal` means that this member was removed. Return `refusal` for raising."""
-        if refusal.says_removed:
+        if refusal.reports_removal:
             if (held_back := self.throttle.admit(("removed", self.peer_id))) is not None:
                 self.log.error(
                     "a peer reports that this member was removed from the cluster",

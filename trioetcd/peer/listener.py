@@ -85,7 +85,7 @@ class Exchange(NamedTuple):
     rest: str  # the path segment after the route's prefix
 
 
-class Answer(NamedTuple):
+class Reply(NamedTuple):
     """An HTTP response. A handler returns None instead if it took over the connection."""
 
     status: int
@@ -93,7 +93,7 @@ class Answer(NamedTuple):
     headers: tuple[tuple[bytes, bytes], ...] = ()
 
 
-Serve = Callable[[Exchange], Awaitable[Answer | None]]
+Serve = Callable[[Exchange], Awaitable[Reply | None]]
 
 
 class Route(NamedTuple):
@@ -127,7 +127,7 @@ class PeerListener:
         self._handler = handler
         self._wall_clock = wall_clock
         self._log = log
-        self._contains_defects = contains_defects
+        self._isolates_errors = contains_defects
         self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
         self._limits = Limits(idle_seconds=IDLE_SECONDS)
         self._connections = 0
@@ -191,7 +191,7 @@ class PeerListener:
         except OSError as error:
             self._log.debug("peer connection failed during setup", reason=str(error))
         except Exception as error:
-            if not self._contains_defects or is_fatal(error):
+            if not self._isolates_errors or is_fatal(error):
                 raise
             self._log.error("closed a peer connection after an unexpected error", exc_info=error)
             await trio.aclose_forcefully(raw)
@@ -211,21 +211,21 @@ class PeerListener:
         connection = ServerConnection(guard, engine="h11", limits=self._limits)
         try:
             while (request := await connection.next_request()) is not None:
-                answer = await self._serve(request, connection, guard)
-                if answer is None:
+                reply = await self._serve(request, connection, guard)
+                if reply is None:
                     return
-                await connection.respond(answer.status, (*answer.headers, *self._own_headers), answer.body)
+                await connection.respond(reply.status, (*reply.headers, *self._own_headers), reply.body)
         except BadRequest as error:
             await connection.refuse(error)
         await connection.aclose()  # a graceful close lets a peer that is still sending read the response
 
-    async def _serve(self, request: Request, connection: ServerConnection, guard: GuardedStream) -> Answer | None:
+    async def _serve(self, request: Request, connection: ServerConnection, guard: GuardedStream) -> Reply | None:
         route, rest = self._find(request.path)
         if route is None:
             reason = b"invalid path\n" if request.path.startswith("/raft/stream/") else b"404 page not found\n"
-            return Answer(404, reason, (_TEXT, (b"X-Content-Type-Options", b"nosniff")))
+            return Reply(404, reason, (_TEXT, (b"X-Content-Type-Options", b"nosniff")))
         if request.method != route.method:
-            return Answer(405, b"Method Not Allowed\n", (_TEXT, (b"Allow", route.method.encode())))
+            return Reply(405, b"Method Not Allowed\n", (_TEXT, (b"Allow", route.method.encode())))
         try:
             return await route.serve(Exchange(request, connection, guard, rest))
         except BodyTooLarge as error:
@@ -240,7 +240,7 @@ class PeerListener:
 
     # -- checks
 
-    def _checked(self, request: Request, rules: tuple[Rule, ...], *, is_noted: bool = True) -> PeerHeaders | Answer:
+    def _checked(self, request: Request, rules: tuple[Rule, ...], *, is_noted: bool = True) -> PeerHeaders | Reply:
         """Return the validated peer headers or an error response. With `is_noted`, also record the sender."""
         try:
             headers = read_headers(request.headers)
@@ -252,7 +252,7 @@ class PeerListener:
             self._transport.note_sender(headers)
         return headers if refusal is None else self._refused(request, refusal, headers.from_)
 
-    def _refused(self, request: Request, refusal: Refusal, sender: int) -> Answer:
+    def _refused(self, request: Request, refusal: Refusal, sender: int) -> Reply:
         self._log_refusal(request.path, refusal, sender)
         return _text(refusal.status, refusal.reason)
 
@@ -272,9 +272,9 @@ class PeerListener:
 
     # -- routes
 
-    async def _post_messages(self, exchange: Exchange) -> Answer:
+    async def _post_messages(self, exchange: Exchange) -> Reply:
         headers = self._checked(exchange.request, MESSAGE_RULES)
-        if isinstance(headers, Answer):
+        if isinstance(headers, Reply):
             return headers
         body = await exchange.connection.read_body(FRAME_BYTES_MAX)
         try:
@@ -285,17 +285,17 @@ class PeerListener:
             return self._refused(exchange.request, refusal, headers.from_)
         self._count_received(headers.from_, len(body))
         self._transport.inbox.deliver(messages, sender=headers.from_)
-        return Answer(204)
+        return Reply(204)
 
     def _stream_of(self, kind: StreamKind) -> Serve:
-        async def serve(exchange: Exchange) -> Answer | None:
+        async def serve(exchange: Exchange) -> Reply | None:
             return await self._serve_stream(kind, exchange)
 
         return serve
 
-    async def _serve_stream(self, kind: StreamKind, exchange: Exchange) -> Answer | None:
+    async def _serve_stream(self, kind: StreamKind, exchange: Exchange) -> Reply | None:
         headers = self._checked(exchange.request, STREAM_RULES)
-        if isinstance(headers, Answer):
+        if isinstance(headers, Reply):
             return headers
         if not exchange.request.upgrade:
             return _text(426, "this path requires a WebSocket upgrade")._replace(
@@ -308,9 +308,9 @@ class PeerListener:
         await peer.serve_stream(kind, _detached(exchange))
         return None
 
-    async def _post_snapshot(self, exchange: Exchange) -> Answer:
+    async def _post_snapshot(self, exchange: Exchange) -> Reply:
         headers = self._checked(exchange.request, MESSAGE_RULES)
-        if isinstance(headers, Answer):
+        if isinstance(headers, Reply):
             return headers
         is_received = False
         peer = self._transport.peer(headers.from_)
@@ -322,62 +322,62 @@ class PeerListener:
             if (peer := self._transport.peer(headers.from_)) is not None:
                 peer.link.counters.snapshots_received += is_received
                 peer.link.counters.snapshots_not_received += not is_received
-        return Answer(204) if refusal is None else self._refused(exchange.request, refusal, headers.from_)
+        return Reply(204) if refusal is None else self._refused(exchange.request, refusal, headers.from_)
 
-    async def _probing(self, _: Exchange) -> Answer:
+    async def _probing(self, _: Exchange) -> Reply:
         body = json.dumps({"OK": True, "Now": format_time(self._wall_clock())}, separators=(",", ":"))
-        return Answer(200, body.encode() + b"\n", (_JSON,))
+        return Reply(200, body.encode() + b"\n", (_JSON,))
 
-    async def _version(self, _: Exchange) -> Answer:
+    async def _version(self, _: Exchange) -> Reply:
         versions = {"etcdserver": self._local.version, "etcdcluster": self._handler.cluster_version() or "not_decided"}
-        return Answer(200, json.dumps(versions, separators=(",", ":")).encode(), (_JSON,))
+        return Reply(200, json.dumps(versions, separators=(",", ":")).encode(), (_JSON,))
 
-    async def _members(self, _: Exchange) -> Answer:
-        return Answer(200, encode_members(self._handler.list_members()), (_JSON,))
+    async def _members(self, _: Exchange) -> Reply:
+        return Reply(200, encode_members(self._handler.list_members()), (_JSON,))
 
-    async def _promote(self, exchange: Exchange) -> Answer:
+    async def _promote(self, exchange: Exchange) -> Reply:
         headers = self._checked(exchange.request, LEASE_RULES, is_noted=False)
-        if isinstance(headers, Answer):
+        if isinstance(headers, Reply):
             return headers
-        answer = await handle_promotion(self._handler, exchange.rest)
-        if answer.is_json:
-            return Answer(answer.status, answer.body, (_JSON,))
-        return _text(answer.status, answer.body.decode())._replace(headers=(_TEXT, *answer.headers))
+        reply = await handle_promotion(self._handler, exchange.rest)
+        if reply.is_json:
+            return Reply(reply.status, reply.body, (_JSON,))
+        return _text(reply.status, reply.body.decode())._replace(headers=(_TEXT, *reply.headers))
 
-    async def _hash_kv(self, exchange: Exchange) -> Answer:
+    async def _hash_kv(self, exchange: Exchange) -> Reply:
         body = await exchange.connection.read_body(_JSON_BODY_BYTES_MAX)
         revision = _revision_of(body)
         if revision is None:
             return _text(400, "error unmarshalling request")
         try:
-            answer = await self._handler.hash_kv(revision)
+            reply = await self._handler.hash_kv(revision)
         except ApiError as error:
             return _text(400, error.message)
-        header = {"revision": answer.header.revision if answer.header is not None else 0}
-        fields = {"header": header, "hash": answer.hash, "compact_revision": answer.compact_revision}
-        return Answer(200, json.dumps(fields, separators=(",", ":")).encode(), (_JSON,))
+        header = {"revision": reply.header.revision if reply.header is not None else 0}
+        fields = {"header": header, "hash": reply.hash, "compact_revision": reply.compact_revision}
+        return Reply(200, json.dumps(fields, separators=(",", ":")).encode(), (_JSON,))
 
-    async def _own_overview(self, _: Exchange) -> Answer:
-        return Answer(200, json.dumps(self._overview()).encode(), (_JSON,))
+    async def _own_overview(self, _: Exchange) -> Reply:
+        return Reply(200, json.dumps(self._overview()).encode(), (_JSON,))
 
-    async def _downgrade_enabled(self, _: Exchange) -> Answer:
+    async def _downgrade_enabled(self, _: Exchange) -> Reply:
         try:
             enabled = await self._handler.is_downgrade_enabled()
         except ApiError as error:
             return _text(500, f"failed to fetch downgrade info: {error.message}")
-        return Answer(200, b"true" if enabled else b"false", (_PLAIN,))
+        return Reply(200, b"true" if enabled else b"false", (_PLAIN,))
 
     def _lease_route(
         self,
-        answer: Callable[[RaftHandler, bytes], Awaitable[LeaseReply]],
+        reply: Callable[[RaftHandler, bytes], Awaitable[LeaseReply]],
         content: tuple[bytes, bytes] = PROTOBUF,
     ) -> Serve:
-        async def serve(exchange: Exchange) -> Answer:
+        async def serve(exchange: Exchange) -> Reply:
             headers = self._checked(exchange.request, LEASE_RULES, is_noted=False)
-            if isinstance(headers, Answer):
+            if isinstance(headers, Reply):
                 return headers
-            status, body = await answer(self._handler, await exchange.connection.read_body(BODY_BYTES_MAX))
-            return Answer(status, body, (content,)) if status == 200 else _text(status, body.decode())
+            status, body = await reply(self._handler, await exchange.connection.read_body(BODY_BYTES_MAX))
+            return Reply(status, body, (content,)) if status == 200 else _text(status, body.decode())
 
         return serve
 
@@ -395,8 +395,8 @@ def _detached(exchange: Exchange) -> GuardedStream:
     return GuardedStream(detached, receive_seconds=math.inf, send_seconds=IO_SECONDS, send_through=guard.below)
 
 
-def _text(status: int, text: str) -> Answer:
-    return Answer(status, text.encode() + b"\n", (_TEXT,))
+def _text(status: int, text: str) -> Reply:
+    return Reply(status, text.encode() + b"\n", (_TEXT,))
 
 
 def _id_or_none(text: str) -> int | None:

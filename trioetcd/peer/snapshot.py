@@ -55,13 +55,13 @@ class SnapshotSlots:
         self._free = slots
 
     def take(self) -> bool:
-        """Try to acquire a slot. On success, the caller must release it with `give_back`."""
+        """Try to acquire a slot. On success, the caller must release it with `release`."""
         if self._free == 0:
             return False
         self._free -= 1
         return True
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         self._free += 1
 
 
@@ -100,7 +100,7 @@ class SnapshotSender:
         except SNAPSHOT_ERRORS as error:
             return f"the state cannot be read: {describe(error)}"
         finally:
-            self._slots.give_back()
+            self._slots.release()
         return None
 
     async def _send(self, message: Message) -> None:
@@ -171,7 +171,7 @@ class SnapshotReceiver:
         except SNAPSHOT_ERRORS as error:
             return Refusal(500, f"failed to save KV snapshot: {describe(error)}")
         finally:
-            self._slots.give_back()
+            self._slots.release()
 
     async def _receive(self, body: _Body, sender: int) -> Refusal | None:
         messages = decode_frame(await body.frame())

@@ -30,14 +30,14 @@ def member_tls(
 ) -> MemberTls:
     """Load the configured certificates or generate self-signed ones. Raises `ConfigError` or `OSError`."""
     folder = config.data_dir / CERTIFICATES
-    maker = CertificateMaker(filesystem, datetime.fromtimestamp(wall_seconds(), UTC), log)
+    generator = CertificateGenerator(filesystem, datetime.fromtimestamp(wall_seconds(), UTC), log)
     clients = peers = dialling = None
     if secure := _secure(config.urls_with_client_tls):
-        settings = maker.complete(config.client_tls, "--auto-tls", folder / "client", secure)
+        settings = generator.complete(config.client_tls, "--auto-tls", folder / "client", secure)
         clients = TlsServer(settings, endpoint="client", log=log)
     settings = config.peer_tls
     if secure := _secure(config.listen_peer_urls):
-        settings = maker.complete(settings, "--peer-auto-tls", folder / "peer", secure)
+        settings = generator.complete(settings, "--peer-auto-tls", folder / "peer", secure)
         peers = TlsServer(settings, endpoint="peer", log=log)
     others = [url for member in config.initial_members for url in member.peer_urls]
     if peers is not None or _secure(others) or _is_given(config.peer_tls):
@@ -54,7 +54,7 @@ def _is_given(config: TlsConfig) -> bool:
     return any((config.own, config.dialling, config.trusted_ca, config.is_automatic))
 
 
-class CertificateMaker:
+class CertificateGenerator:
     """Generates self-signed certificates for `--auto-tls` and `--peer-auto-tls`."""
 
     def __init__(self, filesystem: FileSystem, now: datetime, log: Logger) -> None:

@@ -59,8 +59,8 @@ class TcpNetwork:
         if not any(url.is_secure for url in urls):
             return listeners
         assert self._tls is not None, "the configuration has certificates for secure URLs"
-        takes_clear = not all(url.is_secure for url in urls)
-        return [TlsListener(listener, self._tls, takes_clear=takes_clear) for listener in listeners]
+        accepts_plaintext = not all(url.is_secure for url in urls)
+        return [TlsListener(listener, self._tls, accepts_plaintext=accepts_plaintext) for listener in listeners]
 
 
 async def _listen(url: Url, *, shares_ports: bool) -> Sequence[Listener]:

@@ -13,7 +13,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
-from trioetcd.frontend.health import Answer
+from trioetcd.frontend.health import HealthResult
 from trioetcd.frontend.listener import ClientListener
 from trioetcd.frontend.pages import HealthHandler, get_pages, metrics_page
 from trioetcd.frontend.pprof import pprof_rows
@@ -208,14 +208,14 @@ def _proxy_pages(view: ProxyView, upstream: Upstream, cors: Cors) -> dict[str, R
         if path.startswith(("/health", "/livez", "/readyz"))
     }
 
-    async def member_metrics(_: str) -> Answer:
+    async def member_metrics(_: str) -> HealthResult:
         try:
             text = await upstream.fetch_metrics()
         except ApiError as error:
-            return Answer(ok=False, body=f"{error.message}\n".encode())
+            return HealthResult(ok=False, body=f"{error.message}\n".encode())
         # etcd's members also export the proxy's families, as zeros.
         lines = [line for line in text.splitlines(keepends=True) if b"etcd_grpc_proxy_" not in line]
-        return Answer(ok=True, body=b"".join(lines) + view.coalescing_metrics())
+        return HealthResult(ok=True, body=b"".join(lines) + view.coalescing_metrics())
 
     return {
         **probes,

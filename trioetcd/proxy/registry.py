@@ -68,10 +68,10 @@ class Registry:
         except EtcdError as error:
             self._log.warning("failed to list the registered proxies", error=error.message)
             return ()
-        return [place for pair in found.kvs if (place := _place_of(pair.value)) is not None]
+        return [place for pair in found.kvs if (place := _address_of(pair.value)) is not None]
 
 
-def _place_of(value: bytes) -> ProxyAddress | None:
+def _address_of(value: bytes) -> ProxyAddress | None:
     """Parse a registration; return None if it is malformed."""
     try:
         record: Any = json.loads(value)

@@ -101,7 +101,7 @@ class WatchSession:
     # -- called by the front end
 
     @property
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         """Whether to read another request. The front end checks again after each message that it sends."""
         return len(self._pending) < _PENDING_REQUESTS_MAX and self._queued_bytes < _QUEUED_BYTES_MAX
 
@@ -188,7 +188,7 @@ class WatchSession:
         for watcher in watchers:
             watcher.next_revision = max(watcher.next_revision, end)
         messages = self._messages(watchers, starts, header, events)
-        if (first := next(messages, None)) is not None:  # an empty entry could block `takes_more` indefinitely
+        if (first := next(messages, None)) is not None:  # an empty entry could block `accepts_more` indefinitely
             self._enqueue(chain([first], messages), size_bytes + _RECIPIENT_BYTES * len(watchers))
 
     def maybe_report_progress(self, header: m.ResponseHeader) -> bool:

@@ -103,7 +103,7 @@ async def compare_hashes(source: Source, standby: Client, align: Callable[[], Aw
     Hashes depend on the compact revision, so a concurrent compaction makes an attempt inconclusive. etcd's hash can
     also include records that an unfinished compaction is about to remove, so a mismatch must occur twice.
     """
-    has_differed = False
+    has_mismatch = False
     for _ in range(_HASH_ATTEMPTS):
         await source.head()
         theirs = await source.call(m.HashKVRequest(), SCAN_SECONDS)
@@ -119,9 +119,9 @@ async def compare_hashes(source: Source, standby: Client, align: Callable[[], Aw
             continue
         if ours.hash == theirs.hash:
             return revision
-        if has_differed:
+        if has_mismatch:
             raise Diverged(f"at revision {revision}, the source has hash {theirs.hash} and the standby has {ours.hash}")
-        has_differed = True
+        has_mismatch = True
         await trio.sleep(_RETRY_SECONDS)
     raise _Inconclusive(
         Code.UNAVAILABLE, "the hashes could not be compared, because the compact revisions differed in every attempt"

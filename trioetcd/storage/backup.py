@@ -4,7 +4,7 @@
     zero padding to a 512-byte boundary   absent in the oldest files
     SHA-256 of the above                  32 bytes; may be missing if the save was interrupted
 
-Verify a file with `summarise` before restoring it with `read_stream`.
+Verify a file with `summarize` before restoring it with `read_stream`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def is_former(path: Path) -> bool:
         return file.read(len(STREAM_MAGIC)) == STREAM_MAGIC
 
 
-def summarise(path: Path, *, check_hash: bool = True) -> BackupSummary:
+def summarize(path: Path, *, check_hash: bool = True) -> BackupSummary:
     """Verify an entire snapshot file and return its statistics. Raises `BackupDamage` or `OSError`.
 
     If `check_hash` is false, the trailing SHA-256 is ignored, but the stream's own checksums are still verified.

@@ -79,7 +79,7 @@ class Outcome(NamedTuple):
     results: tuple[object, ...]
 
 
-Tell = Callable[[int, Sequence[object]], None]
+OnResults = Callable[[int, Sequence[object]], None]
 """Receives a proposal's ID and, for each of its requests, a response, an `Unfinished` response or an `ApiError`.
 
 An `Unfinished` response delays compaction until it is finished or dropped. KV responses are None if the ID is 0.
@@ -172,22 +172,22 @@ class StateMachine:
 
     # -- apply
 
-    def apply(self, batch: Sequence[Committed], tell: Tell = _ignore_results) -> None:
-        """Apply consecutive entries that follow the applied position, and pass their results to `tell`.
+    def apply(self, batch: Sequence[Committed], on_results: OnResults = _ignore_results) -> None:
+        """Apply consecutive entries that follow the applied position, and pass their results to `on_results`.
 
         Their changes and the new position form one engine batch. In a running member that batch is only buffered, so
         this never waits for a disk write.
         """
         self.store.is_watched = self.watch_hub.has_synced
         outcomes: list[tuple[int, Sequence[object]]] = []
-        allowance = None if tell is _ignore_results else Allowance(self._response_size)
+        allowance = None if on_results is _ignore_results else Allowance(self._response_size)
         for entry in batch:
             self._advance(entry.index, entry.term)
             if entry.proposal is not None:
                 self._allowance = allowance if entry.proposal.id else None
                 outcomes.append((entry.proposal.id, [*map(self._run, entry.proposal.requests)]))
         for proposal_id, results in outcomes:
-            tell(proposal_id, results)
+            on_results(proposal_id, results)
         self._end_batch()
 
     # -- apply, in slices
@@ -224,7 +224,7 @@ class StateMachine:
         lease = self.leases.find(_lease_ended_by(op))
         return 0 if lease is None else len(lease.keys)
 
-    def apply_in_slices(self, entry: Committed, *, tell: Tell = _ignore_results) -> Iterator[None]:
+    def apply_in_slices(self, entry: Committed, *, on_results: OnResults = _ignore_results) -> Iterator[None]:
         """Apply a durable entry that deletes many keys. Reads, but not writes, may run between steps.
 
         Each step publishes the changes of the requests that it completes. When iteration ends, the entire entry is
@@ -250,7 +250,7 @@ class StateMachine:
                 store.keys_left = slice_size
         store.keys_left = math.inf
         self._is_within_entry = False
-        tell(entry.proposal.id, results)
+        on_results(entry.proposal.id, results)
 
     def write_behind(self) -> WriteSteps:
         """Flush the engine's write buffer, and finish any large deletions. Entries may be applied between steps.

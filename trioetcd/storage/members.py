@@ -180,14 +180,14 @@ class Membership(Component):
     def _check_step(self, kind: ConfChangeType, member_id: int, context: MemberContext) -> ErrorKind | None:
         if member_id in self._removed:
             return ErrorKind.MEMBER_NOT_FOUND
-        is_there = member_id in self._members
+        exists = member_id in self._members
         adds = kind in (ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE) and not context.is_promote
         if not adds:
-            if not is_there:
+            if not exists:
                 return ErrorKind.MEMBER_NOT_FOUND
             if context.is_promote and not self._members[member_id].is_learner:
                 return ErrorKind.MEMBER_NOT_LEARNER
-        elif is_there:
+        elif exists:
             return ErrorKind.MEMBER_EXIST
         if kind is ConfChangeType.REMOVE_NODE and not self._voters_but(member_id):
             return ErrorKind.MEMBER_NOT_ENOUGH_STARTED  # no quorum would be left

@@ -38,7 +38,7 @@ class PowerLost(Exception):
     """Raised by a disk operation on a machine that has lost power."""
 
 
-_DEATH: Final = (PowerLost, OSError, DiskFailure, EngineDamage, StartRefused)
+_KILL_ERRORS: Final = (PowerLost, OSError, DiskFailure, EngineDamage, StartRefused)
 """Errors that the tasks of a killed member may raise before they notice that they are cancelled."""
 
 
@@ -244,8 +244,8 @@ class MemoryMember:
                 stack.callback(setattr, run, "exited", True)
                 with run.scope:
                     await run_member(self.config, environment=self._environment(), stop=run.stop, task_status=started)
-        except (*_DEATH, ExceptionGroup) as error:
-            if not (run.killed and _is_death(error)):
+        except (*_KILL_ERRORS, ExceptionGroup) as error:
+            if not (run.killed and _is_kill_error(error)):
                 if not self.may_fail or not started.called:
                     raise
                 self.failure = error
@@ -371,7 +371,7 @@ async def _dial(host: MemoryHost, endpoint: Endpoint) -> trio.abc.Stream:
     return await host.dial(endpoint.url)
 
 
-def _is_death(error: Exception) -> bool:
+def _is_kill_error(error: Exception) -> bool:
     if isinstance(error, ExceptionGroup):
-        return all(_is_death(one) for one in error.exceptions)
-    return isinstance(error, _DEATH)
+        return all(_is_kill_error(one) for one in error.exceptions)
+    return isinstance(error, _KILL_ERRORS)

@@ -136,9 +136,9 @@ def check_is_create(record: WatchRecord, _: History) -> Iterator[str]:
 
 def check_prev_kv(record: WatchRecord, history: History) -> Iterator[str]:
     """Check that any `prev_kv` was requested and is correct. It may be absent because of compaction."""
-    truth = {(_rev(event), _kv(event).key, event.type): event.prev_kv for event in history}
+    previous = {(_rev(event), _kv(event).key, event.type): event.prev_kv for event in history}
     for event in record.events():
-        expected = truth.get((_rev(event), _kv(event).key, event.type))
+        expected = previous.get((_rev(event), _kv(event).key, event.type))
         if event.prev_kv is not None and (not record.request.prev_kv or event.prev_kv != expected):
             yield f"prev_kv at revision {_rev(event)}: expected {expected}, received {event.prev_kv}"
 

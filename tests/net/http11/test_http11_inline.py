@@ -510,7 +510,7 @@ async def test_a_handler_that_waits_for_departure_late_takes_over_from_the_reape
     rig.send(post(b"long"))
     await trio.sleep(60)
     with trio.move_on_after(1) as scope:
-        await rig.connection.wait_departure()
+        await rig.connection.wait_disconnect()
     assert scope.cancelled_caught
     rig.handling.set()
     assert await rig.received() == ok(b"long:long")

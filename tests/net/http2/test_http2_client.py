@@ -70,7 +70,7 @@ def test_requests_of_any_size_come_back(seed: int) -> None:
                 heard[stream.id] = heard.get(stream.id, b"") + b"".join(client.take(stream))
         if client.is_open and len(begun) < len(bodies):
             whole = random.random() < 0.5
-            begun.append(client.open(REQUEST, bodies[len(begun)], ends=True, is_read_whole=whole))
+            begun.append(client.open(REQUEST, bodies[len(begun)], ends=True, is_fully_read=whole))
         assert client.fault is None
         server.receive(client.take_output())
     assert [heard[stream.id] for stream in begun] == bodies
@@ -84,7 +84,7 @@ def opened(*frames: bytes) -> tuple[ClientConnection, list[ClientStream]]:
     client = ClientConnection()
     client.receive(f.settings({}))
     for _ in range(2):
-        client.open(REQUEST, b"", ends=True, is_read_whole=True)
+        client.open(REQUEST, b"", ends=True, is_fully_read=True)
     client.take_output()
     return client, client.receive(b"".join(frames))
 
@@ -100,7 +100,7 @@ def test_a_server_that_goes_says_which_requests_it_has_not_looked_at() -> None:
 
 def test_a_limit_of_streams_is_kept() -> None:
     client, _ = opened(f.settings({f.Setting.MAX_CONCURRENT_STREAMS: 3}))
-    client.open(REQUEST, b"", ends=True, is_read_whole=True)
+    client.open(REQUEST, b"", ends=True, is_fully_read=True)
     assert not client.can_open
     client.cancel(client.streams[1])
     assert client.can_open
@@ -133,7 +133,7 @@ def test_responses_that_are_alike_keep_apart(seed: int) -> None:
     good, bad = (encode_block([(b"state", state)]).data for state in (b"0", b"1"))
     streams, frames = [], b""
     for number in range(40):
-        stream = client.open(REQUEST, b"", ends=True, is_read_whole=True)
+        stream = client.open(REQUEST, b"", ends=True, is_fully_read=True)
         block = NO_TABLE + head if not number else head
         trailers = bad if number % 10 == 9 else good
         frames += f.frame(f.HEADERS, f.END_HEADERS, stream.id, block)
@@ -158,7 +158,7 @@ def test_responses_that_are_alike_keep_apart(seed: int) -> None:
 
 def test_padding_counts_as_data_that_was_taken() -> None:
     client, _ = opened()
-    stream = client.open(REQUEST, b"", ends=True, is_read_whole=False)
+    stream = client.open(REQUEST, b"", ends=True, is_fully_read=False)
     client.take_output()
     padded = f.frame(f.DATA, f.PADDED, stream.id, b"\x64" + b"d" * 100 + bytes(100))
     credited = 0
@@ -177,7 +177,7 @@ def window_of(output: bytes, stream: ClientStream) -> int:
 
 def test_a_server_that_sends_more_than_it_may_is_left() -> None:
     client, _ = opened()
-    stream = client.open(REQUEST, b"", ends=True, is_read_whole=False)
+    stream = client.open(REQUEST, b"", ends=True, is_fully_read=False)
     piece = f.frame(f.DATA, 0, stream.id, bytes(f.FRAME_BYTES_MAX))
     for _ in range(STREAM_WINDOW // f.FRAME_BYTES_MAX):
         client.receive(piece)
@@ -199,7 +199,7 @@ def test_equal_blocks_are_not_taken_for_the_same_while_there_is_a_table() -> Non
     client, _ = opened()
     told = []
     for number in range(2):
-        first, second = (client.open(REQUEST, b"", ends=True, is_read_whole=True) for _ in range(2))
+        first, second = (client.open(REQUEST, b"", ends=True, is_fully_read=True) for _ in range(2))
         for stream, block in ((first, larger_table * (not number) + added % number), (second, newest)):
             client.receive(f.frame(f.HEADERS, f.END_HEADERS | f.END_STREAM, stream.id, block))
         told.append(second.trailers)
@@ -208,7 +208,7 @@ def test_equal_blocks_are_not_taken_for_the_same_while_there_is_a_table() -> Non
 
 def test_a_window_that_shrinks_below_what_was_sent_holds_an_end_back_for_nothing() -> None:
     client, _ = opened()
-    stream = client.open(REQUEST, b"12345", ends=False, is_read_whole=True)
+    stream = client.open(REQUEST, b"12345", ends=False, is_fully_read=True)
     client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: 0}))
     client.take_output()
     client.send(stream, b"", ends=True)
@@ -222,7 +222,7 @@ def test_whatever_a_server_sends_is_a_response_or_a_fault(seed: int) -> None:
     client.receive(server.http.data_to_send())
     for _ in range(100):
         if client.can_open:
-            client.open(REQUEST, b"12345", ends=True, is_read_whole=random.random() < 0.5)
+            client.open(REQUEST, b"12345", ends=True, is_fully_read=random.random() < 0.5)
         kind, flags = random.randrange(11), random.randrange(64)
         size = random.choice([0, 0, 1, 4, 5, 6, 8, 9, 40])
         payload = random.choice([bytes(size), random.randbytes(size), encode_block([(b"a", b"b")], status=200).data])

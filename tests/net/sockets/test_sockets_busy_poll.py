@@ -8,7 +8,7 @@ import pytest
 
 from trioetcd.net.sockets.busy_poll import ITERATIONS_MAX, LATE_YIELDS_MAX, REVIEW_SECONDS, YIELD_SECONDS_MAX, BusyPoll
 
-LOOK_SECONDS = 0.00001
+POLL_SECONDS = 0.00001
 
 
 class Machine:
@@ -28,11 +28,11 @@ class Machine:
         self.reviews += 1
         return self.is_scarce
 
-    def looks(self, poll: BusyPoll, seconds_max: float = 20.5 * LOOK_SECONDS) -> int:
+    def looks(self, poll: BusyPoll, seconds_max: float = 20.5 * POLL_SECONDS) -> int:
         found = 0
         for _ in poll.turns(seconds_max):
             found += 1
-            self.now += LOOK_SECONDS
+            self.now += POLL_SECONDS
         return found
 
 

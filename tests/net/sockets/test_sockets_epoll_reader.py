@@ -453,7 +453,7 @@ async def test_only_one_task_waits_for_a_full_socket(reader: EpollReader) -> Non
 async def test_the_rest_of_a_large_answer_is_not_copied_for_each_piece_of_it(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     size = 4 << 20
-    stream.send_whole(b"l" * size)
+    stream.send_or_buffer(b"l" * size)
     left = size
     tracemalloc.start()
     while left > 1 << 20:
@@ -475,7 +475,7 @@ async def test_what_is_sent_whole_while_the_socket_is_full_stays_in_order(reader
     while sent := stream.send_nowait(b"f" * 4096):
         filled += sent
     for piece in (b"one ", b"two ", b"three"):
-        stream.send_whole(piece)
+        stream.send_or_buffer(piece)
     received = b""
     while len(received) < filled + len(b"one two three"):
         received += theirs.recv(65_536)

@@ -169,7 +169,7 @@ async def test_what_tls_may_is_not_remembered_for_clear_text(authority: Authorit
     member.services.kv = SteppedKv()
     routes = build_routes(member=member, max_request_bytes=1_000_000)
     listener = ClientListener(
-        listeners=[TlsListener(below, own, takes_clear=True)],
+        listeners=[TlsListener(below, own, accepts_plaintext=True)],
         routes=guard_hosts(routes, {"another"}),
         secure_routes=routes,
         log=null_logger(),

@@ -342,7 +342,7 @@ async def test_where_http_and_https_share_a_port_the_first_byte_has_a_deadline(
     server, _ = serving(TlsConfig(own=authority.issue("localhost")))
     theirs, ours = await connected()
     async with theirs, ours, (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] as below:
-        listener = TlsListener(below, server, takes_clear=True)
+        listener = TlsListener(below, server, accepts_plaintext=True)
         with pytest.raises(TimeoutError, match="sent nothing within 10 s"):
             await open_accepted(ours, listener=listener)
 

@@ -34,19 +34,19 @@ class Living(trio.abc.Instrument):
 async def test_tasks_that_ended_together_are_freed_few_a_turn(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    monkeypatch.setattr(task_tree, "LOOK_TASKS", A_TURN)
+    monkeypatch.setattr(task_tree, "TASKS_PER_SLICE", A_TURN)
     async with trio.open_nursery() as nursery:
         await nursery.start(task_tree.TaskTimes().run)
         async with trio.open_nursery() as connections:
             for _ in range(TASKS):
                 connections.start_soon(trio.sleep_forever)
-            await trio.sleep(2 * task_tree.LOOK_SECONDS)
+            await trio.sleep(2 * task_tree.POLL_SECONDS)
             tasks = [weakref.ref(task) for task in connections.child_tasks]
             connections.cancel_scope.cancel()
         living = Living(tasks)
         assert living.count == TASKS
         trio.lowlevel.add_instrument(living)
-        await trio.sleep(2 * task_tree.LOOK_SECONDS)
+        await trio.sleep(2 * task_tree.POLL_SECONDS)
         trio.lowlevel.remove_instrument(living)
         assert living.count == 0
         assert living.most_freed <= A_TURN

@@ -94,23 +94,23 @@ async def test_without_a_quota_nothing_is_asked(machine: Machine) -> None:
     quota = make(machine, None)
     machine.used_bytes = 1 << 40
     quota.note_applied(applied(put()))
-    assert not quota.is_tight
+    assert not quota.is_nearly_full
     await quota.admit(put())
     assert machine.raised == []
 
 
 async def test_the_quota_is_tight_while_the_largest_request_might_not_fit(machine: Machine) -> None:
     quota = make(machine, MEGABYTE)
-    for free_bytes, is_tight in ((1001, False), (1000, True), (5000, False)):
+    for free_bytes, is_nearly_full in ((1001, False), (1000, True), (5000, False)):
         machine.used_bytes = MEGABYTE - free_bytes
         quota.note_applied(applied(put()))
-        assert quota.is_tight == is_tight
+        assert quota.is_nearly_full == is_nearly_full
 
 
 async def test_what_does_not_fit_is_refused_once_the_alarm_stands(machine: Machine) -> None:
     machine.used_bytes = 500
     quota = make(machine, 1000)
-    assert quota.is_tight
+    assert quota.is_nearly_full
     await quota.admit(put(100))  # 357 of 500
     for _ in range(2):
         with pytest.raises(ApiError) as refused:

@@ -171,7 +171,7 @@ async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
     parents = (f"00-{'ab' * 16}-{'cd' * 8}-01", f"00-{'ab' * 16}-{'cd' * 8}-00", "nonsense", None)
     for traceparent in parents:
         context = CallContext(remote="client", traceparent=traceparent)
-        tracer.tell(EndedCall(put, m.PutRequest(), context, "", 2.0, Code.UNAVAILABLE, None))
+        tracer.observe(EndedCall(put, m.PutRequest(), context, "", 2.0, Code.UNAVAILABLE, None))
     server = grpc.server(ThreadPoolExecutor(1), handlers=[Export()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
@@ -200,7 +200,7 @@ async def test_a_collector_that_is_away_holds_up_nobody(log: Log) -> None:
     tracer = Tracer(config=config, random=Random(1), wall_seconds=lambda: 100.0)
     put = next(rpc for rpc in RPCS if rpc.name == "Put")
     for _ in range(SPANS_MAX + 3):
-        tracer.tell(EndedCall(put, m.PutRequest(), CallContext(), "", 0.001, Code.OK, None))
+        tracer.observe(EndedCall(put, m.PutRequest(), CallContext(), "", 0.001, Code.OK, None))
     assert tracer.dropped == 3
     await Collector(tracer=tracer, address="127.0.0.1:1", dialer=TcpDialer(), log=log.logger).export()
     (event,) = log.take("dropped trace spans")

@@ -51,7 +51,7 @@ async def over_grpc(stream: trio.abc.Stream) -> None:
         b":path": b"/etcdserverpb.Lease/LeaseKeepAlive",
         b"content-type": b"application/grpc",
     }
-    call = connection.open(http2.encode_block([*fields.items(), TRACEPARENT]), bytes(5), ends=True, is_read_whole=True)
+    call = connection.open(http2.encode_block([*fields.items(), TRACEPARENT]), bytes(5), ends=True, is_fully_read=True)
     while not call.is_closed:
         await stream.send_all(connection.take_output())
         connection.receive(bytes(await stream.receive_some()))
@@ -91,7 +91,7 @@ async def record(bursts: list[int], log: Log) -> None:
         await nursery.start(Collector(tracer=tracer, address=config.address, dialer=TcpDialer(), log=log.logger).run)
         for burst in bursts:
             for _ in range(burst):
-                tracer.tell(PUT)
+                tracer.observe(PUT)
             await trio.sleep(0.01)
         await trio.sleep(6)
         nursery.cancel_scope.cancel()

@@ -15,7 +15,7 @@ from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.source import SourceRefused, open_source
 from trioetcd.storage.etcd_files.state import StateDamage, engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
-from trioetcd.storage.etcd_files.summary import summarise_database
+from trioetcd.storage.etcd_files.summary import summarize_database
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -76,12 +76,12 @@ def test_an_empty_state_is_a_database(tmp_path: Path) -> None:
     write(MemoryEngine(), tmp_path / "db")
     with BoltReader(tmp_path / "db") as database:
         assert {b"key", b"lease", b"meta", b"authUsers"} <= set(database.buckets)
-    assert summarise_database(tmp_path / "db")[1:3] == (0, 0)
+    assert summarize_database(tmp_path / "db")[1:3] == (0, 0)
 
 
 def test_the_summary_counts_keys_that_live(engine: MemoryEngine, tmp_path: Path) -> None:
     write(engine, tmp_path / "db")
-    summary = summarise_database(tmp_path / "db")
+    summary = summarize_database(tmp_path / "db")
     store = StateMachine.open(engine=engine).store
     assert summary[1:] == (store.revision, store.index.live_count, (tmp_path / "db").stat().st_size, "3.6.0")
 

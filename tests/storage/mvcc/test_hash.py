@@ -60,17 +60,17 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     hashes, compaction = store.compaction_hashes, store.compaction
     while hashes.step() or compaction.step():
         """Finish the first compaction."""
-    before = run_to_completion(hashes.answer(15))
+    before = run_to_completion(hashes.for_revision(15))
     assert before.compact_revision == 10
     do(machine, m.CompactionRequest(revision=15), m.CompactionRequest(revision=18))
-    assert run_to_completion(hashes.answer(15)) == before, "while it is under way"
+    assert run_to_completion(hashes.for_revision(15)) == before, "while it is under way"
     while hashes.step() or compaction.step():
         """Finish the remaining compactions."""
-    assert run_to_completion(hashes.answer(15)) == before
-    assert run_to_completion(hashes.answer(18)).compact_revision == 15
+    assert run_to_completion(hashes.for_revision(15)) == before
+    assert run_to_completion(hashes.for_revision(18)).compact_revision == 15
     assert store.hash_kv(18).compact_revision == 18, "members compare the state alone"
     restarted = StateMachine.open(engine=machine.engine).store
-    assert run_to_completion(restarted.compaction_hashes.answer(18)) == restarted.hash_kv(18) == store.hash_kv(18)
+    assert run_to_completion(restarted.compaction_hashes.for_revision(18)) == restarted.hash_kv(18) == store.hash_kv(18)
 
 
 def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> None:
@@ -81,6 +81,6 @@ def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> N
         while hashes.step():
             """Finish each hash."""
     newest = machine.store.revision
-    assert run_to_completion(hashes.answer(newest - 9)).revision == newest - 9
+    assert run_to_completion(hashes.for_revision(newest - 9)).revision == newest - 9
     with pytest.raises(ApiError):
-        run_to_completion(hashes.answer(newest - 10))
+        run_to_completion(hashes.for_revision(newest - 10))

@@ -247,5 +247,5 @@ def compare_hashes(etcd: Etcd, ours: Ours, number: int) -> None:
     store = ours.machine.store
     middle = (max(store.compact_revision, 0) + store.revision) // 2
     for revision in {0, middle} - {store.compact_revision}:
-        mine = run_to_completion(store.compaction_hashes.answer(revision))
+        mine = run_to_completion(store.compaction_hashes.for_revision(revision))
         assert (mine.hash, mine.compact_revision) == etcd.hash_kv(revision), f"at {revision} after request {number}"

@@ -35,15 +35,15 @@ class BadPeerUrls(ValueError):
     """A peer URL is missing or invalid."""
 
 
-def normalise_peer_urls(texts: Iterable[str]) -> tuple[str, ...]:
+def normalize_peer_urls(texts: Iterable[str]) -> tuple[str, ...]:
     """Return the URLs normalized and sorted. Raises `BadPeerUrls` if there are none or any is invalid."""
-    urls = tuple(sorted(normalise_peer_url(text) for text in texts))
+    urls = tuple(sorted(normalize_peer_url(text) for text in texts))
     if not urls:
         raise BadPeerUrls("no peer URL was given; expected http://HOST:PORT")
     return urls
 
 
-def normalise_peer_url(text: str) -> str:
+def normalize_peer_url(text: str) -> str:
     """Lowercase the scheme and escape the host and user info. Raises `BadPeerUrls`."""
     address, _, fragment = text.strip().partition("#")
     found = _URL.fullmatch(address)

@@ -23,7 +23,7 @@ from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
 
 T = TypeVar("T")
 
-NOT_THERE: Final = object()
+ABSENT: Final = object()
 """A sentinel for a value that must be treated as absent."""
 _DIGITS: Final = re.compile(rb"-?[0-9]+")
 _INTEGERS: Final = {
@@ -83,7 +83,7 @@ def _message(cls: type[T], raw: Raw, depth: int) -> T:
         if member is None or member.kind == "null":
             continue
         value = _repeated(spec, member, depth) if spec.repeated else decode_single(spec, member, depth)
-        if value is NOT_THERE:
+        if value is ABSENT:
             continue
         values[spec.name] = value
         if spec.oneof is not None:
@@ -98,13 +98,13 @@ def _repeated(spec: FieldSpec, raw: Raw, depth: int) -> list[Any]:
     values = []
     for element in raw.elements:  # a comprehension would add a stack frame to every level of nesting
         value = decode_single(spec, element, depth)
-        if value is not NOT_THERE:
+        if value is not ABSENT:
             values.append(value)
     return values
 
 
 def decode_single(spec: FieldSpec, raw: Raw, depth: int) -> Any:
-    """Decode one value of a field, or return `NOT_THERE`."""
+    """Decode one value of a field, or return `ABSENT`."""
     match spec.wire_type:
         case WireType.MESSAGE:
             assert spec.message is not None, "a message field must declare its class"
@@ -173,18 +173,18 @@ def _boolean(raw: Raw) -> bool:
 def _enum_by_name(spec: FieldSpec, raw: Raw) -> object:
     assert spec.enum is not None, "an enum field must declare its class"
     member = spec.enum.__members__.get(go_json.unquote(raw.text))
-    return NOT_THERE if member is None else int(member)
+    return ABSENT if member is None else int(member)
 
 
 def _integer(wire_type: WireType, raw: Raw) -> int:
     if raw.kind == "null":
         return 0
     go_type, low, high = _INTEGERS[wire_type]
-    whole = _whole_number(raw)
-    return whole if whole is not None and low <= whole <= high else _number(raw, go_type, low, high)
+    integer = _as_integer(raw)
+    return integer if integer is not None and low <= integer <= high else _number(raw, go_type, low, high)
 
 
-def _whole_number(raw: Raw) -> int | None:
+def _as_integer(raw: Raw) -> int | None:
     """Return the value of an integer written like `2.0` or `2e0`, or None for any other input.
 
     Lua writes large integers this way, and Python does so for floats.

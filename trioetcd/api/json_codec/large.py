@@ -108,7 +108,7 @@ class _StepwiseDecoder:
                     value = yield from self._long_bytes(start + 1, end - 1)
                 if value is None:
                     value = json_exact.decode_single(spec, go_json.Raw(self._text[start:end]), depth)
-                if value is json_exact.NOT_THERE:
+                if value is json_exact.ABSENT:
                     continue
                 values[spec.name] = value
             if spec.oneof is not None:
@@ -138,7 +138,7 @@ class _StepwiseDecoder:
                 size += _field_size(spec, value_size)
             else:
                 value = json_exact.decode_single(spec, go_json.Raw(text[at:end]), depth)
-                if value is json_exact.NOT_THERE:
+                if value is json_exact.ABSENT:
                     continue
                 size += encoded_size(cls(**{spec.name: [value]}))
             if size <= self._size_max:
@@ -157,14 +157,14 @@ class _StepwiseDecoder:
             assert plain is not None, "the pattern matches the empty string"
             start = plain.end()
             rest += go_json.unquote(b'"%b"' % plain.group()).encode().translate(None, b"\r\n")
-            whole = len(rest) // 4 * 4
-            if (len(rest) > whole and start == end) or (b"=" in rest[:whole] and start < end):
+            aligned = len(rest) // 4 * 4
+            if (len(rest) > aligned and start == end) or (b"=" in rest[:aligned] and start < end):
                 return None
             try:
-                decoded.append(b64decode(rest[:whole], None, validate=True))
+                decoded.append(b64decode(rest[:aligned], None, validate=True))
             except ValueError:
                 return None
-            rest = rest[whole:]
+            rest = rest[aligned:]
             yield
         return b"".join(decoded)
 

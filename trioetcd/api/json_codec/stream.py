@@ -47,7 +47,7 @@ class StreamDecoder(Generic[T]):
         self._buffer += data
         messages: list[T] = []
         try:
-            yield from self._decode_whole_values(messages)
+            yield from self._decode_complete_values(messages)
         except JsonError as error:
             self.error = error
             self._buffer.clear()
@@ -65,7 +65,7 @@ class StreamDecoder(Generic[T]):
             raise JsonError("unexpected EOF")
         return [json_decode.decode(self._cls, rest)] if rest else []
 
-    def _decode_whole_values(self, messages: list[T]) -> Generator[None, None, None]:
+    def _decode_complete_values(self, messages: list[T]) -> Generator[None, None, None]:
         left = LONG_BYTES
         while self._scanned < len(self._buffer):
             start, stop = self._scanned, min(self._scanned + left, len(self._buffer))

@@ -19,16 +19,16 @@ _FIELDS_PER_STEP: Final = 1024
 class ProtoError(Exception):
     """The input is not a valid protobuf encoding of the message.
 
-    The exception text has the details. `told` is the message for clients, which matches Go's protobuf.
+    The exception text has the details. `go_message` is the message for clients, which matches Go's protobuf.
     """
 
-    told = "proto: cannot parse invalid wire-format data"
+    go_message = "proto: cannot parse invalid wire-format data"
 
 
 class NotUtf8(ProtoError):
     """A string field contains invalid UTF-8."""
 
-    told = "string field contains invalid UTF-8"
+    go_message = "string field contains invalid UTF-8"
 
 
 def tag_of(spec: FieldSpec, *, packed: bool = False) -> int:

@@ -89,7 +89,7 @@ async def _write(call: Invocation, prefix: bytes, scale: _Scale) -> list[str]:
                 await call.client.put(prefix + random.randbytes(_KEY_BYTES - 8) + number.to_bytes(8, "big"), _VALUE)
             except EtcdError as error:
                 errors.append(error.message)
-            progress.tell(f"{number:,} of {scale.keys:,} keys")
+            progress.update(f"{number:,} of {scale.keys:,} keys")
 
     async with trio.open_nursery() as nursery:
         for _ in range(scale.clients):

@@ -51,7 +51,7 @@ async def perf(call: Invocation, load: str, prefix: str, *, auto_compact: bool, 
         seconds = await writer.run()
     finally:
         await clean_up(call, prefix, compacts=auto_compact, defragments=auto_defrag)
-    if not writer.tell(seconds):
+    if not writer.report(seconds):
         click.echo("FAIL")
         sys.exit(Exit.ERROR)
     click.echo("PASS")
@@ -80,7 +80,7 @@ class _Writer:
                     break
                 await free.acquire()
                 nursery.start_soon(self._put, free)
-                progress.tell(f"{number // self._load.puts_per_second} of {_SECONDS} s")
+                progress.update(f"{number // self._load.puts_per_second} of {_SECONDS} s")
         progress.clear()
         return trio.current_time() - started
 
@@ -94,7 +94,7 @@ class _Writer:
         finally:
             free.release()
 
-    def tell(self, seconds: float) -> bool:
+    def report(self, seconds: float) -> bool:
         """Print the results, and return True if the cluster passed."""
         rate = int(len(self._durations) / seconds) + 1
         slowest = max(self._durations, default=float("inf"))

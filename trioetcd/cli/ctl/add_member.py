@@ -18,7 +18,7 @@ from trioetcd.client import Client, EtcdError, MemberNotFound, Unavailable
 
 RETRY_SECONDS: Final = 1.0
 
-Tell = Callable[[str], None]
+Report = Callable[[str], None]
 """A progress callback. It may be called repeatedly with the same message."""
 
 _TRANSIENT_ERRORS: Final = frozenset(
@@ -38,7 +38,7 @@ class Added(NamedTuple):
     members: tuple[m.Member, ...]
 
 
-async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> Added:
+async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
     Raises `Refusal` if a member with one of the URLs has already started.
@@ -60,11 +60,11 @@ async def add_learner(client: Client, peer_urls: Sequence[str], tell: Tell) -> A
         except EtcdError as error:
             if error.message not in _TRANSIENT_ERRORS:
                 raise
-            tell(f"waiting for the cluster to accept a new member ({error.message})")
+            report(f"waiting for the cluster to accept a new member ({error.message})")
         await trio.sleep(RETRY_SECONDS)
 
 
-async def promote(client: Client, member_id: int, tell: Tell) -> None:
+async def promote(client: Client, member_id: int, report: Report) -> None:
     """Promote a learner once it has caught up. Raises `Refusal` if it is removed first."""
     while True:
         try:
@@ -77,11 +77,11 @@ async def promote(client: Client, member_id: int, tell: Tell) -> None:
                 return
             if error.message not in _TRANSIENT_ERRORS and not isinstance(error, Unavailable):
                 raise
-            tell(f"waiting for the learner to catch up ({error.message})")
+            report(f"waiting for the learner to catch up ({error.message})")
         await trio.sleep(RETRY_SECONDS)
 
 
-async def remove(client: Client, member_id: int, tell: Tell) -> None:
+async def remove(client: Client, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
     while True:
         try:
@@ -92,5 +92,5 @@ async def remove(client: Client, member_id: int, tell: Tell) -> None:
         except EtcdError as error:
             if error.message not in _TRANSIENT_ERRORS:
                 raise
-            tell(f"member {member_id:x} cannot be removed yet ({error.message})")
+            report(f"member {member_id:x} cannot be removed yet ({error.message})")
         await trio.sleep(RETRY_SECONDS)

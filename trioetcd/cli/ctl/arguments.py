@@ -16,7 +16,7 @@ import click
 
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.tokens import is_boolean, scan
-from trioetcd.go_values import TRUTHS
+from trioetcd.go_values import BOOLEANS
 
 
 class Unreadable(click.UsageError):
@@ -37,8 +37,8 @@ class Unreadable(click.UsageError):
 class OneOf(click.Choice[str]):
     """A choice with a custom error template, such as "bad sort order {}". Include "" to allow an empty value."""
 
-    def __init__(self, refusal: str, words: Sequence[str], *, is_case_blind: bool = False) -> None:
-        super().__init__([word for word in words if word], case_sensitive=not is_case_blind)
+    def __init__(self, refusal: str, words: Sequence[str], *, ignores_case: bool = False) -> None:
+        super().__init__([word for word in words if word], case_sensitive=not ignores_case)
         self._refusal = refusal
         self._may_be_empty = "" in words
 
@@ -104,21 +104,21 @@ class CtlCommand(click.Command):
                 plain += args[start:end]
             elif not is_boolean(option):
                 plain += [flag] if value is None else [flag, value]  # click reads `-w=json` as the value `=json`
-            elif (truth := True if value is None else TRUTHS.get(value)) is None:
+            elif (boolean := True if value is None else BOOLEANS.get(value)) is None:
                 message = f'invalid argument "{value}" for "{flag}" flag: expected true or false'
                 raise Unreadable(message, Exit.ERROR, ctx)
             elif not option.is_flag:
-                plain.append(f"{flag}={truth}")
-            elif truth:
+                plain.append(f"{flag}={boolean}")
+            elif boolean:
                 plain.append(flag)
         return plain + args[end:]
 
     def _refusal_of(self, error: click.UsageError, ctx: click.Context) -> Unreadable:
         match error:
             case click.NoSuchOption():
-                meant = f"; did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
+                suggestion = f"; did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
                 value = "" if error.option_name.startswith("--") else "; put -- before a value that starts with a dash"
-                return Unreadable(f"unknown flag: {error.option_name}{meant}{value}", Exit.ERROR, ctx)
+                return Unreadable(f"unknown flag: {error.option_name}{suggestion}{value}", Exit.ERROR, ctx)
             case click.BadOptionUsage():
                 return Unreadable(f"flag needs an argument: {error.option_name}", Exit.ERROR, ctx)
             case click.BadParameter(param=click.Option() as option) if not isinstance(error, click.MissingParameter):

@@ -11,7 +11,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation, connected
 from trioetcd.cli.ctl.exits import bad_arguments
 from trioetcd.cli.ctl.keys import key_range
-from trioetcd.cli.ctl.settings import CtlGroup, ask_password
+from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.client import EtcdError
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
@@ -58,12 +58,12 @@ def user() -> None:
     """Manage users."""
 
 
-def _ask_password(call: Invocation, name: str, *, interactive: bool) -> str:
-    with call.aside():
+def _prompt_password(call: Invocation, name: str, *, interactive: bool) -> str:
+    with call.outside_timeout():
         if not interactive:
             return sys.stdin.readline().strip()
-        first = ask_password(f"Password of {name}")
-        if first != ask_password(f"Type password of {name} again for confirmation"):
+        first = prompt_password(f"Password of {name}")
+        if first != prompt_password(f"Type password of {name} again for confirmation"):
             raise bad_arguments("given passwords are different")
         return first
 
@@ -88,7 +88,7 @@ async def add_user(
         name, colon, inline = name.partition(":")
         if not name:
             raise bad_arguments("empty user name is not allowed")
-        password = inline if colon else _ask_password(call, name, interactive=interactive)
+        password = inline if colon else _prompt_password(call, name, interactive=interactive)
     request = m.AuthUserAddRequest(
         name=name, password="" if no_password else password, options=m.UserAddOptions(no_password=no_password)
     )
@@ -132,7 +132,7 @@ async def list_users(call: Invocation) -> None:
 @connected
 async def passwd(call: Invocation, name: str, *, interactive: bool) -> None:
     """Change the password of the user NAME."""
-    request = m.AuthUserChangePasswordRequest(name=name, password=_ask_password(call, name, interactive=interactive))
+    request = m.AuthUserChangePasswordRequest(name=name, password=_prompt_password(call, name, interactive=interactive))
     call.display.show(await call.client.call(request))
 
 

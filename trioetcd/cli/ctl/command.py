@@ -41,7 +41,7 @@ class Invocation:
         """The cancel scope that enforces --command-timeout."""
 
     @contextmanager
-    def aside(self) -> Iterator[None]:
+    def outside_timeout(self) -> Iterator[None]:
         """Pause the command timeout, for example while waiting for user input."""
         began_at = trio.current_time()
         before, self.deadline.deadline = self.deadline.deadline, inf

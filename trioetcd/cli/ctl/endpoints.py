@@ -35,7 +35,7 @@ def endpoint() -> None:
     """Show the health, status or hash of each endpoint."""
 
 
-async def asked(call: Invocation, *, cluster: bool) -> tuple[str, ...]:
+async def selected_endpoints(call: Invocation, *, cluster: bool) -> tuple[str, ...]:
     """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
         return call.settings.endpoints
@@ -47,7 +47,7 @@ async def asked(call: Invocation, *, cluster: bool) -> tuple[str, ...]:
 @connected
 async def health(call: Invocation, *, cluster: bool) -> None:
     """Check the health of each endpoint. Reads a key and checks for alarms; exits with 1 if any is unhealthy."""
-    endpoints = await asked(call, cluster=cluster)
+    endpoints = await selected_endpoints(call, cluster=cluster)
     found: dict[str, Health] = {}
 
     async def look(one: str) -> None:
@@ -84,14 +84,14 @@ async def _check_health(call: Invocation, one: str) -> Health:
 
 
 async def _each(
-    call: Invocation, what: str, *, cluster: bool, ask: Callable[[Client], Awaitable[Any]]
+    call: Invocation, what: str, *, cluster: bool, fetch: Callable[[Client], Awaitable[Any]]
 ) -> tuple[list[AtEndpoint], bool]:
     """Query each endpoint. Return the responses, and whether all endpoints responded."""
     found, is_complete = [], True
-    for one in await asked(call, cluster=cluster):
+    for one in await selected_endpoints(call, cluster=cluster):
         try:
             async with call.at(one) as client:
-                found.append(AtEndpoint(one, await ask(client)))
+                found.append(AtEndpoint(one, await fetch(client)))
         except EtcdError as error:
             is_complete = False
             click.echo(escape_text(f"Failed to get the {what} of endpoint {one} ({error.message})"), err=True)
@@ -103,7 +103,7 @@ async def _each(
 @unbounded
 async def status(call: Invocation, *, cluster: bool) -> None:
     """Show each endpoint's version, size and Raft state."""
-    found, is_complete = await _each(call, "status", cluster=cluster, ask=lambda client: client.status())
+    found, is_complete = await _each(call, "status", cluster=cluster, fetch=lambda client: client.status())
     call.display.show_statuses(found)
     if not is_complete:
         sys.exit(1)
@@ -116,7 +116,7 @@ async def status(call: Invocation, *, cluster: bool) -> None:
 async def hashkv(call: Invocation, rev: int, *, cluster: bool) -> None:
     """Show the hash of each endpoint's key-value history."""
     request = m.HashKVRequest(revision=rev)
-    found, is_complete = await _each(call, "hash", cluster=cluster, ask=lambda client: client.call(request))
+    found, is_complete = await _each(call, "hash", cluster=cluster, fetch=lambda client: client.call(request))
     call.display.show_hashes(found)
     if not is_complete:
         sys.exit(1)
@@ -151,7 +151,7 @@ async def disarm(call: Invocation) -> None:
 async def defrag(call: Invocation, *, cluster: bool) -> None:
     """Reclaim the disk space of deleted and compacted data, one endpoint at a time."""
     is_complete = True
-    for one in await asked(call, cluster=cluster):
+    for one in await selected_endpoints(call, cluster=cluster):
         started = trio.current_time()
         try:
             async with call.at(one) as client:

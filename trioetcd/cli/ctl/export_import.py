@@ -36,7 +36,7 @@ class _Count:
 
     def add(self, count: int) -> None:
         self._count += count
-        self._progress.tell(f"{self._verb} {self._count:,} keys")
+        self._progress.update(f"{self._verb} {self._count:,} keys")
 
     def end(self) -> None:
         self._progress.clear()

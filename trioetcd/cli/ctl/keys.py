@@ -18,8 +18,8 @@ from trioetcd.cli.ctl.key_completion import complete_key, complete_value
 from trioetcd.client import FROM_KEY, prefix_end
 
 _EITHER: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
-_ORDERS: Final = OneOf("bad sort order {}", ("", "ASCEND", "DESCEND"), is_case_blind=True)
-_TARGETS: Final = OneOf("bad sort target {}", ("", "CREATE", "KEY", "MODIFY", "VALUE", "VERSION"), is_case_blind=True)
+_ORDERS: Final = OneOf("bad sort order {}", ("", "ASCEND", "DESCEND"), ignores_case=True)
+_TARGETS: Final = OneOf("bad sort target {}", ("", "CREATE", "KEY", "MODIFY", "VALUE", "VERSION"), ignores_case=True)
 _WARNING_SECONDS: Final = 2.0
 _PUT_NEEDS: Final = "put command needs 1 argument and input from stdin or 2 arguments"
 CONSISTENCIES: Final = OneOf('unknown consistency flag "{}"', ("l", "s"))
@@ -138,7 +138,7 @@ async def put(call: Invocation, key: str, value: str | None, **options: Any) -> 
 
     If VALUE is omitted, it is read from standard input. Put `--` before a value that starts with a dash.
     """
-    with call.aside():  # the user may be typing the value
+    with call.outside_timeout():  # the user may be typing the value
         request = put_request(key, value, options)
     call.display.show(await call.client.call(request))
 
@@ -167,7 +167,7 @@ async def delete(call: Invocation, key: str, range_end: str | None, **options: A
             "seconds to cancel. You can provide `--range` flag to avoid the delay.",
             err=True,
         )
-        with call.aside():
+        with call.outside_timeout():
             await trio.sleep(_WARNING_SECONDS)
     call.display.show(await call.client.call(request))
 

@@ -43,10 +43,10 @@ def _urls(text: str) -> list[str]:
 async def add(call: Invocation, name: str, more: tuple[str, ...], peer_urls: str, *, learner: bool) -> None:
     """Add the member NAME, and print how to start it."""
     if more:
-        meant = "".join(
+        suggestion = "".join(
             f", did you mean --peer-urls={text}" for text in (name, *more) if text.lower().startswith("http")
         )
-        raise bad_arguments(f"too many arguments{meant}")
+        raise bad_arguments(f"too many arguments{suggestion}")
     added = await call.client.call(m.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner))
     call.display.show(added)
     if call.display.is_simple:

@@ -18,7 +18,7 @@ class Progress:
         self._is_terminal = sys.stderr.isatty()
         self._updated_at = trio.current_time()
 
-    def tell(self, line: str) -> None:
+    def update(self, line: str) -> None:
         """Update the line, at most once per `_INTERVAL_SECONDS`."""
         if self._is_terminal and trio.current_time() - self._updated_at > _INTERVAL_SECONDS:
             self._updated_at = trio.current_time()

@@ -39,7 +39,7 @@ class _Progress:
 
 async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     """Replace the member whose ID or name is `old`."""
-    client, tell = call.client, _Progress()
+    client, report = call.client, _Progress()
     members = tuple((await client.member_list()).members)
     leaving = _find(members, old, peer_urls)
     started = next((one for one in members if one.name and one != leaving and _is_at(one, peer_urls)), None)
@@ -50,40 +50,42 @@ async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
             f"or, if that member is the replacement, finish with: trioetcd member remove {leaving.ID:x}"
         )
     if leaving is None:
-        tell(f"{old} is not a member, so there is nothing to remove")
+        report(f"{old} is not a member, so there is nothing to remove")
     elif reason := await _reason_to_go_first(call, leaving, peer_urls):
         if len([one for one in members if not one.isLearner]) == 1:
             raise Refusal(
                 f"{old} is the only voter, and {reason}: it must be running until the new member has copied its data"
             )
-        await remove(client, leaving.ID, tell)
-        tell(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
+        await remove(client, leaving.ID, report)
+        report(f"removed {leaving.ID:x} ({leaving.name}) because {reason}")
         leaving = None
-    new = started or await _add_and_wait(call, peer_urls, leaving, tell)
-    await promote(client, new.ID, tell)
-    tell(f"{new.ID:x} is a voter")
+    new = started or await _add_and_wait(call, peer_urls, leaving, report)
+    await promote(client, new.ID, report)
+    report(f"{new.ID:x} is a voter")
     if leaving is not None:
-        await remove(client, leaving.ID, tell)
-        tell(f"removed {leaving.ID:x} ({leaving.name})")
+        await remove(client, leaving.ID, report)
+        report(f"removed {leaving.ID:x} ({leaving.name})")
 
 
 def _is_at(member: m.Member, peer_urls: list[str]) -> bool:
     return not set(member.peerURLs).isdisjoint(peer_urls)
 
 
-async def _add_and_wait(call: Invocation, peer_urls: list[str], leaving: m.Member | None, tell: _Progress) -> m.Member:
+async def _add_and_wait(
+    call: Invocation, peer_urls: list[str], leaving: m.Member | None, report: _Progress
+) -> m.Member:
     """Add the learner, print its start command and wait until it has started."""
-    added = await add_learner(call.client, peer_urls, tell)
-    tell(f"added {added.member.ID:x} as a learner")
+    added = await add_learner(call.client, peer_urls, report)
+    report(f"added {added.member.ID:x} as a learner")
     endpoints = ",".join(url for one in added.members for url in one.clientURLs if leaving is None or one != leaving)
-    tell(
+    report(
         "start the new member on its host, unless it is already running:\n"
         f"  trioetcd join {shlex.quote(endpoints or ','.join(call.settings.endpoints))} --name NAME "
         f"--initial-advertise-peer-urls {shlex.quote(','.join(peer_urls))} ...\n"
         "if it reuses the old member's address, the old start command also works with an empty data directory"
     )
     await _wait_started(call, added.member.ID)
-    tell("the new member has started")
+    report("the new member has started")
     return added.member
 
 

@@ -122,8 +122,8 @@ class CtlGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Reject an unknown subcommand. etcdctl prints its help and exits with 0 instead."""
         if self.get_command(ctx, args[0]) is None:
-            meant = get_close_matches(args[0], self.commands, n=1)
-            hint = f" Did you mean {meant[0]!r}?" if meant else ""
+            suggestion = get_close_matches(args[0], self.commands, n=1)
+            hint = f" Did you mean {suggestion[0]!r}?" if suggestion else ""
             raise Unreadable(f"No such command {args[0]!r}.{hint}", Exit.ERROR, ctx)
         return super().resolve_command(ctx, args)
 
@@ -161,7 +161,7 @@ def _endpoints(text: str) -> tuple[str, ...]:
     return endpoints
 
 
-def ask_password(prompt: str) -> str:
+def prompt_password(prompt: str) -> str:
     """Prompt for a password, or read a line from standard input if it is not a terminal."""
     if sys.stdin.isatty():
         typed: str = click.prompt(prompt, hide_input=True, err=True)
@@ -179,7 +179,7 @@ def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tup
     if password:
         return user, password
     name, colon, inline = user.partition(":")
-    return (name, inline) if colon else (user, ask_password(prompt))
+    return (name, inline) if colon else (user, prompt_password(prompt))
 
 
 def tls_of(

@@ -103,7 +103,7 @@ async def _receive(client: Client, file: BufferedIOBase) -> str:
             tail += piece
             digest.update(tail[:-_DIGEST_BYTES])
             tail = tail[-_DIGEST_BYTES:]
-            progress.tell(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
+            progress.update(f"{size / 1e6:,.1f} of {(size + pieces.remaining_bytes) / 1e6:,.1f} MB")
     progress.clear()
     if tail != digest.digest():
         raise Refusal("the snapshot is damaged: its SHA-256 does not match; nothing was saved", Exit.INTERRUPTED)

@@ -27,7 +27,7 @@ from trioetcd.production.names import resolve
 
 QUERY_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
-PATIENCE_SECONDS: Final = 30.0
+WAIT_SECONDS: Final = 30.0
 """How long to wait for records to appear. Records for new pods are often delayed."""
 
 _SERVICES: Final = {"https": "_etcd-server-ssl", "http": "_etcd-server"}
@@ -38,7 +38,7 @@ async def find_members(
 ) -> tuple[tuple[InitialMember, ...], str]:
     """Return the members and this member's initial name. Raises `StartRefused` if its record does not appear."""
     refusal = StartRefused("the SRV lookup timed out")
-    with trio.move_on_after(PATIENCE_SECONDS):
+    with trio.move_on_after(WAIT_SECONDS):
         while True:
             try:
                 urls = await _look_up(discovery)

@@ -19,7 +19,7 @@ from trioetcd.config import LogConfig, MemberConfig
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.node.startup.restore import Identity, require_empty
-from trioetcd.storage.backup import BackupSummary, is_former, read_pairs, summarise
+from trioetcd.storage.backup import BackupSummary, is_former, read_pairs, summarize
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_writer import META_BYTES, BoltWriter
 from trioetcd.storage.etcd_files.membership import members_of, never_had_leader
@@ -166,7 +166,7 @@ def _pairs(source: Path, *, wal_directory: Path | None, check_hash: bool) -> Ite
             machine.store.compaction.finish()  # on a copy of the database
             yield machine.engine.range(b"", None)
     elif is_former(source):
-        yield _former_pairs(source, summarise(source, check_hash=check_hash))
+        yield _former_pairs(source, summarize(source, check_hash=check_hash))
     else:
         with open_source(source, check_hash=check_hash) as found:
             yield engine_pairs(found.database)

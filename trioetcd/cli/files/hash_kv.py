@@ -16,7 +16,7 @@ from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.node.startup.ownership import OWNER_FILE
-from trioetcd.storage.backup import is_former, read_pairs, summarise
+from trioetcd.storage.backup import is_former, read_pairs, summarize
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
@@ -32,7 +32,7 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
     """Print the hash of the key-value history up to `revision`; 0 means the latest."""
     with when_free(partial(_opened, source), wait_seconds) as machine:
         try:
-            found = run_to_completion(CompactionHashes(machine.store).answer(revision))
+            found = run_to_completion(CompactionHashes(machine.store).for_revision(revision))
         except ApiError as error:
             raise click.ClickException(error.message.removeprefix(_SERVER)) from error
     show(
@@ -51,7 +51,7 @@ def _opened(source: Path) -> Iterator[StateMachine]:
         with member.held(), member.open_state() as machine:
             yield machine
     elif source.is_file() and is_former(source):
-        stream_bytes = summarise(source, check_hash=False).stream_bytes
+        stream_bytes = summarize(source, check_hash=False).stream_bytes
         yield StateMachine.open(engine=ReadOnlyEngine(partial(read_pairs, source, stream_bytes)))
     else:
         with open_source(source, check_hash=False) as found:

@@ -14,9 +14,9 @@ from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.storage.backup import BackupSummary, is_former, read_stream, summarise
+from trioetcd.storage.backup import BackupSummary, is_former, read_stream, summarize
 from trioetcd.storage.etcd_files.source import unused
-from trioetcd.storage.etcd_files.summary import DatabaseSummary, summarise_database
+from trioetcd.storage.etcd_files.summary import DatabaseSummary, summarize_database
 
 
 @explained()
@@ -24,10 +24,10 @@ def describe(file: Path, *, write_out: str, wait_seconds: float) -> None:
     """Print the hash, revision, keys, size and version of a snapshot."""
     summary: BackupSummary | DatabaseSummary
     if is_former(file):
-        summary, version = summarise(file, check_hash=False), ""
+        summary, version = summarize(file, check_hash=False), ""
     else:
         with when_free(partial(unused, file), wait_seconds):
-            summary = summarise_database(file)
+            summary = summarize_database(file)
         version = summary.version
     show(
         write_out,
@@ -49,7 +49,7 @@ def restore_file(file: Path, *, skip_hash_check: bool, skipped_revisions: int, f
         return
     log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
     config = new_member(flags, log)
-    summary = summarise(file, check_hash=not skip_hash_check)
+    summary = summarize(file, check_hash=not skip_hash_check)
     log.info("restoring snapshot", path=str(file), data_dir=str(config.data_dir), revision=summary.revision)
     create_member(
         read_stream(file, summary.stream_bytes),

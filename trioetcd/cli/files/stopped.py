@@ -95,14 +95,14 @@ def _advice(candidates: Sequence[_Candidate]) -> Iterator[str]:
         )
     best = max(candidates, key=lambda one: (one.log.last_term, one.log.last_index))
     voters = {one.id: one for one in best.members if not one.is_learner}
-    here = voters.keys() & {one.log.member_id for one in candidates}
+    surviving = voters.keys() & {one.log.member_id for one in candidates}
     yield ""
     yield f"The voters of the cluster: {', '.join(f'{one.name} ({one.id:x})' for one in voters.values())}."
-    if 2 * len(here) > len(voters):
-        yield f"{len(here)} of {len(voters)} voters survive, a majority. Start them normally: nothing is lost."
+    if 2 * len(surviving) > len(voters):
+        yield f"{len(surviving)} of {len(voters)} voters survive, a majority. Start them normally: nothing is lost."
         return
     yield (
-        f"{len(here)} of {len(voters)} voters survive, which is not a majority. The most up-to-date log is in "
+        f"{len(surviving)} of {len(voters)} voters survive, which is not a majority. The most up-to-date log is in "
         f"{best.data_dir}. It contains all acknowledged writes up to entry {best.log.contents.hard_state.commit}. "
         "Later writes are lost if they reached only the other members."
     )

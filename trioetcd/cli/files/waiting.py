@@ -30,13 +30,13 @@ def when_free(enter: Callable[[], AbstractContextManager[T]], seconds: float) ->
 
 
 async def _enter(stack: ExitStack, enter: Callable[[], AbstractContextManager[T]], seconds: float) -> T:
-    give_up_at = trio.current_time() + seconds
+    deadline = trio.current_time() + seconds
     has_warned = False
     while True:
         try:
             return stack.enter_context(enter())
         except (DirectoryInUse, SourceInUse) as error:
-            if trio.current_time() >= give_up_at:
+            if trio.current_time() >= deadline:
                 raise
             if not has_warned:
                 reason = in_use(error) if isinstance(error, DirectoryInUse) else str(error)

@@ -129,11 +129,11 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
     """Promote this member if it is a learner. Errors are logged and retried while the member keeps running."""
     await status.is_up.wait()
     urls = {str(url) for url in config.initial_advertise_peer_urls}
-    said: set[str] = set()
+    reported: set[str] = set()
 
-    def tell(line: str) -> None:
-        if line not in said:
-            said.add(line)
+    def report(line: str) -> None:
+        if line not in reported:
+            reported.add(line)
             log.info(line)
 
     while True:
@@ -142,11 +142,11 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
                 members = (await client.member_list()).members
                 own = next((one for one in members if urls.intersection(one.peerURLs)), None)
                 if own is not None and own.isLearner:
-                    await promote(client, own.ID, tell)
+                    await promote(client, own.ID, report)
                     log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
             return
         except (EtcdError, Refusal) as error:
-            tell(f"cannot confirm the promotion, retrying: {error}")
+            report(f"cannot confirm the promotion, retrying: {error}")
         await trio.sleep(RETRY_SECONDS)
 
 

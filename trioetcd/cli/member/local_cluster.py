@@ -206,7 +206,7 @@ async def _report_exits(
 
 
 async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio.Process]) -> None:
-    with trio.move_on_after(START_SECONDS) as patience:
+    with trio.move_on_after(START_SECONDS) as startup:
         for member in members:
             async with connect([member.client_url], retry_seconds=START_SECONDS) as client:
                 while processes[member.name].returncode is None:
@@ -219,7 +219,7 @@ async def _report_ready(members: Sequence[_Member], processes: Mapping[str, trio
     for member in members:
         pid = processes[member.name].pid
         click.echo(f"{member.name:<8}{pid:<9}{member.client_url:<28}{member.file.with_suffix('.log')}")
-    if patience.cancelled_caught:
+    if startup.cancelled_caught:
         click.echo(f"some members are not ready after {START_SECONDS:g} s; check their logs")
     click.echo(
         f"\nexport ETCDCTL_ENDPOINTS={','.join(member.client_url for member in members)}\nCtrl+C stops all members"

@@ -21,9 +21,9 @@ class ServiceManager:
         address = environment.get("NOTIFY_SOCKET", "")
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         microseconds = environment.get("WATCHDOG_USEC", "")
-        is_asked = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        is_for_this_process = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         is_number = microseconds.isascii() and microseconds.isdigit()
-        self.watchdog_seconds = int(microseconds) / _MICROSECONDS if is_asked and is_number else 0.0
+        self.watchdog_seconds = int(microseconds) / _MICROSECONDS if is_for_this_process and is_number else 0.0
         self._log = log
 
     def notify(self, state: str) -> None:

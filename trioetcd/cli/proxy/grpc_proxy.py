@@ -27,7 +27,7 @@ from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.server import TlsServer
-from trioetcd.production.certificates import CertificateMaker
+from trioetcd.production.certificates import CertificateGenerator
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
@@ -186,5 +186,5 @@ def _client_tls(options: Mapping[str, Any], listen: Url, log: Logger) -> TlsConf
         min_version=options["tls_min_version"],
         max_version=options["tls_max_version"] or None,
     )
-    maker = CertificateMaker(OsFileSystem(), datetime.now(UTC), log)
-    return maker.complete(tls, "--auto-tls", Path(options["data_dir"]) / "fixtures" / "proxy", [listen])
+    generator = CertificateGenerator(OsFileSystem(), datetime.now(UTC), log)
+    return generator.complete(tls, "--auto-tls", Path(options["data_dir"]) / "fixtures" / "proxy", [listen])

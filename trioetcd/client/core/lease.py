@@ -48,7 +48,7 @@ class Lease:
         self.lost = trio.Event()
         self._channel = channel
         self._renewed_at = granted_at  # never later than the server's renewal time
-        self._life = trio.CancelScope(deadline=granted_at + ttl_seconds)
+        self._expiry = trio.CancelScope(deadline=granted_at + ttl_seconds)
         self._clock = trio.lowlevel.current_clock()
         self._block: trio.CancelScope | None = None  # while the block runs
 
@@ -58,7 +58,7 @@ class Lease:
     @property
     def is_lost(self) -> bool:
         """True if the lease may have expired. Reads the clock, so it is correct right after a process pause."""
-        return (self._block is not None and self._clock.current_time() >= self._life.deadline) or self.lost.is_set()
+        return (self._block is not None and self._clock.current_time() >= self._expiry.deadline) or self.lost.is_set()
 
     def lost_error(self) -> LeaseLost:
         return LeaseLost(
@@ -86,13 +86,13 @@ class Lease:
 
     async def catch_up(self) -> None:
         """Renew the lease if granting it, including retries, took longer than its TTL."""
-        while trio.current_time() >= self._life.deadline and await self._send_keep_alive():
+        while trio.current_time() >= self._expiry.deadline and await self._send_keep_alive():
             pass
 
     async def keep(self, block: trio.CancelScope) -> None:
         """Renew the lease until cancelled. If it is lost, set `lost` and cancel `block`."""
         HELD_LEASES.set(())  # renewals need no check of the enclosing leases
-        with self._life:
+        with self._expiry:
             while await self._renew():
                 pass
         self.lost.set()
@@ -115,7 +115,7 @@ class Lease:
     async def _send_keep_alive(self) -> bool:
         sent_at = trio.current_time()
         ttl_seconds = (await keep_alive(self._channel, self.id)).TTL
-        self._renewed_at, self._life.deadline = sent_at, sent_at + ttl_seconds
+        self._renewed_at, self._expiry.deadline = sent_at, sent_at + ttl_seconds
         return ttl_seconds > 0
 
 

@@ -183,14 +183,14 @@ class Watch:
             raise self._refused(RolledBack(Code.OUT_OF_RANGE, message, header.revision))
 
     def _create_request(self) -> m.WatchCreateRequest:
-        asked = self._request
+        original = self._request
         return m.WatchCreateRequest(
-            key=asked.key,
-            range_end=asked.range_end,
+            key=original.key,
+            range_end=original.range_end,
             start_revision=self._next_revision,
-            progress_notify=asked.progress_notify,
-            filters=asked.filters,
-            prev_kv=asked.prev_kv,
+            progress_notify=original.progress_notify,
+            filters=original.filters,
+            prev_kv=original.prev_kv,
         )
 
     @staticmethod

@@ -33,7 +33,7 @@ from trioetcd.client.blocks import HELD_LEASES
 from trioetcd.client.errors import EtcdError, Unavailable
 from trioetcd.client.transport import BROKEN, Messages, NoGrpc, Untouched
 from trioetcd.client.transport.endpoints import Endpoint, parse_endpoints
-from trioetcd.client.transport.link import CannotConnect, Link, SaysNothing, reason_of
+from trioetcd.client.transport.link import CannotConnect, Link, Unresponsive, reason_of
 from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.methods import METHODS, Method
 from trioetcd.client.transport.scheme import WrongScheme
@@ -417,7 +417,7 @@ class _AllEndpointsFailed(Unavailable):
 
     def __init__(self, failures: Sequence[Exception]) -> None:
         super().__init__(Code.UNAVAILABLE, _summary("no endpoint could serve the request", failures))
-        self.may_be_starting = any(isinstance(failure.__cause__, SaysNothing) for failure in failures)
+        self.may_be_starting = any(isinstance(failure.__cause__, Unresponsive) for failure in failures)
 
 
 def _unavailable(what: str, failures: Sequence[Exception]) -> Unavailable:

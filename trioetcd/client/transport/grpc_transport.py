@@ -85,7 +85,7 @@ class GrpcConnection:
     @property
     def usable(self) -> bool:
         """True if the connection accepts new calls."""
-        return not self._http.is_going
+        return not self._http.is_draining
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Drive the connection until it closes or fails, then close the stream.
@@ -115,11 +115,11 @@ class GrpcConnection:
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self._http.can_open:
             await self._wait_stream_slot()
-        stream = self._open(method, request, token, is_read_whole=True)
+        stream = self._open(method, request, token, is_fully_read=True)
 
         def abort(_: object) -> trio.lowlevel.Abort:
             stream.owner = None
-            self.give_up(stream)
+            self.abandon(stream)
             return trio.lowlevel.Abort.SUCCEEDED
 
         stream.owner = trio.lowlevel.current_task()
@@ -157,20 +157,20 @@ class GrpcConnection:
     async def _own_stream(self, method: Method, request: object, token: str | None) -> AsyncIterator[GrpcMessages]:
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._wait_stream_slot()
-        stream = self._open(method, request, token, is_read_whole=False)
+        stream = self._open(method, request, token, is_fully_read=False)
         try:
             yield GrpcMessages(self, stream, method.response)
         finally:
-            self.give_up(stream)
+            self.abandon(stream)
 
-    def give_up(self, stream: ClientStream) -> None:
+    def abandon(self, stream: ClientStream) -> None:
         """Cancel a stream if it is still open."""
         if not stream.is_closed:
             self._http.cancel(stream)
             self.flush()
             self._admit()
 
-    async def wait_news(self, stream: ClientStream) -> None:
+    async def wait_update(self, stream: ClientStream) -> None:
         """Wait until a stream receives data or closes."""
 
         def abort(_: object) -> trio.lowlevel.Abort:
@@ -195,29 +195,31 @@ class GrpcConnection:
     def error_of(self, stream: ClientStream) -> Exception | None:
         """Return the error that closed a stream, or None if its status is OK."""
         trailers = stream.trailers
-        is_good = trailers is not None and trailers.get(b"grpc-status") == b"0"
-        return None if is_good else self._error_of(stream)
+        is_ok = trailers is not None and trailers.get(b"grpc-status") == b"0"
+        return None if is_ok else self._error_of(stream)
 
     async def _wait_stream_slot(self) -> None:
         """Wait for a free stream slot. Raises Untouched if this connection will never have one."""
         while not self._http.can_open:
-            if self._http.is_going or not self._http.streams:  # no open streams means that the limit is 0
+            if self._http.is_draining or not self._http.streams:  # no open streams means that the limit is 0
                 raise Untouched("the server accepts no more calls on this connection")
             await self._slot_waiters.park()
 
     def _admit(self) -> None:
         """Wake one waiting call for each free stream slot."""
         if self._slot_waiters:
-            self._slot_waiters.unpark(count=len(self._slot_waiters) if self._http.is_going else self._http.room)
+            self._slot_waiters.unpark(
+                count=len(self._slot_waiters) if self._http.is_draining else self._http.free_streams
+            )
 
-    def _open(self, method: Method, request: object, token: str | None, *, is_read_whole: bool) -> ClientStream:
+    def _open(self, method: Method, request: object, token: str | None, *, is_fully_read: bool) -> ClientStream:
         http = self._http
-        requires_leader = not is_read_whole if method.requires_leader is None else method.requires_leader
+        requires_leader = not is_fully_read if method.requires_leader is None else method.requires_leader
         block = self._blocks.get((method.grpc_path, token, requires_leader))
         if block is None:
             block = self._encode_block(method.grpc_path, token, requires_leader=requires_leader)
-        ends = is_read_whole or method.has_one_request
-        stream = http.open(block, _framed(request), ends=ends, is_read_whole=is_read_whole)
+        ends = is_fully_read or method.has_one_request
+        stream = http.open(block, _framed(request), ends=ends, is_fully_read=is_fully_read)
         if len(http.streams) == 1 or http.output_pieces >= (_READS_MAX if method.repeatable else _WRITES_MAX):
             self._send_now()
         elif self._writer is not None:
@@ -309,11 +311,11 @@ class GrpcConnection:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch_silence, nursery.cancel_scope)
-                while http.fault is None and (http.streams or not http.is_going):
+                while http.fault is None and (http.streams or not http.is_draining):
                     data = bytes(await self._stream.receive_some(_RECEIVE_BYTES))
                     if not data:
                         self._failure = "the server closed the connection"
-                        http.is_going = True  # no write may start here while the tasks shut down
+                        http.is_draining = True  # no write may start here while the tasks shut down
                         break
                     self._has_received = True
                     self.is_silent = False
@@ -375,7 +377,7 @@ class GrpcMessages:
                     raise error
                 return None
             else:
-                await self._connection.wait_news(self._stream)
+                await self._connection.wait_update(self._stream)
         message = self._messages.popleft()
         self.last_size = len(message)
         return _decoded(self._response, message)

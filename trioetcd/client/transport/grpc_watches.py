@@ -44,7 +44,7 @@ class OneWatch:
         self.request = request
         self.id: int | None = None  # assigned by the server
         self.held_bytes = 0
-        self.is_given_up = False
+        self.is_abandoned = False
         self._responses: deque[tuple[m.WatchResponse, int]] = deque()
         self._end: Exception | None = None
         self._changed = trio.Event()
@@ -114,7 +114,7 @@ class SharedWatches:
         try:
             yield watch
         finally:
-            self._give_up(watch)
+            self._abandon(watch)
 
     def _create_next(self) -> None:
         """Send the create request of the first waiting watch."""
@@ -130,7 +130,7 @@ class SharedWatches:
             if not response.canceled:
                 self._created[response.watch_id] = watch
             watch.put(response, size)
-            if watch.is_given_up:
+            if watch.is_abandoned:
                 self._cancel(watch)
             self._create_next()
             return
@@ -144,13 +144,13 @@ class SharedWatches:
             self._cancel(known)
             known.end(FellBehind())
 
-    def _give_up(self, watch: OneWatch) -> None:
-        watch.is_given_up = True
+    def _abandon(self, watch: OneWatch) -> None:
+        watch.is_abandoned = True
         if watch.id is not None:
             self._cancel(watch)
         elif watch in self._waiting and watch is not self._waiting[0]:
             self._waiting.remove(watch)
-        if not self._created and all(one.is_given_up for one in self._waiting):
+        if not self._created and all(one.is_abandoned for one in self._waiting):
             self.is_over = True
             self._scope.cancel()
 

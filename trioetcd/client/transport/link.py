@@ -40,7 +40,7 @@ class CannotConnect(Exception):
     """No connection could be opened: nothing was sent."""
 
 
-class SaysNothing(CannotConnect):
+class Unresponsive(CannotConnect):
     """The server accepts connections but does not respond. It is frozen, or is waiting for a quorum at startup."""
 
 
@@ -248,7 +248,7 @@ class Link:
                 await connection.greet()
             is_usable = connection.reusable
         except trio.TooSlowError as error:
-            raise SaysNothing("the server accepts connections but does not respond") from error
+            raise Unresponsive("the server accepts connections but does not respond") from error
         except BROKEN as error:
             if not is_new:
                 return None

@@ -131,8 +131,8 @@ class _PlainCall(StreamOwner):
     async def _respond(self, exchange: ClientExchange) -> None:
         session, stream = self._session, self._stream
         status, headers = await exchange.receive_head()
-        told = [(name, value) for name, value in headers.items() if name not in _HOP_BY_HOP]
-        session.connection.start(stream, encode_block(told, status=status))
+        forwarded = [(name, value) for name, value in headers.items() if name not in _HOP_BY_HOP]
+        session.connection.start(stream, encode_block(forwarded, status=status))
         session.flush()  # a long poll sends its headers long before its body
         while data := await exchange.receive_some():
             session.connection.send(stream, data)

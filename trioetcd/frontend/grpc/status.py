@@ -36,8 +36,8 @@ def _code(error: ApiError) -> int:
 
 @lru_cache(maxsize=256)  # not keyed by the exception, whose traceback would keep the call alive
 def _encode(fields: tuple[tuple[bytes, bytes], ...], code: int, message: str, http_status: int | None = None) -> Block:
-    told = quote(message[:_MESSAGE_CHARS_MAX], safe=_UNESCAPED).encode()
-    return encode_block([*fields, (b"grpc-status", b"%d" % code), (b"grpc-message", told)], status=http_status)
+    escaped = quote(message[:_MESSAGE_CHARS_MAX], safe=_UNESCAPED).encode()
+    return encode_block([*fields, (b"grpc-status", b"%d" % code), (b"grpc-message", escaped)], status=http_status)
 
 
 def internal(text: str) -> ApiError:

@@ -40,16 +40,20 @@ class ResponseEncoder:
         self._last: WatchMessage | None = None
         self._encoded = b""
 
-    def encode(self, answer: object) -> bytes:
+    def encode(self, response: object) -> bytes:
         """Encode a response, including its gRPC prefix."""
-        if not isinstance(answer, WatchMessage) or not answer.delivery.events:
-            return frame_message(protobuf(answer))
+        if not isinstance(response, WatchMessage) or not response.delivery.events:
+            return frame_message(protobuf(response))
         last = self._last
-        if last is not None and answer.delivery == last.delivery and answer.header.raft_term == last.header.raft_term:
+        if (
+            last is not None
+            and response.delivery == last.delivery
+            and response.header.raft_term == last.header.raft_term
+        ):
             return self._encoded
-        encoded = frame_message(protobuf(answer))
+        encoded = frame_message(protobuf(response))
         if len(encoded) <= _KEPT_BYTES_MAX:
-            self._last, self._encoded = answer, encoded
+            self._last, self._encoded = response, encoded
         return encoded
 
 
@@ -169,32 +173,32 @@ class GrpcWire(StreamOwner):
                 return decode(self._request_class, data)
             return await decode_large(decode_in_steps(self._request_class, data))
         except ProtoError as error:
-            raise internal(f"grpc: failed to unmarshal the received message: {error.told}") from error
+            raise internal(f"grpc: failed to unmarshal the received message: {error.go_message}") from error
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         """Wait forever. A disconnect cancels the call."""
         await trio.sleep_forever()
 
-    async def send(self, answer: object) -> None:
+    async def send(self, response: object) -> None:
         """Send a response and wait until it has been written."""
-        if is_large(answer):
-            await prepare_protobuf(answer)
-            await run_as_slice(partial(self._send, answer))
+        if is_large(response):
+            await prepare_protobuf(response)
+            await run_as_slice(partial(self._send, response))
         else:
-            self._send(answer)
+            self._send(response)
         while self._stream.unsent_bytes:
             await self._drained.wait()
         await self._session.wait_sent()
 
-    def send_nowait(self, answer: object) -> bool:
+    def send_nowait(self, response: object) -> bool:
         """Send a response unless it is large or the output is blocked. Return True if it was sent."""
-        if self._stream.unsent_bytes or self._session.is_blocked or is_large(answer):
+        if self._stream.unsent_bytes or self._session.is_blocked or is_large(response):
             return False
-        self._send(answer)
+        self._send(response)
         return True
 
-    def _send(self, answer: object) -> None:
-        data = self._encode(answer)
+    def _send(self, response: object) -> None:
+        data = self._encode(response)
         calls = self._calls
         calls.sent_bytes += len(data) - PREFIX_BYTES
         calls.stream_messages_sent += 1

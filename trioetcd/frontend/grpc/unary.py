@@ -104,7 +104,7 @@ class UnaryMethod(MessageMethod):
 
 
 def _undecodable(error: ProtoError) -> ApiError:
-    return internal(f"grpc: error unmarshalling request: {error.told}")
+    return internal(f"grpc: error unmarshalling request: {error.go_message}")
 
 
 def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -> None:
@@ -170,7 +170,7 @@ class _InlineCall(InlineCall, StreamOwner):
         if not session.connection.outgoing_bytes or not session.postpones(partial(self.wake, value)):
             InlineCall.wake(self, value)
 
-    def answer(self, response: object) -> None:
+    def respond(self, response: object) -> None:
         self._release()
         _respond(self._rpc, self._session, self._stream, encode(response))
 

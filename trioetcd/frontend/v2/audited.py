@@ -5,7 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from trioetcd.frontend.limited import Handler
-from trioetcd.frontend.v2.responses import READ_METHODS, Answerer
+from trioetcd.frontend.v2.responses import READ_METHODS, Responder
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.diagnostics.subjects import truncate
@@ -16,10 +16,10 @@ from trioetcd.node.v2.auth import basic_credentials
 class AuditedHandler:
     """Wraps a handler and writes an audit record for each request that may write."""
 
-    def __init__(self, handler: Handler, *, answerer: Answerer, audit: AuditLog) -> None:
+    def __init__(self, handler: Handler, *, responder: Responder, audit: AuditLog) -> None:
         self.is_stream = handler.is_stream
         self._handler = handler
-        self._answerer = answerer
+        self._responder = responder
         self._audit = audit
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
@@ -31,8 +31,8 @@ class AuditedHandler:
                 self._record(request, context)
 
     def _record(self, request: Request, context: CallContext) -> None:
-        status = self._answerer.statuses.pop(request, None)
-        user = self._answerer.users.pop(request, "")
+        status = self._responder.statuses.pop(request, None)
+        user = self._responder.users.pop(request, "")
         credentials = basic_credentials(request.headers.get(b"authorization", b""))
         claimed = context.http_certificate_user if credentials is None else credentials.name
         is_trusted = user or (status is not None and status < HTTPStatus.BAD_REQUEST)

@@ -8,7 +8,7 @@ from typing import Final
 from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import JSON
-from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import V2Auth
@@ -17,7 +17,7 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 PREFIX: Final = "/v2/auth"
 
-Answer = tuple[int, str]
+Reply = tuple[int, str]
 """An HTTP status and body. A newline is appended to non-empty bodies."""
 
 
@@ -26,49 +26,49 @@ class AuthHandler:
 
     is_stream = False
 
-    def __init__(self, *, auth: V2Auth, answerer: Answerer) -> None:
+    def __init__(self, *, auth: V2Auth, responder: Responder) -> None:
         self._auth = auth
-        self._answerer = answerer
+        self._responder = responder
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        answerer = self._answerer
+        responder = self._responder
         kind, *names = decode_path(request.path).removeprefix(PREFIX).strip("/").split("/")
         if len(names) > 1:
-            await answerer.refuse(connection, request, 400, "Invalid path")
+            await responder.refuse(connection, request, 400, "Invalid path")
             return
         methods = "GET,PUT,DELETE" if names or kind == "enable" else "GET"
         if request.method not in methods.split(","):
-            await answerer.refuse_method(connection, request, methods)
+            await responder.refuse_method(connection, request, methods)
             return
         is_open = kind == "enable" and request.method == "GET"
-        if not (is_open or await self._auth.is_root(self._answerer.caller_of(request, context))):
-            await answerer.refuse(connection, request, 401, "Insufficient credentials")
+        if not (is_open or await self._auth.is_root(self._responder.caller_of(request, context))):
+            await responder.refuse(connection, request, 401, "Insufficient credentials")
             return
         try:
             body = await read_body(connection) if request.method == "PUT" and names else b""
             status, text = await self._respond(request.method, kind, names, body)
         except V2AuthError as error:
-            await answerer.refuse(connection, request, error.status, error.text, fields=answerer.cluster)
+            await responder.refuse(connection, request, error.status, error.text, fields=responder.cluster)
         except ValueError:  # includes BadShape
             text = "Invalid JSON in request body."
-            await answerer.refuse(connection, request, 400, text, fields=answerer.cluster)
+            await responder.refuse(connection, request, 400, text, fields=responder.cluster)
         except V2Error as error:
             if error.kind is V2ErrorKind.RAFT_INTERNAL:  # the reason is left out, as in etcd
-                await answerer.refuse(connection, request, 500, "Internal Server Error", fields=answerer.cluster)
+                await responder.refuse(connection, request, 500, "Internal Server Error", fields=responder.cluster)
             else:
-                await answerer.refuse_change(connection, request, error)
+                await responder.refuse_change(connection, request, error)
         else:
-            fields = (*JSON, *answerer.cluster)
-            await answerer.send(connection, request, status, fields, f"{text}\n".encode() if text else b"")
+            fields = (*JSON, *responder.cluster)
+            await responder.send(connection, request, status, fields, f"{text}\n".encode() if text else b"")
 
-    async def _respond(self, method: str, kind: str, names: list[str], body: bytes) -> Answer:
+    async def _respond(self, method: str, kind: str, names: list[str], body: bytes) -> Reply:
         if kind == "enable":
             return await self._switch(method)
         if kind == "users":
             return await self._for_user(method, names[0], body) if names else (200, self._users())
         return await self._for_role(method, names[0], body) if names else (200, self._roles())
 
-    async def _switch(self, method: str) -> Answer:
+    async def _switch(self, method: str) -> Reply:
         if method == "GET":
             return 200, f'{{"enabled":{"true" if self._auth.is_enabled else "false"}}}'
         await (self._auth.enable() if method == "PUT" else self._auth.disable())
@@ -79,10 +79,10 @@ class AuthHandler:
     def _users(self) -> str:
         known = {role.name: role for role in self._auth.roles()}
         users = [_with_roles(user, filter(None, map(known.get, user.roles or ()))) for user in self._auth.users()]
-        told = f"[{','.join(users)}]" if users else "null"
-        return f'{{"users":{told}}}'
+        encoded = f"[{','.join(users)}]" if users else "null"
+        return f'{{"users":{encoded}}}'
 
-    async def _for_user(self, method: str, name: str, body: bytes) -> Answer:
+    async def _for_user(self, method: str, name: str, body: bytes) -> Reply:
         auth = self._auth
         if method == "GET":
             user = auth.user(name)
@@ -109,7 +109,7 @@ class AuthHandler:
     def _roles(self) -> str:
         return f'{{"roles":[{",".join(role.json() for role in self._auth.roles())}]}}'
 
-    async def _for_role(self, method: str, name: str, body: bytes) -> Answer:
+    async def _for_role(self, method: str, name: str, body: bytes) -> Reply:
         auth = self._auth
         if method == "GET":
             return 200, auth.role(name).json()
@@ -129,5 +129,5 @@ class AuthHandler:
 
 def _with_roles(user: User, roles: Iterable[Role]) -> str:
     """Encode a user with full role objects instead of role names."""
-    told = ",".join(role.json() for role in roles)
-    return f'{{"user":{quote(user.name)}' + (f',"roles":[{told}]}}' if told else "}")
+    encoded = ",".join(role.json() for role in roles)
+    return f'{{"user":{quote(user.name)}' + (f',"roles":[{encoded}]}}' if encoded else "}")

@@ -27,8 +27,8 @@ def encode_error(error: V2Error) -> bytes:
     """Encode an error body, removing the internal key prefix from paths."""
     number, message, _ = error.kind.value
     cause = error.cause.removeprefix(KEYS_PATH)
-    told = f',"cause":{_text(cause)}' if cause else ""
-    return f'{{"errorCode":{number},"message":{quote(message)}{told},"index":{error.index}}}\n'.encode()
+    encoded = f',"cause":{_text(cause)}' if cause else ""
+    return f'{{"errorCode":{number},"message":{quote(message)}{encoded},"index":{error.index}}}\n'.encode()
 
 
 def encode_event(event: Event) -> bytes:

@@ -6,7 +6,7 @@ from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from trioetcd.api.go_compat.text import quote
-from trioetcd.go_values import TRUTHS
+from trioetcd.go_values import BOOLEANS
 from trioetcd.net.http11 import Request
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
@@ -43,11 +43,11 @@ class Parameters:
 
     def boolean(self, name: bytes, *, is_quoted: bool = True) -> bool:
         """Return a boolean parameter, which defaults to False."""
-        truth = TRUTHS.get(self._values.get(name, b"0").decode("latin-1"))
-        if truth is None:
+        boolean = BOOLEANS.get(self._values.get(name, b"0").decode("latin-1"))
+        if boolean is None:
             cause = b'invalid value for "%b"' if is_quoted else b"invalid value for %b"
             raise V2Error(V2ErrorKind.INVALID_FIELD, cause % name)
-        return truth
+        return boolean
 
     def number(self, name: bytes, kind: V2ErrorKind = V2ErrorKind.INDEX_NOT_A_NUMBER) -> int:
         """Return an unsigned integer parameter, which defaults to 0."""

@@ -9,7 +9,7 @@ from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import JSON
 from trioetcd.frontend.v2.encoding import NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
-from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.slicing import next_slice
@@ -86,12 +86,12 @@ def _int64(number: int) -> int:
 class KeysHandler:
     """Serves the `/v2/keys` subtree."""
 
-    def __init__(self, *, services: V2Services, answerer: Answerer, is_stream: bool) -> None:
+    def __init__(self, *, services: V2Services, responder: Responder, is_stream: bool) -> None:
         """Set `is_stream` for watch requests, so that they close immediately on shutdown."""
         self.is_stream = is_stream
         self._keys = services.keys
         self._auth = services.auth
-        self._answerer = answerer
+        self._responder = responder
         self._position = services.position
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
@@ -100,19 +100,19 @@ class KeysHandler:
                 body = await read_body(connection) if has_form(request) else b""
             except ValueError as error:
                 raise V2Error(V2ErrorKind.INVALID_FORM, str(error).encode()) from error
-            asked = parse(request, body, now=self._keys.now())
-            await self._check_access(self._answerer.caller_of(request, context), asked.change)
+            parsed = parse(request, body, now=self._keys.now())
+            await self._check_access(self._responder.caller_of(request, context), parsed.change)
             if request.method in {"GET", "HEAD"}:
-                await self._read(connection, request, asked)
+                await self._read(connection, request, parsed)
                 return
-            event = await self._keys.change(asked.change)
+            event = await self._keys.change(parsed.change)
         except V2Error as error:
-            await self._answerer.refuse_change(connection, request, error)
+            await self._responder.refuse_change(connection, request, error)
             return
         status = 201 if event.is_creation else 200
-        hides = asked.hides_value and event.action in {"set", "compareAndSwap", "create", "update"}
-        answer = encode_action(event) if hides else encode_event(event)
-        await self._answerer.send(connection, request, status, self._fields(event.index), answer)
+        hides = parsed.hides_value and event.action in {"set", "compareAndSwap", "create", "update"}
+        encoded = encode_action(event) if hides else encode_event(event)
+        await self._responder.send(connection, request, status, self._fields(event.index), encoded)
 
     async def _check_access(self, caller: Caller, change: V2Request) -> None:
         allowed = await self._auth.may_access(
@@ -128,7 +128,7 @@ class KeysHandler:
         commit, term = self._position()
         return (
             *JSON,
-            *self._answerer.cluster,
+            *self._responder.cluster,
             (b"X-Etcd-Index", b"%d" % index),
             (b"X-Raft-Index", b"%d" % commit),
             (b"X-Raft-Term", b"%d" % term),
@@ -136,22 +136,24 @@ class KeysHandler:
 
     # -- reads
 
-    async def _read(self, connection: ServerConnection, request: Request, asked: KeysRequest) -> None:
-        if asked.quorum and request.method == "GET":
+    async def _read(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:
+        if parsed.quorum and request.method == "GET":
             await self._keys.wait_linearizable()
-        elif asked.wait:
-            await self._wait(connection, request, asked)
+        elif parsed.wait:
+            await self._wait(connection, request, parsed)
             return
-        store, path = self._keys.store, asked.change.path.rstrip(b"/")
+        store, path = self._keys.store, parsed.change.path.rstrip(b"/")
         try:
             node = store.find(path)
         except V2Error:
             store.counts["getsFail"] += 1
             raise
         store.counts["getsSuccess"] += 1
-        head = self._answerer.head(request, 200, self._fields(store.index))
+        head = self._responder.head(request, 200, self._fields(store.index))
         with closing(store.tree.view()) as view:
-            encoder = NodeEncoder(view, now=self._keys.now(), recursive=asked.change.recursive, in_order=asked.in_order)
+            encoder = NodeEncoder(
+                view, now=self._keys.now(), recursive=parsed.change.recursive, in_order=parsed.in_order
+            )
             pieces = encoder.encode(node, path)
             first = next(pieces)
             if not isinstance(node, Directory) or (second := await next_slice(pieces)) is None:
@@ -171,17 +173,17 @@ class KeysHandler:
                 piece = await next_slice(pieces)
             await connection.end_stream()
 
-    async def _wait(self, connection: ServerConnection, request: Request, asked: KeysRequest) -> None:
+    async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:
         """Send the headers immediately, then stream events as they occur."""
         index = self._keys.store.index
-        change = asked.change
+        change = parsed.change
         with self._keys.watching(
-            change.path, recursive=change.recursive, stream=asked.stream, since=asked.wait_index
+            change.path, recursive=change.recursive, stream=parsed.stream, since=parsed.wait_index
         ) as waiting:
-            await connection.start_stream_prepared(self._answerer.head(request, 200, self._fields(index)))
+            await connection.start_stream_prepared(self._responder.head(request, 200, self._fields(index)))
             await connection.send_head()
             while (event := await waiting.next_event()) is not None:
                 await connection.send_chunk(encode_event(event))
-                if not asked.stream:
+                if not parsed.stream:
                     break
             await connection.end_stream()

@@ -12,11 +12,11 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.go_compat.scanner import JsonError, check
-from trioetcd.api.go_compat.url import BadPeerUrls, normalise_peer_urls
+from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.json_codec.encoder import quote
 from trioetcd.frontend.paths import decode_path
 from trioetcd.frontend.response_headers import TEXT
-from trioetcd.frontend.v2.responses import Answerer, read_body
+from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.v2.services import V2Services
@@ -45,33 +45,33 @@ class MembersHandler:
 
     is_stream = False
 
-    def __init__(self, *, services: V2Services, answerer: Answerer) -> None:
+    def __init__(self, *, services: V2Services, responder: Responder) -> None:
         self._services = services
-        self._answerer = answerer
+        self._responder = responder
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        answerer = self._answerer
+        responder = self._responder
         if request.method not in _METHODS.split(","):
-            await answerer.refuse_method(connection, request, _METHODS)
+            await responder.refuse_method(connection, request, _METHODS)
             return
         if request.method != "GET" and not await self._services.auth.is_root(
-            self._answerer.caller_of(request, context)
+            self._responder.caller_of(request, context)
         ):
-            await answerer.refuse(connection, request, 401, "Insufficient credentials")
+            await responder.refuse(connection, request, 401, "Insufficient credentials")
             return
         rest = decode_path(request.path).removeprefix(PREFIX).removeprefix("/")
         try:
             if request.method == "GET":
-                await answerer.send_json(connection, request, self._get(rest))
+                await responder.send_json(connection, request, self._get(rest))
             elif request.method == "POST":
-                await answerer.send_json(connection, request, await self._add(connection, request), status=201)
+                await responder.send_json(connection, request, await self._add(connection, request), status=201)
             elif not rest:
-                await answerer.send(connection, request, 405, (*TEXT, *answerer.cluster), b"Method Not Allowed\n")
+                await responder.send(connection, request, 405, (*TEXT, *responder.cluster), b"Method Not Allowed\n")
             else:
                 await self._change(connection, request, rest)
-                await answerer.send(connection, request, 204, answerer.cluster, b"")
+                await responder.send(connection, request, 204, responder.cluster, b"")
         except _Refused as refusal:
-            await answerer.refuse(connection, request, refusal.status, refusal.text, fields=answerer.cluster)
+            await responder.refuse(connection, request, refusal.status, refusal.text, fields=responder.cluster)
 
     def _get(self, rest: str) -> str:
         members = self._services.members
@@ -124,17 +124,17 @@ class MachinesHandler:
 
     is_stream = False
 
-    def __init__(self, *, services: V2Services, answerer: Answerer) -> None:
+    def __init__(self, *, services: V2Services, responder: Responder) -> None:
         self._services = services
-        self._answerer = answerer
+        self._responder = responder
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
         if request.method not in {"GET", "HEAD"}:
-            await self._answerer.refuse_method(connection, request, "GET,HEAD")
+            await self._responder.refuse_method(connection, request, "GET,HEAD")
             return
         urls = sorted(url for member in self._services.members.members() for url in member.client_urls)
         fields = ((b"Content-Type", b"text/plain; charset=utf-8"),)
-        await self._answerer.send(connection, request, 200, fields, ", ".join(urls).encode())
+        await self._responder.send(connection, request, 200, fields, ", ".join(urls).encode())
 
 
 def member_json(member: Member) -> str:
@@ -164,7 +164,7 @@ async def _peer_urls(connection: ServerConnection, request: Request) -> list[str
     if not urls:
         raise _Refused(400, "no valid URLs given")
     try:
-        return list(normalise_peer_urls(urls))
+        return list(normalize_peer_urls(urls))
     except BadPeerUrls as error:
         raise _Refused(400, next(filter(None, map(_url_refusal, urls)), str(error))) from error
 

@@ -18,7 +18,7 @@ BODY_BYTES_MAX = 10 << 20
 """Go's limit for forms."""
 
 
-class Answerer:
+class Responder:
     """Sends complete responses. `cluster` is the X-Etcd-Cluster-Id header, which most of them include.
 
     `statuses` and `users` hold the status and verified user of each audited request until it has been recorded.

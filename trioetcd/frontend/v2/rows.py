@@ -8,7 +8,7 @@ from trioetcd.frontend.response_headers import JSON, Cors
 from trioetcd.frontend.routes import Route
 from trioetcd.frontend.v2 import auth, keys, members
 from trioetcd.frontend.v2.audited import AuditedHandler
-from trioetcd.frontend.v2.responses import Answerer, dumps
+from trioetcd.frontend.v2.responses import Responder, dumps
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.audit import AuditLog
@@ -22,37 +22,37 @@ class StatsHandler:
 
     is_stream = False
 
-    def __init__(self, *, read: Callable[[], object | None], answerer: Answerer) -> None:
+    def __init__(self, *, read: Callable[[], object | None], responder: Responder) -> None:
         self._read = read
-        self._answerer = answerer
+        self._responder = responder
 
     async def handle(self, connection: ServerConnection, request: Request, _: CallContext) -> None:
         found = self._read()
         if found is None:
-            await self._answerer.refuse(connection, request, 403, "not current leader")
+            await self._responder.refuse(connection, request, 403, "not current leader")
         else:
-            await self._answerer.send(connection, request, 200, JSON, dumps(found).encode())
+            await self._responder.send(connection, request, 200, JSON, dumps(found).encode())
 
 
 def v2_rows(services: V2Services, *, cors: Cors, audit: AuditLog | None = None) -> dict[str, Route]:
     """Return the v2 routes. Writes are recorded in `audit`, if given."""
-    answerer = Answerer(cors=cors, cluster_id=services.cluster_id, is_audited=audit is not None)
-    rows = _rows(services, answerer)
+    responder = Responder(cors=cors, cluster_id=services.cluster_id, is_audited=audit is not None)
+    rows = _rows(services, responder)
     if audit is None:
         return rows
     return {
         path: row._replace(
-            handler=AuditedHandler(row.handler, answerer=answerer, audit=audit),
-            waiting=row.waiting and AuditedHandler(row.waiting, answerer=answerer, audit=audit),
+            handler=AuditedHandler(row.handler, responder=responder, audit=audit),
+            waiting=row.waiting and AuditedHandler(row.waiting, responder=responder, audit=audit),
         )
         for path, row in rows.items()
     }
 
 
-def _rows(services: V2Services, answerer: Answerer) -> dict[str, Route]:
+def _rows(services: V2Services, responder: Responder) -> dict[str, Route]:
 
     def keys_handler(*, is_stream: bool) -> keys.KeysHandler:
-        return keys.KeysHandler(services=services, answerer=answerer, is_stream=is_stream)
+        return keys.KeysHandler(services=services, responder=responder, is_stream=is_stream)
 
     of_keys = Route(
         keys_handler(is_stream=False),
@@ -60,17 +60,17 @@ def _rows(services: V2Services, answerer: Answerer) -> dict[str, Route]:
         _KEY_METHODS.encode(),
         waiting=keys_handler(is_stream=True),
     )
-    of_members = Route(members.MembersHandler(services=services, answerer=answerer), frozenset())
-    of_auth = Route(auth.AuthHandler(auth=services.auth, answerer=answerer), frozenset())
+    of_members = Route(members.MembersHandler(services=services, responder=responder), frozenset())
+    of_auth = Route(auth.AuthHandler(auth=services.auth, responder=responder), frozenset())
     stats = {"self": services.stats.own, "leader": services.stats.leader, "store": services.stats.store}
     return {
         keys.PREFIX: of_keys,
         f"{keys.PREFIX}/": of_keys,
         members.PREFIX: of_members,
         f"{members.PREFIX}/": of_members,
-        "/v2/machines": Route(members.MachinesHandler(services=services, answerer=answerer), frozenset()),
+        "/v2/machines": Route(members.MachinesHandler(services=services, responder=responder), frozenset()),
         **{
-            f"/v2/stats/{name}": Route(StatsHandler(read=read, answerer=answerer), frozenset({"GET"}), b"GET")
+            f"/v2/stats/{name}": Route(StatsHandler(read=read, responder=responder), frozenset({"GET"}), b"GET")
             for name, read in stats.items()
         },
         f"{auth.PREFIX}/enable": of_auth,

@@ -33,7 +33,7 @@ def make_request(*, method: str, target: bytes, headers: Headers, version: tuple
         headers=headers,
         keep_alive=keeps_alive(headers, version_1_0=version_1_0),
         version_1_0=version_1_0,
-        upgrade=b"upgrade" in headers and asks_for_websocket(method, headers),
+        upgrade=b"upgrade" in headers and requests_websocket(method, headers),
         body_bytes=None if chunked else int(headers.get(b"content-length") or 0),
     )
 
@@ -95,7 +95,7 @@ def keeps_alive(headers: Headers, *, version_1_0: bool) -> bool:
     return not has_token(options, b"close") and (not version_1_0 or has_token(options, b"keep-alive"))
 
 
-def asks_for_websocket(method: str, headers: Headers) -> bool:
+def requests_websocket(method: str, headers: Headers) -> bool:
     """Return True for a WebSocket handshake. Other upgrades, such as h2c, may be ignored."""
     return (
         method == "GET"

@@ -139,7 +139,7 @@ class _DisconnectWatcher:
 
     def __init__(self, incoming: Incoming, *, on_disconnect: trio.CancelScope) -> None:
         self._incoming = incoming
-        self._on_departure = on_disconnect
+        self._on_disconnect = on_disconnect
         self._scope = trio.CancelScope()
         self._done = trio.Event()
 
@@ -147,7 +147,7 @@ class _DisconnectWatcher:
         try:
             with self._scope:
                 await self._incoming.wait_end()
-                self._on_departure.cancel()
+                self._on_disconnect.cancel()
         except trio.ClosedResourceError:
             return  # the connection was closed by its own task
         finally:

@@ -69,7 +69,7 @@ class Reaper:
                 self._deactivate(guard)
                 self._idle[guard] = guard.since + connection.limits.idle_seconds
             elif phase is Phase.BUSY:
-                if connection.watch_departure(nursery, guard.scope):
+                if connection.watch_disconnect(nursery, guard.scope):
                     self._deactivate(guard)
             elif now - guard.since >= connection.limits.head_seconds:
                 self._deactivate(guard)

@@ -169,7 +169,7 @@ class ServerConnection:
         await self._send_continue(request)
         return await self._incoming.read_chunk(request)
 
-    async def wait_departure(self) -> None:
+    async def wait_disconnect(self) -> None:
         """Wait for the client to disconnect, buffering a limited amount of pipelined data."""
         await self._incoming.stop_watch()  # the reaper starts reading if the handler has already taken a while
         await self._incoming.wait_end()
@@ -223,7 +223,7 @@ class ServerConnection:
         """Respond to the request that `begin` accepted, buffering any data that cannot be sent immediately."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        stream.send_whole(self._encode(head, body) if self._last or not body else self._date.response(head, body))
+        stream.send_or_buffer(self._encode(head, body) if self._last or not body else self._date.response(head, body))
         self._request = None
         self._end_inline(stream)
 
@@ -231,7 +231,7 @@ class ServerConnection:
         """Like `respond_inline`, but send a chunked response with a single chunk."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        stream.send_whole(self._encode_stream(head, data))
+        stream.send_or_buffer(self._encode_stream(head, data))
         self._end_inline(stream)
 
     def return_inline(self, started_call: object) -> None:
@@ -360,17 +360,17 @@ class ServerConnection:
             return Phase.BUSY
         return Phase.HEAD if not self.requests_served or self._reader.in_head or self._unread else Phase.IDLE
 
-    def watch_departure(self, nursery: trio.Nursery, scope: trio.CancelScope) -> bool:
+    def watch_disconnect(self, nursery: trio.Nursery, scope: trio.CancelScope) -> bool:
         """Arrange for `scope` to be canceled if the client disconnects during the current request.
 
         This may start a task, which runs until the next read. Return False if the caller must try again later, because
         the request is incomplete or is being served inline.
         """
         request = self._request
-        is_whole = request is None or request.complete
-        if request is not None and is_whole and not self._incoming.would_notice_end:
+        is_complete = request is None or request.complete
+        if request is not None and is_complete and not self._incoming.would_notice_end:
             self._incoming.watch_end(nursery, scope)
-        return is_whole and self._call is None
+        return is_complete and self._call is None
 
     def finish(self) -> None:
         """Stop serving after the current request. To close an idle connection, cancel its task."""

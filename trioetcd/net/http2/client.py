@@ -5,7 +5,7 @@ updated streams, whose owners then read `head`, `parts` and `trailers`.
 
 The connection's receive window has the maximum size and is replenished as data arrives, so an unread stream cannot
 block the others. A stream's window is replenished by `take`, which limits its buffer to `STREAM_WINDOW` bytes. With
-`is_read_whole`, it is replenished as data arrives.
+`is_fully_read`, it is replenished as data arrives.
 
 We advertise an HPACK table size of 0. Once the server has applied it, header blocks are stateless and can be cached.
 Most responses differ only in their data, and `_Form` parses those in one step.
@@ -62,10 +62,10 @@ class ClientStream:
     unsent: deque[memoryview] | None = None
     ends_request: bool = False
 
-    def __init__(self, stream_id: int, is_read_whole: bool) -> None:  # noqa: FBT001 # positional for speed
-        """With `is_read_whole`, the stream is only reported when its response is complete."""
+    def __init__(self, stream_id: int, is_fully_read: bool) -> None:  # noqa: FBT001 # positional for speed
+        """With `is_fully_read`, the stream is only reported when its response is complete."""
         self.id = stream_id
-        self.is_read_whole = is_read_whole
+        self.is_fully_read = is_fully_read
         self.parts: list[bytes] = []
 
 
@@ -90,7 +90,7 @@ class ClientConnection:
         self.streams: Final[dict[int, ClientStream]] = {}
         self.is_open = False
         """True once the server's SETTINGS have arrived."""
-        self.is_going = False
+        self.is_draining = False
         """True if the connection accepts no new requests."""
         self.goodbye = ""
         """The error text from the server's GOAWAY frame."""
@@ -108,7 +108,7 @@ class ClientConnection:
         self._uncredited = 0
         self._window = f.WINDOW_DEFAULT
         self._stream_window = f.WINDOW_DEFAULT
-        self._whole_size_max = f.FRAME_BYTES_MAX
+        self._complete_size_max = f.FRAME_BYTES_MAX
         """The largest payload that a new stream may send in one frame."""
         announced = {
             Setting.HEADER_TABLE_SIZE: 0,
@@ -121,12 +121,12 @@ class ClientConnection:
     @property
     def can_open(self) -> bool:
         """True if another stream may be opened now."""
-        return not self.is_going and len(self.streams) < self._streams_max
+        return not self.is_draining and len(self.streams) < self._streams_max
 
     @property
-    def room(self) -> int:
+    def free_streams(self) -> int:
         """The number of streams that may be opened now."""
-        return 0 if self.is_going else max(0, self._streams_max - len(self.streams))
+        return 0 if self.is_draining else max(0, self._streams_max - len(self.streams))
 
     @property
     def has_output(self) -> bool:
@@ -146,15 +146,20 @@ class ClientConnection:
 
     # -- requests
 
-    def open(self, block: Block, data: bytes, *, ends: bool, is_read_whole: bool) -> ClientStream:
+    def open(self, block: Block, data: bytes, *, ends: bool, is_fully_read: bool) -> ClientStream:
         """Open a stream and send its headers and initial data. `ends` completes the request. Requires `can_open`."""
         stream_id = self._next_id
         self._next_id = stream_id + 2
         if stream_id == _LAST_ID:
-            self.is_going = True
-        self.streams[stream_id] = stream = ClientStream(stream_id, is_read_whole)
+            self.is_draining = True
+        self.streams[stream_id] = stream = ClientStream(stream_id, is_fully_read)
         size = len(data)
-        if size > self._whole_size_max or size > self._window or len(block.data) > f.FRAME_BYTES_MAX or stream_id == 1:
+        if (
+            size > self._complete_size_max
+            or size > self._window
+            or len(block.data) > f.FRAME_BYTES_MAX
+            or stream_id == 1
+        ):
             # The first block sets the table size to 0, which lets the server cache our header blocks.
             self._send_block(stream_id, NO_TABLE + block.data if stream_id == 1 else block.data)
             self.send(stream, data, ends=ends)
@@ -199,26 +204,26 @@ class ClientConnection:
         for stream in cut:
             stream.reset_code = ErrorCode.CONNECT_ERROR
             self._close(stream)
-        self.is_going = True
+        self.is_draining = True
         return cut
 
     # -- responses
 
     def receive(self, data: bytes) -> list[ClientStream]:
         """Parse `data` and return the updated streams. If `fault` is set afterward, close the connection."""
-        news: list[ClientStream] = []
+        updated: list[ClientStream] = []
         if self._partial:
             data = self._partial + data
         try:
-            position = self._read_frames(data, news)
+            position = self._read_frames(data, updated)
         except ConnectionFault as fault:
             self.fault = fault
             self._out.append(f.goaway(0, fault.code, fault.reason))
-            return news
+            return updated
         self._partial = data[position:]
-        return news
+        return updated
 
-    def _read_frames(self, data: bytes, news: list[ClientStream]) -> int:
+    def _read_frames(self, data: bytes, updated: list[ClientStream]) -> int:
         """Parse all complete frames and return the offset after the last one."""
         streams, blocks, read_head, end, position = self.streams, self._blocks, f.read_head, len(data), 0
         while (start := position + 9) <= end:
@@ -231,12 +236,12 @@ class ClientConnection:
             stop = start + size
             if stop > end:
                 break
-            if kind == f.HEADERS and self._block is None and (after := self._read_matching(data, position, news)):
+            if kind == f.HEADERS and self._block is None and (after := self._read_matching(data, position, updated)):
                 position = after
                 continue
             position = stop
             if self._block is not None:
-                self._continue_block(kind, flags, stream_id, data[start:stop], news)
+                self._continue_block(kind, flags, stream_id, data[start:stop], updated)
             elif kind == f.DATA:
                 self._uncredited += size
                 if self._uncredited >= _CREDIT_BYTES:
@@ -250,11 +255,11 @@ class ClientConnection:
                 stream.uncredited += size  # including padding
                 if flags & f.END_STREAM:
                     self._close(stream)
-                    news.append(stream)
-                elif not stream.is_read_whole:
+                    updated.append(stream)
+                elif not stream.is_fully_read:
                     if stream.uncredited > STREAM_WINDOW:
                         raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "stream flow-control window exceeded")
-                    news.append(stream)
+                    updated.append(stream)
                 elif stream.uncredited >= _STREAM_CREDIT_BYTES:
                     self._credit_stream(stream)
             elif kind == f.HEADERS:
@@ -265,7 +270,7 @@ class ClientConnection:
                     if flags & f.END_STREAM:
                         stream.trailers = fields
                         self._close(stream)
-                        news.append(stream)
+                        updated.append(stream)
                         self._learn_form(stream.head, block, fields)
                     else:
                         stream.head = fields
@@ -274,14 +279,14 @@ class ClientConnection:
                 if flags & (f.PADDED | f.PRIORITY_FLAG):
                     block = f.without_padding(flags, block)
                 if flags & f.END_HEADERS:
-                    self._read_block(stream_id, flags, block, news)
+                    self._read_block(stream_id, flags, block, updated)
                 else:
                     self._block = (stream_id, flags, block)
             else:
-                self._read_other(kind, flags, stream_id, data[start:stop], news)
+                self._read_other(kind, flags, stream_id, data[start:stop], updated)
         return position
 
-    def _read_matching(self, data: bytes, position: int, news: list[ClientStream]) -> int:
+    def _read_matching(self, data: bytes, position: int, updated: list[ClientStream]) -> int:
         """Parse complete responses that match the cached layout. Return the offset after them, or 0 if none match."""
         form = self._form
         if form is None:
@@ -312,7 +317,7 @@ class ClientConnection:
                 stream.head, stream.trailers = form.head_fields, form.trailers_fields
                 stream.parts.append(data[data_at:rear_at])
                 stream.is_closed, stream.unsent = True, None
-                news.append(stream)
+                updated.append(stream)
         return after
 
     def _learn_form(self, head_fields: Fields | None, trailers: bytes, trailers_fields: Fields) -> None:
@@ -323,7 +328,9 @@ class ClientConnection:
         if head_fields is not None and head_fields is self._blocks.get(head):  # false if responses were interleaved
             self._form = _Form(head, head_fields, trailers, trailers_fields)
 
-    def _continue_block(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
+    def _continue_block(
+        self, kind: int, flags: int, stream_id: int, payload: bytes, updated: list[ClientStream]
+    ) -> None:
         assert self._block is not None
         begun_id, begun_flags, data = self._block
         data += payload
@@ -332,9 +339,9 @@ class ClientConnection:
         self._block = (begun_id, begun_flags, data)
         if flags & f.END_HEADERS:
             self._block = None
-            self._read_block(stream_id, begun_flags, data, news)
+            self._read_block(stream_id, begun_flags, data, updated)
 
-    def _read_block(self, stream_id: int, flags: int, block: bytes, news: list[ClientStream]) -> None:
+    def _read_block(self, stream_id: int, flags: int, block: bytes, updated: list[ClientStream]) -> None:
         fields = self._blocks.get(block) if self._is_stateless else None
         if fields is None:
             fields = self._decode(block)
@@ -344,7 +351,7 @@ class ClientConnection:
         if flags & f.END_STREAM:
             stream.trailers = fields
             self._close(stream)
-            news.append(stream)
+            updated.append(stream)
         elif not fields.get(b":status", b"").startswith(b"1"):
             stream.head = fields
 
@@ -363,7 +370,7 @@ class ClientConnection:
             self._decoder.max_allowed_table_size = 0  # reject later increases
         return fields
 
-    def _read_other(self, kind: int, flags: int, stream_id: int, payload: bytes, news: list[ClientStream]) -> None:
+    def _read_other(self, kind: int, flags: int, stream_id: int, payload: bytes, updated: list[ClientStream]) -> None:
         size = len(payload)
         if kind == f.PING and size == 8:
             if not flags & f.ACK:
@@ -376,14 +383,14 @@ class ClientConnection:
         elif kind == f.RST_STREAM and size == 4:
             stream = self.streams.get(stream_id)
             if stream is not None:
-                self._cut(stream, int.from_bytes(payload), news)
+                self._cut(stream, int.from_bytes(payload), updated)
         elif kind == f.GOAWAY and size >= 8:
-            self.is_going = True
+            self.is_draining = True
             if int.from_bytes(payload[4:8]) != ErrorCode.NO_ERROR:
                 self.goodbye = payload[8:200].decode("utf-8", "replace") or f"code {int.from_bytes(payload[4:8])}"
             last_id = int.from_bytes(payload[:4]) & f.STREAM_MAX
             for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
-                self._cut(stream, ErrorCode.REFUSED_STREAM, news)
+                self._cut(stream, ErrorCode.REFUSED_STREAM, updated)
         elif kind <= f.CONTINUATION and kind != f.PRIORITY:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind} and length {size}")
 
@@ -396,7 +403,7 @@ class ClientConnection:
             key, value = int.from_bytes(payload[at : at + 2]), int.from_bytes(payload[at + 2 : at + 6])
             if key == Setting.INITIAL_WINDOW_SIZE:
                 self._stream_window = value
-                self._whole_size_max = min(value, f.FRAME_BYTES_MAX)
+                self._complete_size_max = min(value, f.FRAME_BYTES_MAX)
                 self._flush_all()
             elif key == Setting.MAX_CONCURRENT_STREAMS:
                 self._streams_max = value
@@ -421,8 +428,8 @@ class ClientConnection:
         unsent = stream.unsent
         while unsent:
             piece = unsent[0]
-            room = max(0, min(f.FRAME_BYTES_MAX, self._window, self._stream_window + stream.credit))
-            size = min(len(piece), room)
+            limit = max(0, min(f.FRAME_BYTES_MAX, self._window, self._stream_window + stream.credit))
+            size = min(len(piece), limit)
             if not size and piece:
                 return
             is_last = size == len(piece) and len(unsent) == 1 and stream.ends_request
@@ -445,11 +452,11 @@ class ClientConnection:
 
     # -- closing streams
 
-    def _cut(self, stream: ClientStream, code: int, news: list[ClientStream]) -> None:
+    def _cut(self, stream: ClientStream, code: int, updated: list[ClientStream]) -> None:
         stream.reset_code = code
         stream.is_untouched = code == ErrorCode.REFUSED_STREAM
         self._close(stream)
-        news.append(stream)
+        updated.append(stream)
 
     def _close(self, stream: ClientStream) -> None:
         stream.is_closed = True

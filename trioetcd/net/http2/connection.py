@@ -156,7 +156,7 @@ class ServerConnection(Responses):
                     and not body_size_and_kind & 0xFF  # DATA
                     and body_size_and_kind < _TOO_LARGE
                     and body_stop <= end
-                    and self._read_whole(stream_id, data[start:stop], data[body_at:body_stop], events)
+                    and self._read_complete(stream_id, data[start:stop], data[body_at:body_stop], events)
                 ):
                     position = body_stop
                     continue
@@ -182,7 +182,7 @@ class ServerConnection(Responses):
 
     # -- requests
 
-    def _read_whole(self, stream_id: int, block: bytes, body: bytes, events: list[Event]) -> bool:
+    def _read_complete(self, stream_id: int, block: bytes, body: bytes, events: list[Event]) -> bool:
         """Parse a HEADERS frame and its final DATA frame together. Return False if they must be parsed separately."""
         if not self._last_id < stream_id <= _STREAM_MAX or not stream_id & 1 or len(self.streams) >= self._streams_max:
             return False
@@ -312,8 +312,8 @@ class ServerConnection(Responses):
             events.append(PingAcked(payload))
             return
         self._hold_ping(payload)
-        if undue := self._floods.count_ping(self._sent_frames):
-            events.append(Pinged(undue))
+        if excess := self._floods.count_ping(self._sent_frames):
+            events.append(Pinged(excess))
 
     def _read_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:

@@ -67,7 +67,7 @@ class Responses:
             and not stream.is_closed
             and stream.credit >= 0
             and not stream.held  # otherwise `end` must return the request's flow-control credit
-            and (response := self._encode_whole(stream.id.to_bytes(4), head, data, trailers)) is not None
+            and (response := self._encode_complete(stream.id.to_bytes(4), head, data, trailers)) is not None
         ):
             self.output.append(response)
             stream.is_closed = True
@@ -77,7 +77,7 @@ class Responses:
         self.send(stream, data)
         self.end(stream, trailers)
 
-    def _encode_whole(self, name: bytes, head: Block, data: bytes, trailers: Block) -> bytes | None:
+    def _encode_complete(self, name: bytes, head: Block, data: bytes, trailers: Block) -> bytes | None:
         """Encode a complete response for the encoded stream ID `name`.
 
         Return None if the data does not fit in one frame or the headers are not in the HPACK table yet.

@@ -13,7 +13,7 @@ Each connection has one task, which is usually asleep. The reader serves most re
             ...                                       # work that may block: large bodies, streams
 
     def data_received(self, data: bytes) -> bool:     # synchronous; called by the reader
-        ...                                           # parse, then respond with `self._stream.send_whole(...)`
+        ...                                           # parse, then respond with `self._stream.send_or_buffer(...)`
         return False                                  # True wakes the task
 
 `InlineStream` defines the stream interface. The TLS layer also implements it, by wrapping another `InlineStream`.

@@ -40,7 +40,7 @@ class BusyPoll:
         """`stopwatch` returns seconds. `is_processor_scarce` is called at most once per second."""
         self._stopwatch = stopwatch
         self.is_enabled: Final = is_enabled
-        self._is_processor_scarce = is_processor_scarce
+        self._is_cpu_limited = is_processor_scarce
         self._may_poll = False
         self._pause_seconds = REVIEW_SECONDS  # length of the next pause
         self._late_yields = 0  # since the last review
@@ -73,6 +73,6 @@ class BusyPoll:
         if now >= self._review_at:
             if self._may_poll:
                 self._pause_seconds = REVIEW_SECONDS
-            self._may_poll, self._review_at = not self._is_processor_scarce(), now + REVIEW_SECONDS
+            self._may_poll, self._review_at = not self._is_cpu_limited(), now + REVIEW_SECONDS
             self._late_yields = 0
         return self._may_poll

@@ -63,7 +63,7 @@ class InlineStream(trio.abc.HalfCloseableStream):
         """Like `send_nowait`, but under load, defer the send so that it is batched with other connections."""
 
     @abstractmethod
-    def send_whole(self, data: bytes) -> None:
+    def send_or_buffer(self, data: bytes) -> None:
         """Like `send_soon`, but buffer any remainder. Do not start another call until `unsent` is empty."""
 
     @abstractmethod

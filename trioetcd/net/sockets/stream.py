@@ -181,7 +181,7 @@ class LeanSocketStream(InlineStream):
         reader.outbox.add(self)
         return len(data)
 
-    def send_whole(self, data: bytes) -> None:
+    def send_or_buffer(self, data: bytes) -> None:
         """Like `send_soon`, but leave any remainder to the outbox. Requires a reader.
 
         At most one response is buffered, because the next request does not start until it has been sent.

@@ -15,15 +15,15 @@ class TlsListener(trio.abc.Listener[trio.SocketStream]):
     """Pairs a socket listener with its `TlsServer`.
 
     Servers call `open_accepted` in each connection's task, so a slow handshake does not delay other connections. With
-    `takes_clear`, the port also accepts plaintext, as in etcd when an http and an https URL share an address.
+    `accepts_plaintext`, the port also accepts plaintext, as in etcd when an http and an https URL share an address.
     """
 
     def __init__(
-        self, below: trio.abc.Listener[trio.SocketStream], tls: TlsServer, *, takes_clear: bool = False
+        self, below: trio.abc.Listener[trio.SocketStream], tls: TlsServer, *, accepts_plaintext: bool = False
     ) -> None:
         self.below = below
         self.tls = tls
-        self.takes_clear = takes_clear
+        self.accepts_plaintext = accepts_plaintext
 
     async def accept(self) -> trio.SocketStream:
         """Return the next connection, before its handshake."""
@@ -47,7 +47,7 @@ async def open_accepted(
     if not isinstance(stream, trio.SocketStream):
         return stream
     if listener is None or (
-        listener.takes_clear and not await _begins_handshake(stream, listener.tls.handshake_seconds)
+        listener.accepts_plaintext and not await _begins_handshake(stream, listener.tls.handshake_seconds)
     ):
         return LeanSocketStream.take_over(stream, reader=reader)
     return await listener.tls.secure(stream, protocols=protocols, reader=reader)

@@ -25,7 +25,7 @@ from trioetcd.storage.requests import RaftRequest
 
 REVISION_POLL_SECONDS: Final = 300.0
 INTERVAL_SECONDS_MAX: Final = 3600.0
-LOOKS_AN_INTERVAL: Final = 10
+POLLS_PER_INTERVAL: Final = 10
 
 
 class AutoCompactor:
@@ -57,7 +57,7 @@ class AutoCompactor:
 
     async def _run_periodic(self, period_seconds: float) -> None:
         interval_seconds = min(period_seconds, INTERVAL_SECONDS_MAX)
-        sample_seconds = interval_seconds / LOOKS_AN_INTERVAL
+        sample_seconds = interval_seconds / POLLS_PER_INTERVAL
         samples_per_period = round(period_seconds / sample_seconds)
         noted = deque([self._machine.store.revision], maxlen=samples_per_period + 1)
         samples_until_due = samples_per_period
@@ -65,7 +65,7 @@ class AutoCompactor:
             await trio.sleep(sample_seconds)
             samples_until_due -= 1
             if samples_until_due <= 0 and self._leadership.is_leader and await self._compact(noted[0]):
-                samples_until_due = LOOKS_AN_INTERVAL
+                samples_until_due = POLLS_PER_INTERVAL
             noted.append(self._machine.store.revision)
 
     async def _run_by_revision(self, revisions: int) -> None:

@@ -18,8 +18,8 @@ from trioetcd.storage.leases import Lease
 from trioetcd.storage.requests import RaftRequest
 
 # These values match etcd's (server/lease/lessor.go, server/etcdserver/server.go).
-LOOK_SECONDS: Final = 0.5
-_REVOCATIONS_PER_POLL: Final = int(REVOKE_RATE * LOOK_SECONDS)
+POLL_SECONDS: Final = 0.5
+_REVOCATIONS_PER_POLL: Final = int(REVOKE_RATE * POLL_SECONDS)
 _CONCURRENT_REVOCATIONS: Final = 16
 _CHECKPOINTS_PER_POLL: Final = 500
 
@@ -50,7 +50,7 @@ class LeaseExpiry:
 
     async def _lead(self) -> None:
         while True:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
             term = self._lessor.term
             if term is not None:
                 await self._record_remaining(term)

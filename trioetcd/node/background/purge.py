@@ -40,7 +40,7 @@ class Purge:
 
     async def purge_once(self) -> None:
         """Delete excess files now. File system errors propagate and stop the member."""
-        if self._max_wals > 0 and (names := self._wal.give_up(self._max_wals)):
+        if self._max_wals > 0 and (names := self._wal.untrack_oldest(self._max_wals)):
             await self._run_blocking(partial(self._wal.remove, names))
             self._note("write-ahead log", names, self._max_wals)
         if self._max_snapshots > 0:

@@ -173,7 +173,7 @@ class Applier:
 
     async def _apply_large(self, entry: Committed) -> None:
         started = self._clock()
-        for _ in self._machine.apply_in_slices(entry, tell=self._proposals.resolve):
+        for _ in self._machine.apply_in_slices(entry, on_results=self._proposals.resolve):
             await trio.lowlevel.checkpoint()
         self._write_behind.begin()
         self._queue.popleft()

@@ -23,7 +23,7 @@ from trioetcd.node.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import ReadState
 
 RETRY_SECONDS: Final = 0.5
-_TURN_SECONDS: Final = 0.02
+_SLICE_SECONDS: Final = 0.02
 """How long to serve reads before yielding to other tasks."""
 _READS_PER_CLOCK_CHECK: Final = 8
 
@@ -168,7 +168,7 @@ class LinearizableReads:
             if started - arrived_at > self._slow_seconds and waiter.is_waiting:
                 waiter.note_slow(started - arrived_at)
             waiter.wake(None)
-            if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _TURN_SECONDS:
+            if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _SLICE_SECONDS:
                 self._waiting.extendleft(reversed(reads))  # the next round serves these first
                 break
         self._end_round()

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 import orjson
 import trio
 
-LOOK_SECONDS: Final = 5.0
-LOOK_TASKS: Final = 500
+POLL_SECONDS: Final = 5.0
+TASKS_PER_SLICE: Final = 500
 """Number of tasks to scan or release per event loop iteration."""
 _TASKS_PER_SECOND: Final = 1000
 """Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
@@ -51,15 +51,15 @@ class TaskTimes:
                     unseen.extend(nursery.child_tasks)
                 steps, known = _steps(task), self._seen.get(task)
                 seen[task] = known if known is not None and known[0] == steps else (steps, now)
-                if len(seen) % LOOK_TASKS == 0:
+                if len(seen) % TASKS_PER_SLICE == 0:
                     await trio.lowlevel.checkpoint()
                     now = trio.current_time()
             before, self._seen = self._seen, seen
             while before:  # release finished tasks gradually, because freeing thousands blocks the event loop
                 before.popitem()
-                if len(before) % LOOK_TASKS == 0:
+                if len(before) % TASKS_PER_SLICE == 0:
                     await trio.lowlevel.checkpoint()
-            await trio.sleep(max(LOOK_SECONDS, len(seen) / _TASKS_PER_SECOND))
+            await trio.sleep(max(POLL_SECONDS, len(seen) / _TASKS_PER_SECOND))
 
     def waits_seconds(self, task: trio.lowlevel.Task) -> float:
         """Return a lower bound on how long `task` has been blocked."""

@@ -31,8 +31,8 @@ async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool =
         machine.engine.check_files()
         try:
             store = machine.store
-            answer = store.compaction_hashes.answer if for_clients else partial(hash_in_slices, store)
-            return await run_slices(answer(revision))
+            compute = store.compaction_hashes.for_revision if for_clients else partial(hash_in_slices, store)
+            return await run_slices(compute(revision))
         except EngineClosed:
             await trio.lowlevel.checkpoint()
 

@@ -41,7 +41,7 @@ class Quota:
 
     Attributes:
         limit_bytes: the quota including any credit, or None for no limit.
-        is_tight: whether the largest possible request might not fit. While False, `admit` may be skipped.
+        is_nearly_full: whether the largest possible request might not fit. While False, `admit` may be skipped.
         has_raised: whether the active alarm is believed to come from the quota rather than an operator.
     """
 
@@ -56,7 +56,7 @@ class Quota:
         log: Logger,
     ) -> None:
         self.limit_bytes = self._configured_bytes = limit_bytes
-        self.is_tight = False
+        self.is_nearly_full = False
         self.has_raised = True  # assume that an alarm active at startup came from the quota
         self._machine = machine
         self._member_id = member_id
@@ -92,7 +92,7 @@ class Quota:
                 size_in_use_bytes=self._machine.used_bytes,
                 quota_size_bytes=self.limit_bytes,
             )
-        self.is_tight = self._exceeds(self._request_growth_bytes_max)
+        self.is_nearly_full = self._exceeds(self._request_growth_bytes_max)
 
     def _exceeds(self, growth: int) -> bool:
         return self.limit_bytes is not None and self._machine.used_bytes + growth >= self.limit_bytes
@@ -116,8 +116,8 @@ class Quota:
 
     def note_applied(self, run: Sequence[Committed]) -> None:
         """Schedule the alarm if these entries added data and the quota is now exceeded."""
-        self.is_tight = self._exceeds(self._request_growth_bytes_max)
-        if self.is_tight and self._is_full() and not self._is_raised and any(map(_grows, run)):
+        self.is_nearly_full = self._exceeds(self._request_growth_bytes_max)
+        if self.is_nearly_full and self._is_full() and not self._is_raised and any(map(_grows, run)):
             self._exceeded.set()
 
     @property

@@ -23,7 +23,7 @@ from trioetcd.storage.requests import RaftRequest
 
 INTERVAL_SECONDS: Final = 5.0
 WARNING_PERCENTS: Final = (70, 85, 95)
-ROOM_PERCENT: Final = 90
+DISARM_PERCENT: Final = 90
 """The alarm is disarmed below this percentage of the quota. The margin prevents flapping."""
 _LARGEST: Final = 3
 
@@ -62,7 +62,7 @@ class SpaceMonitor:
             await self._warn(percent)
             if not self._is_raised:
                 self._quota.has_raised = False
-            elif percent < ROOM_PERCENT and self._ends_alarm and self._quota.has_raised:
+            elif percent < DISARM_PERCENT and self._ends_alarm and self._quota.has_raised:
                 await self._disarm(percent)
 
     @property

@@ -60,7 +60,7 @@ class AuditLog:
         """Return whether calls of this RPC may need to be audited."""
         return rpc.name not in _READS
 
-    def tell(self, call: EndedCall) -> None:
+    def observe(self, call: EndedCall) -> None:
         """Record a call unless it is read-only."""
         if not self.wants(call.rpc) or _only_reads(call.message):
             return

@@ -39,9 +39,9 @@ def _every(_: Rpc) -> bool:
 
 
 class Observer(NamedTuple):
-    """A callback for completed calls. `tell` receives every RPC selected by `wants`, and possibly others."""
+    """A callback for completed calls. `observe` receives every RPC selected by `wants`, and possibly others."""
 
-    tell: Callable[[EndedCall], None]
+    observe: Callable[[EndedCall], None]
     wants: Callable[[Rpc], bool] = _every
 
 
@@ -116,7 +116,7 @@ class CallMonitor:
 
     def _notify(self, call: EndedCall) -> None:
         for observer in self._observers:
-            observer.tell(call)
+            observer.observe(call)
 
     def note_slow(self, rpc: Rpc, message: object, context: CallContext, seconds: float) -> None:
         """Log a slow call, at most once per second per RPC."""

@@ -92,7 +92,7 @@ class Collector:
         stream = await self._dialer.dial(f"http://{self._address}")
         try:
             data = b"\0" + len(request).to_bytes(4) + request
-            call = connection.open(encode_block(fields), data, ends=True, is_read_whole=True)
+            call = connection.open(encode_block(fields), data, ends=True, is_fully_read=True)
             while not call.is_closed:
                 if connection.has_output:
                     await stream.send_all(connection.take_output())

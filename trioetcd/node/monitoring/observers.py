@@ -35,9 +35,9 @@ class Observers:
         if config.metrics == "extensive":
             observers.append(Observer(lambda call: metrics.handling.observe(call.rpc, call.seconds)))
         if self.audit is not None:
-            observers.append(Observer(self.audit.tell, self.audit.wants))
+            observers.append(Observer(self.audit.observe, self.audit.wants))
         if self.tracer is not None:
-            observers.append(Observer(self.tracer.tell))
+            observers.append(Observer(self.tracer.observe))
         metrics.rpcs.watch(
             CallMonitor(
                 clock=clock,

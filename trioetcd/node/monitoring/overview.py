@@ -24,7 +24,7 @@ from trioetcd.storage.members import Member
 FRESH_SECONDS: Final = 0.5
 """How long fetched overviews are cached."""
 
-ASK_SECONDS: Final = 1.0
+STATUS_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for a member before showing it as unreachable."""
 
 Overview = Mapping[str, Any]
@@ -170,11 +170,11 @@ class ClusterOverview:
     async def _fetch(self, member: Member) -> Mapping[str, Any]:
         if member.id == self._components.leadership.member_id:
             return {"overview": self._own()}
-        with trio.move_on_after(ASK_SECONDS):
+        with trio.move_on_after(STATUS_TIMEOUT_SECONDS):
             try:
                 return {"overview": await self._source.fetch(member.peer_urls)}
             except NotReached as error:
                 return {"error": str(error)}
             except HasNoOverview:
                 return {"is_silent": True}
-        return {"error": f"no response within {ASK_SECONDS:g} s"}
+        return {"error": f"no response within {STATUS_TIMEOUT_SECONDS:g} s"}

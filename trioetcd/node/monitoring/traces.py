@@ -55,7 +55,7 @@ class Tracer:
         self.dropped = 0
         """The number of spans that did not fit in the queue."""
 
-    def tell(self, call: EndedCall) -> None:
+    def observe(self, call: EndedCall) -> None:
         """Record a span if the call is sampled."""
         parent = self._parent_of(call)
         if parent is None:

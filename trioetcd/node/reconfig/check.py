@@ -56,11 +56,11 @@ class ReconfigCheck:
         leaving = self._machine.members.get(member_id)
         if leaving is None or leaving.is_learner:
             return
-        staying = [one for one in voters if one.id != member_id]
-        _require(_started(staying), _quorum(len(staying)))
+        remaining = [one for one in voters if one.id != member_id]
+        _require(_started(remaining), _quorum(len(remaining)))
         if member_id != self._member_id and member_id not in self._active():
             return
-        if len(self._connected(voters)) - 1 < _quorum(len(staying)):
+        if len(self._connected(voters)) - 1 < _quorum(len(remaining)):
             raise ApiError.of(ErrorKind.UNHEALTHY)
 
     @property

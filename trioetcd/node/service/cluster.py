@@ -95,7 +95,7 @@ class ClusterService:
 
     async def member_promote(self, request: m.MemberPromoteRequest, _: CallContext) -> m.MemberPromoteResponse:
         """Promote a learner to voter, provided that it has at least 90% of the leader's log."""
-        members = await self._leader_calls.ask(
+        members = await self._leader_calls.call(
             lambda: self._promotion.promote_as_leader(request.ID),
             lambda leader: self._promotion.promote_as_follower(request.ID, self._forwarder.promote(leader, request.ID)),
         )

@@ -138,8 +138,8 @@ class KeyQueues:
         while (ahead := await self._ahead_of(place, context)) is not None:
             await self._wait_deleted(*ahead, context)
         own = await self._kv.range(m.RangeRequest(key=place.key), context)
-        is_there = bool(own.kvs) and own.kvs[0].create_revision == place.revision
-        return header_of(own) if is_there else None
+        exists = bool(own.kvs) and own.kvs[0].create_revision == place.revision
+        return header_of(own) if exists else None
 
     async def leave(self, place: QueueEntry, context: CallContext) -> None:
         """Try to delete an abandoned call's key, shielded from cancellation."""

@@ -42,11 +42,11 @@ class ElectionService:
             try:
                 if kv is not None and kv.value != request.value:
                     await self._proclaim(place.key, place.revision, lease, request.value, context)
-                is_there = is_first or await self._queues.wait_turn(place, context) is not None
+                exists = is_first or await self._queues.wait_turn(place, context) is not None
             except (trio.Cancelled, ApiError):
                 await self._queues.leave(place, context)
                 raise
-        if not is_there:
+        if not exists:
             raise ApiError(*NOT_LEADER)
         return m.CampaignResponse(header=header, leader=_leader_key(request.name, place))
 

@@ -12,7 +12,7 @@ from trioetcd.api.sliced import is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.compaction import Compactor
-from trioetcd.node.calls import CallContext, Later, WouldBlock, whole
+from trioetcd.node.calls import CallContext, Later, WouldBlock, run_steps
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
@@ -75,7 +75,7 @@ class KvService:
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
         """Read a key range. The read is linearizable unless `serializable` is set."""
         context = context._replace(encoding=None)  # callers may need decoded key-values
-        return await whole(self.begin_range, self.finish_range, request, context)
+        return await run_steps(self.begin_range, self.finish_range, request, context)
 
     def begin_range(self, request: m.RangeRequest, _: CallContext, waiter: Waiter) -> bool:
         check_range(request)
@@ -153,12 +153,12 @@ class KvService:
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
         await self._check_quota(request)
-        return await whole(partial(self.begin_put, has_capacity=True), self.finish_put, request, context)
+        return await run_steps(partial(self.begin_put, has_capacity=True), self.finish_put, request, context)
 
     def begin_put(
         self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
     ) -> bool:
-        if self._quota.is_tight and not has_capacity:
+        if self._quota.is_nearly_full and not has_capacity:
             raise WouldBlock(_MAY_BE_FULL)
         check_put(request)
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
@@ -190,7 +190,7 @@ class KvService:
 
     async def delete_range(self, request: m.DeleteRangeRequest, context: CallContext) -> m.DeleteRangeResponse:
         """Delete a key or a range of keys."""
-        return await whole(self.begin_delete_range, self.finish_delete_range, request, context)
+        return await run_steps(self.begin_delete_range, self.finish_delete_range, request, context)
 
     def begin_delete_range(self, request: m.DeleteRangeRequest, context: CallContext, waiter: Waiter) -> bool:
         check_delete_range(request)
@@ -210,12 +210,12 @@ class KvService:
     async def txn(self, request: m.TxnRequest, context: CallContext) -> m.TxnResponse:
         """Execute a transaction atomically. Read-only transactions bypass the Raft log."""
         await self._check_quota(request)
-        return await whole(partial(self.begin_txn, has_capacity=True), self.finish_txn, request, context)
+        return await run_steps(partial(self.begin_txn, has_capacity=True), self.finish_txn, request, context)
 
     def begin_txn(
         self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
     ) -> bool:
-        if self._quota.is_tight and not has_capacity:
+        if self._quota.is_nearly_full and not has_capacity:
             raise WouldBlock(_MAY_BE_FULL)
         depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):
@@ -245,7 +245,7 @@ class KvService:
         return response
 
     async def _check_quota(self, request: m.PutRequest | m.TxnRequest) -> None:
-        if self._quota.is_tight:
+        if self._quota.is_nearly_full:
             await self._quota.admit(request)
 
     async def compact(self, request: m.CompactionRequest, context: CallContext) -> m.CompactionResponse:

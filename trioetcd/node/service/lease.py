@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
-from trioetcd.node.calls import CallContext, WouldBlock, whole
+from trioetcd.node.calls import CallContext, WouldBlock, run_steps
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
@@ -61,14 +61,14 @@ class LeaseService:
 
     async def lease_grant(self, request: m.LeaseGrantRequest, context: CallContext) -> m.LeaseGrantResponse:
         """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""
-        if self._quota.is_tight:
+        if self._quota.is_nearly_full:
             await self._quota.admit(request)
-        return await whole(partial(self.begin_grant, has_capacity=True), self.finish_grant, request, context)
+        return await run_steps(partial(self.begin_grant, has_capacity=True), self.finish_grant, request, context)
 
     def begin_grant(
         self, request: m.LeaseGrantRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
     ) -> bool:
-        if not has_capacity and self._quota.is_tight:
+        if not has_capacity and self._quota.is_nearly_full:
             raise WouldBlock("the quota check may need to raise an alarm")
         granted = m.LeaseGrantRequest(
             TTL=max(request.TTL, self._ttl_seconds_min), ID=request.ID or self._random.getrandbits(63) or 1
@@ -99,7 +99,7 @@ class LeaseService:
         ttl = self._primary.keep_alive_now(request.ID)
         if ttl is None:
             await self._primary.refuse_on_standby()
-            ttl = await self._leader_calls.ask(
+            ttl = await self._leader_calls.call(
                 lambda: self._primary.keep_alive(request.ID),
                 lambda leader: self._forwarder.keep_alive(leader, request.ID),
             )
@@ -131,7 +131,7 @@ class LeaseService:
                 "use range requests, which return each key's lease",
             )
         await self._primary.refuse_on_standby()
-        response = await self._leader_calls.ask(
+        response = await self._leader_calls.call(
             lambda: self._primary.time_to_live(request),
             lambda leader: self._forwarder.time_to_live(leader, request),
         )

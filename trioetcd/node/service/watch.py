@@ -88,7 +88,7 @@ class WatchSession:
             self._stream.create(request)
 
     @property
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
         return self._stream.has_capacity
 

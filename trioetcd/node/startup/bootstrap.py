@@ -65,7 +65,7 @@ class Recovered:
     machine: StateMachine
 
     @property
-    def knows_nobody(self) -> bool:
+    def has_no_known_peers(self) -> bool:
         """Whether the member has no initial peers and has not yet applied its own addition."""
         return not self.initial_peers and not self.machine.members.knows(self.member_id)
 

@@ -14,7 +14,7 @@ from trioetcd.node.v2.keys import V2Keys
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.v2.request import V2Request
 
-LOOK_SECONDS: Final = 0.5
+POLL_SECONDS: Final = 0.5
 
 
 class V2Expiry:
@@ -30,7 +30,7 @@ class V2Expiry:
         """Poll for expired keys while this member is the leader, until cancelled."""
         task_status.started()
         while True:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
             while self._leadership.is_leader and self._keys.store.is_due(self._keys.now()):
                 try:
                     sync = V2Request(method="SYNC", time=self._keys.now())

@@ -63,7 +63,7 @@ class V2Keys:
             if not self.store.is_begun:
                 await self._known.check(V2Request)
             self._quota.check_alarm(request)
-            if self._quota.is_tight:
+            if self._quota.is_nearly_full:
                 await self._quota.admit(request)
             result = await self._proposals.submit(RaftRequest(request))
         except ApiError as error:

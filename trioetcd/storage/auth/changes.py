@@ -1,6 +1,6 @@
 """Handlers for requests that modify auth state. Each validates its request in the same order as etcd.
 
-`CHANGES` maps request types to handlers. The state machine adds the response header. The `TokenKeeper` is notified
+`CHANGES` maps request types to handlers. The state machine adds the response header. The `TokenStore` is notified
 wherever etcd invalidates tokens.
 """
 
@@ -21,7 +21,7 @@ NO_PASSWORD_USER: Final = (Code.UNKNOWN, "auth: authentication failed, password 
 """An etcd error that has no specific gRPC code. The message is sent verbatim."""
 
 
-class TokenKeeper(Protocol):
+class TokenStore(Protocol):
     """Holds this member's tokens and is notified of changes that invalidate them."""
 
     def on_enabled(self) -> None:
@@ -61,7 +61,7 @@ def _password_hash(encoded: str) -> bytes:
 # -- enabling and disabling auth
 
 
-def _enable(state: AuthState, tokens: TokenKeeper, _: m.AuthEnableRequest) -> m.AuthEnableResponse:
+def _enable(state: AuthState, tokens: TokenStore, _: m.AuthEnableRequest) -> m.AuthEnableResponse:
     """Enable auth if it is disabled. Requires a root user with the root role."""
     if not state.enabled:
         root = state.users.get(ROOT_USER)
@@ -74,7 +74,7 @@ def _enable(state: AuthState, tokens: TokenKeeper, _: m.AuthEnableRequest) -> m.
     return m.AuthEnableResponse()
 
 
-def _disable(state: AuthState, tokens: TokenKeeper, _: m.AuthDisableRequest) -> m.AuthDisableResponse:
+def _disable(state: AuthState, tokens: TokenStore, _: m.AuthDisableRequest) -> m.AuthDisableResponse:
     """Disable auth. If it is already disabled, the auth revision does not change."""
     if state.enabled:
         state.set_enabled(enabled=False)
@@ -86,7 +86,7 @@ def _disable(state: AuthState, tokens: TokenKeeper, _: m.AuthDisableRequest) -> 
 # -- users
 
 
-def _user_add(state: AuthState, _: TokenKeeper, request: m.AuthUserAddRequest) -> m.AuthUserAddResponse:
+def _user_add(state: AuthState, _: TokenStore, request: m.AuthUserAddRequest) -> m.AuthUserAddResponse:
     if not request.name:
         raise ApiError.of(ErrorKind.USER_EMPTY)
     if request.name in state.users:
@@ -98,7 +98,7 @@ def _user_add(state: AuthState, _: TokenKeeper, request: m.AuthUserAddRequest) -
     return m.AuthUserAddResponse()
 
 
-def _user_delete(state: AuthState, tokens: TokenKeeper, request: m.AuthUserDeleteRequest) -> m.AuthUserDeleteResponse:
+def _user_delete(state: AuthState, tokens: TokenStore, request: m.AuthUserDeleteRequest) -> m.AuthUserDeleteResponse:
     if state.enabled and request.name == ROOT_USER:
         raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
     _user(state, request.name)
@@ -109,7 +109,7 @@ def _user_delete(state: AuthState, tokens: TokenKeeper, request: m.AuthUserDelet
 
 
 def _user_change_password(
-    state: AuthState, tokens: TokenKeeper, request: m.AuthUserChangePasswordRequest
+    state: AuthState, tokens: TokenStore, request: m.AuthUserChangePasswordRequest
 ) -> m.AuthUserChangePasswordResponse:
     """Change a password and invalidate the user's tokens. A passwordless user remains passwordless."""
     user = _user(state, request.name)
@@ -121,7 +121,7 @@ def _user_change_password(
 
 
 def _user_grant_role(
-    state: AuthState, _: TokenKeeper, request: m.AuthUserGrantRoleRequest
+    state: AuthState, _: TokenStore, request: m.AuthUserGrantRoleRequest
 ) -> m.AuthUserGrantRoleResponse:
     """Grant a role unless the user already has it. The root role can be granted without being created."""
     user = _user(state, request.user)
@@ -136,7 +136,7 @@ def _user_grant_role(
 
 
 def _user_revoke_role(
-    state: AuthState, _: TokenKeeper, request: m.AuthUserRevokeRoleRequest
+    state: AuthState, _: TokenStore, request: m.AuthUserRevokeRoleRequest
 ) -> m.AuthUserRevokeRoleResponse:
     if state.enabled and request.name == ROOT_USER and request.role == ROOT_ROLE:
         raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
@@ -155,7 +155,7 @@ def _without_role(user: User, role: str) -> User:
 # -- roles
 
 
-def _role_add(state: AuthState, _: TokenKeeper, request: m.AuthRoleAddRequest) -> m.AuthRoleAddResponse:
+def _role_add(state: AuthState, _: TokenStore, request: m.AuthRoleAddRequest) -> m.AuthRoleAddResponse:
     if not request.name:
         raise ApiError.of(ErrorKind.ROLE_EMPTY)
     if request.name in state.roles:
@@ -165,7 +165,7 @@ def _role_add(state: AuthState, _: TokenKeeper, request: m.AuthRoleAddRequest) -
     return m.AuthRoleAddResponse()
 
 
-def _role_delete(state: AuthState, _: TokenKeeper, request: m.AuthRoleDeleteRequest) -> m.AuthRoleDeleteResponse:
+def _role_delete(state: AuthState, _: TokenStore, request: m.AuthRoleDeleteRequest) -> m.AuthRoleDeleteResponse:
     """Delete a role and revoke it from all users."""
     if state.enabled and request.role == ROOT_ROLE:
         raise ApiError.of(ErrorKind.INVALID_AUTH_MGMT)
@@ -179,7 +179,7 @@ def _role_delete(state: AuthState, _: TokenKeeper, request: m.AuthRoleDeleteRequ
 
 
 def _role_grant_permission(
-    state: AuthState, _: TokenKeeper, request: m.AuthRoleGrantPermissionRequest
+    state: AuthState, _: TokenStore, request: m.AuthRoleGrantPermissionRequest
 ) -> m.AuthRoleGrantPermissionResponse:
     """Grant a role permission on a key range.
 
@@ -211,7 +211,7 @@ def _key(grant: Grant) -> bytes:
 
 
 def _role_revoke_permission(
-    state: AuthState, _: TokenKeeper, request: m.AuthRoleRevokePermissionRequest
+    state: AuthState, _: TokenStore, request: m.AuthRoleRevokePermissionRequest
 ) -> m.AuthRoleRevokePermissionResponse:
     """Revoke the permissions whose range exactly matches the request."""
     role = _role(state, request.role)
@@ -223,7 +223,7 @@ def _role_revoke_permission(
     return m.AuthRoleRevokePermissionResponse()
 
 
-CHANGES: Final[dict[type, Callable[[AuthState, TokenKeeper, Any], Any]]] = {
+CHANGES: Final[dict[type, Callable[[AuthState, TokenStore, Any], Any]]] = {
     m.AuthEnableRequest: _enable,
     m.AuthDisableRequest: _disable,
     m.AuthUserAddRequest: _user_add,

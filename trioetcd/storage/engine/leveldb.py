@@ -295,13 +295,13 @@ class LevelBatch:
         if len(self._pieces) == 1:
             self._write(self._pieces.pop())
             return
-        whole = self._new_batch()
+        combined = self._new_batch()
         # Reserve the memory with `put`, which releases the GIL. `append` does not.
-        whole.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
-        whole.clear()
+        combined.put(b"", bytes(sum(piece.approximate_size() for piece in self._pieces)))
+        combined.clear()
         while self._pieces:
-            whole.append(self._pieces.popleft())
-        self._write(whole)
+            combined.append(self._pieces.popleft())
+        self._write(combined)
 
 
 class LevelView:

@@ -41,12 +41,12 @@ def prepare_open(directory: Path) -> list[Cut]:
     except LevelDamage as damage:
         if manifest.fault is None:
             raise
-        where = f"its {manifest.path.name} is damaged at offset {manifest.whole_bytes}: {manifest.fault}"
+        where = f"its {manifest.path.name} is damaged at offset {manifest.intact_bytes}: {manifest.fault}"
         raise LevelDamage(f"{where}; according to the valid part, {damage}") from damage
     if manifest.fault is not None:
-        cut_file(manifest.path, manifest.whole_bytes)
-        size_bytes = manifest.size_bytes - manifest.whole_bytes
-        cuts.append(Cut(manifest.path, manifest.whole_bytes, size_bytes, (), manifest.fault))
+        cut_file(manifest.path, manifest.intact_bytes)
+        size_bytes = manifest.size_bytes - manifest.intact_bytes
+        cuts.append(Cut(manifest.path, manifest.intact_bytes, size_bytes, (), manifest.fault))
     return cuts
 
 

@@ -74,7 +74,7 @@ class Manifest(NamedTuple):
     path: Path
     log_number: int
     tables: Sequence[Table]
-    whole_bytes: int
+    intact_bytes: int
     size_bytes: int
     fault: str | None
 
@@ -89,7 +89,7 @@ def read_manifest(path: Path) -> Manifest:
     data = path.read_bytes()
     log_number: int | None = None
     tables: dict[tuple[int, int], Table] = {}  # by level and number: an edit may move a table to another level
-    whole_bytes = 0
+    intact_bytes = 0
     fault = None
     try:
         for edit, end in _read_edits(data):
@@ -103,12 +103,12 @@ def read_manifest(path: Path) -> Manifest:
                     level, number, size_bytes, smallest, largest = values
                     ends = smallest[:-_KEY_TRAILER_BYTES], largest[:-_KEY_TRAILER_BYTES]
                     tables[level, number] = Table(number, size_bytes, *ends)
-            whole_bytes = end
+            intact_bytes = end
     except (Broken, IndexError, VarintOverflow) as broken:
         fault = str(broken)
     if log_number is None:
         raise Broken(f"{fault or 'unexpected end of file'} before the first log file is named")
-    return Manifest(path, log_number, list(tables.values()), whole_bytes, len(data), fault)
+    return Manifest(path, log_number, list(tables.values()), intact_bytes, len(data), fault)
 
 
 def _read_edits(data: bytes) -> Iterator[tuple[bytes, int]]:

@@ -17,7 +17,7 @@ from typing import Final
 
 from trioetcd.storage.write_back import begin_writing
 
-LOOK_BYTES: Final = 128 << 10  # bytes written between checks; 20 to 40 ms under load
+CHECK_INTERVAL_BYTES: Final = 128 << 10  # bytes written between checks; 20 to 40 ms under load
 HELD_MAX: Final = 32
 """The number of files kept open. The newest are chosen because LevelDB merges and deletes them first."""
 
@@ -41,9 +41,9 @@ class LiveFiles:
         self._started_bytes = 0
 
     def note_written(self, size_bytes: int) -> None:
-        """Account for a written batch, and check the files after every `LOOK_BYTES`."""
+        """Account for a written batch, and check the files after every `CHECK_INTERVAL_BYTES`."""
         self._unchecked_bytes += size_bytes
-        if self._unchecked_bytes >= LOOK_BYTES:
+        if self._unchecked_bytes >= CHECK_INTERVAL_BYTES:
             self._unchecked_bytes = 0
             with suppress(OSError):
                 self._list()

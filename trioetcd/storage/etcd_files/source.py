@@ -20,7 +20,7 @@ DIGEST_BYTES: Final = 32
 _SECTOR_BYTES: Final = 512
 _READ_BYTES: Final = 1 << 20
 _NO_LOCKS: Final = frozenset((errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS))
-_DATABASE_PLACES: Final = ("member/snap/db", "snap/db", "db")
+_DATABASE_PATHS: Final = ("member/snap/db", "snap/db", "db")
 
 
 class SourceRefused(Exception):
@@ -55,7 +55,7 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
     or `OSError`.
     """
     if path.is_dir():
-        file = next((path / one for one in _DATABASE_PLACES if (path / one).is_file()), None)
+        file = next((path / one for one in _DATABASE_PATHS if (path / one).is_file()), None)
         if file is None:
             raise SourceRefused(f"{path} has no member/snap/db: it is not an etcd data directory")
         with unused(file), BoltReader(file) as database:

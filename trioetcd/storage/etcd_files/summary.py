@@ -30,7 +30,7 @@ class DatabaseSummary(NamedTuple):
     version: str
 
 
-def summarise_database(path: Path) -> DatabaseSummary:
+def summarize_database(path: Path) -> DatabaseSummary:
     """Scan a database and return its statistics. Raises `BoltDamage` or `OSError`."""
     crc = revision = 0
     living: set[bytes] = set()

@@ -43,7 +43,7 @@ class Compaction:
         self.kept_revision = NEVER
         """The index is still complete from this revision on."""
         self.finished_revision = NEVER  # <= kept_revision <= revision
-        self.is_awaited: Callable[[], bool] = _nobody_reads
+        self.is_awaited: Callable[[], bool] = _no_readers
         """Returns True while a watcher still needs the history from `kept_revision` on."""
         self.is_paused = False
         """True while a large deletion is unfinished, and the index and the engine lack its tombstones."""
@@ -142,7 +142,7 @@ class Compaction:
             pass
 
 
-def _nobody_reads() -> bool:
+def _no_readers() -> bool:
     return False
 
 

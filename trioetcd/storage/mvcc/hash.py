@@ -70,7 +70,7 @@ class CompactionHashes:
                 del self._hashes[min(self._hashes)]
         return True
 
-    def answer(self, revision: int) -> Steps[HashKv]:
+    def for_revision(self, revision: int) -> Steps[HashKv]:
         """Return the hash for a HashKV request (0 or less means the latest). Raises COMPACTED or FUTURE_REV."""
         while revision in self._due:
             self.step()

@@ -67,7 +67,7 @@ class WatchHub:
         self._streams: dict[Receiver, None] = {}
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}  # in the order in which they are served
-        self._punctual: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up; served first
+        self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up; served first
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
         self.wake: Callable[[], None] = _ignore
@@ -114,7 +114,7 @@ class WatchHub:
             self._unsync(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        self._punctual.pop(watcher, None)
+        self._keeping_up.pop(watcher, None)
         if watcher in self._unsynced:
             del self._unsynced[watcher]
         else:
@@ -143,7 +143,7 @@ class WatchHub:
                     self._synced.remove(watcher)
                     watcher.next_revision = events[0].mod_revision
                     if admits:
-                        self._punctual[watcher] = None
+                        self._keeping_up[watcher] = None
                     self._unsync(watcher)
         if self._progress_requested:
             self._send_progress()
@@ -161,16 +161,16 @@ class WatchHub:
                 if any(one.touches(watcher.key, end) for one in deletions):
                     self._synced.remove(watcher)
                     watcher.next_revision = max(watcher.next_revision, revision)
-                    self._unsynced[watcher] = self._punctual[watcher] = None
+                    self._unsynced[watcher] = self._keeping_up[watcher] = None
 
     def _awaits_history(self) -> bool:
         """Return whether compaction must wait for punctual watchers to catch up.
 
         If all their queues are full, they become ordinary unsynced watchers that compaction may cancel.
         """
-        if any(watcher.stream.has_capacity for watcher in self._punctual):
+        if any(watcher.stream.has_capacity for watcher in self._keeping_up):
             return True
-        self._punctual.clear()
+        self._keeping_up.clear()
         return False
 
     def written(self) -> None:
@@ -205,7 +205,7 @@ class WatchHub:
 
     def _previous_in_store(self, kv: m.KeyValue) -> m.KeyValue | None:
         before, store = kv.mod_revision - 1, self._store
-        kept = store.compaction.kept_revision if self._punctual else store.compact_revision
+        kept = store.compaction.kept_revision if self._keeping_up else store.compact_revision
         if kv.create_revision == kv.mod_revision or before < kept:
             return None
         return self._store.get_at(kv.key, before)
@@ -219,7 +219,7 @@ class WatchHub:
         skipped; `wake` is called when a queue has capacity again.
         """
         yield from self._cancel_compacted()
-        ready = self._ready(self._punctual) or self._ready(self._unsynced)
+        ready = self._ready(self._keeping_up) or self._ready(self._unsynced)
         if not ready:
             return False
         first = min(watcher.next_revision for watcher in ready)
@@ -233,7 +233,7 @@ class WatchHub:
             watcher.next_revision = max(watcher.next_revision, reached)
             del self._unsynced[watcher]
             if watcher.next_revision > self._store.revision:
-                self._punctual.pop(watcher, None)
+                self._keeping_up.pop(watcher, None)
                 self._synced.add(watcher)
             else:
                 self._unsynced[watcher] = None  # move to the back, for round-robin fairness
@@ -252,7 +252,7 @@ class WatchHub:
         """Cancel the watchers whose next revision is compacted."""
         while True:
             compacted = self._store.compact_revision
-            late = (one for one in self._unsynced if one.next_revision < compacted and one not in self._punctual)
+            late = (one for one in self._unsynced if one.next_revision < compacted and one not in self._keeping_up)
             behind = list(islice(late, _WATCHERS_PER_SLICE))
             for watcher in behind:
                 watcher.stream.cancel_compacted(watcher, compacted)
@@ -301,7 +301,7 @@ class WatchHub:
         """
         former_revision = former_revision or self._store.revision  # given if the same store has skipped revisions
         self._follow(store)
-        self._punctual.clear()  # the new store may be compacted past their positions
+        self._keeping_up.clear()  # the new store may be compacted past their positions
         self._synced = WatcherSet()
         for stream in self._streams:
             for watcher in stream.watchers():
@@ -318,7 +318,7 @@ class _Replay:
     def __init__(self, watchers: list[Watcher], previous_of: Callable[[m.KeyValue], m.KeyValue | None]) -> None:
         self._watchers = WatcherSet(watchers)
         self._previous_of = previous_of
-        self._room = {watcher.stream: watcher.stream.room() for watcher in watchers}
+        self._capacity = {watcher.stream: watcher.stream.capacity() for watcher in watchers}
         self._revision = 0
         self._previous_bytes = 0  # loaded for that revision
         self._event_count = self._event_bytes = 0
@@ -359,18 +359,18 @@ class _Replay:
                 shared = SharedEvent(kv)
             if watcher.prev_kv and shared.prev_kv is None and kv.create_revision != revision:
                 if self._previous_bytes > PREVIOUS_BYTES_MAX:
-                    self._give_up(watcher)
+                    self._abandon(watcher)
                     continue
                 loaded_bytes = shared.set_previous(self._previous_of(kv))
             self.events[watcher].append(shared)
-            if not self._room[stream].take(shared):
+            if not self._capacity[stream].take(shared):
                 self.stops[stream] = revision + 1
         if shared is not None:
             self._event_count += 1
             self._event_bytes += shared.size_bytes
         return loaded_bytes
 
-    def _give_up(self, watcher: Watcher) -> None:
+    def _abandon(self, watcher: Watcher) -> None:
         self._watchers.remove(watcher)
         self.oversized[watcher] = self._revision
         self.events[watcher] = [event for event in self.events[watcher] if event.mod_revision < self._revision]

@@ -166,7 +166,7 @@ class WatchStream:
         """Return False before a future start revision, because clients resume from the reported progress."""
         return self._hub.is_synced(watcher) and watcher.next_revision <= revision + 1
 
-    def room(self) -> Capacity:
+    def capacity(self) -> Capacity:
         return Capacity(self._events_max - self._queued_events, self._bytes_max - self._queued_bytes)
 
     def admits(self, events: Sequence[SharedEvent]) -> bool:

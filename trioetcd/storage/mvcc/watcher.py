@@ -52,7 +52,7 @@ class Receiver(Protocol):
         """Iterate over the stream's watchers in creation order."""
         ...
 
-    def room(self) -> Capacity:
+    def capacity(self) -> Capacity:
         """Return the queue's remaining capacity."""
         ...
 

@@ -229,7 +229,7 @@ class V2Store(Component):
         """Record an event and notify watchers."""
         self._record(event)
         if not event.is_refresh:
-            self._watchers.tell(event)
+            self._watchers.notify(event)
         return event
 
     def _record(self, event: Event) -> None:

@@ -59,7 +59,7 @@ class Watchers:
         """Return the watched paths at or below `path`."""
         return [*([path] if path in self._at else ()), *self._at.irange(path + b"/", path + b"0", (True, False))]
 
-    def tell(self, event: Event) -> None:
+    def notify(self, event: Event) -> None:
         """Notify watchers of the event's path and recursive watchers of its ancestors."""
         if not self._at:
             return

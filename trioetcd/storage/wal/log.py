@@ -13,7 +13,7 @@ makes fsync wait for the journal. A record that reaches unwritten blocks is ther
 KiB boundary, so that later records land in initialized blocks. Readers see zeros there either way.
 
 A failed write or fsync is fatal: every later call raises the same `DiskFailure`. The methods block and must not run
-concurrently, except for `give_up` and `remove`, which purge old segments.
+concurrently, except for `untrack_oldest` and `remove`, which purge old segments.
 """
 
 from __future__ import annotations
@@ -215,13 +215,13 @@ class WriteAheadLog:
 
     def release_to(self, index: int) -> None:
         """Allow segments before the snapshot at `index` to be purged once its marker is synced."""
-        needed = segments_from(self._names.copy(), index)  # `give_up` may run in another thread
+        needed = segments_from(self._names.copy(), index)  # `untrack_oldest` may run in another thread
         if needed:
             self._releasing = max(self._releasing, needed[0].sequence)
         if self.marker is self._newest_marker:
             self._released = self._releasing
 
-    def give_up(self, max_files: int) -> list[str]:
+    def untrack_oldest(self, max_files: int) -> list[str]:
         """Stop tracking the oldest released segments in excess of `max_files`, and return their names.
 
         The caller deletes the files with `remove`. If the member crashes first, a later purge finds them again.
@@ -232,7 +232,7 @@ class WriteAheadLog:
         return [str(name) for name in given_up]
 
     def remove(self, names: Sequence[str]) -> None:
-        """Durably delete segments returned by `give_up`. May run in a thread concurrently with other methods."""
+        """Durably delete segments returned by `untrack_oldest`. May run in a thread concurrently with other methods."""
         try:
             for name in names:  # Oldest first, so that a crash leaves no gap.
                 self._fs.unlink(self._directory / name)

@@ -19,7 +19,7 @@ from trioetcd.storage.wal.record import (
     decode_record,
     decode_segment_header,
 )
-from trioetcd.storage.wal.tail import what_damaged, written_end
+from trioetcd.storage.wal.tail import describe_damage, written_end
 
 SEGMENT_BYTES: Final = 64_000_000
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
@@ -162,7 +162,7 @@ class SegmentReader:
 
     def _end_at(self, fault: RecordInvalid) -> None:
         # Each segment is synced before the next is created, so only the last segment can have a torn tail.
-        what = what_damaged(self.data, self.end, fault, seed=self.seed) if self._is_last else fault.what
+        what = describe_damage(self.data, self.end, fault, seed=self.seed) if self._is_last else fault.what
         if what is not None:
             raise WalDamage(self.path, self.end, what)
         self.torn = TornTail(self.path, self.end, written_end(self.data) - self.end)

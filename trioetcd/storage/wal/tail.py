@@ -36,7 +36,7 @@ def written_end(data: bytes) -> int:
     return 0
 
 
-def what_damaged(data: bytes, offset: int, fault: RecordInvalid, *, seed: int) -> str | None:
+def describe_damage(data: bytes, offset: int, fault: RecordInvalid, *, seed: int) -> str | None:
     """Describe the corruption at `offset`, or return None if it may be a torn write that is safe to discard."""
     end_of_data = written_end(data)
     witness = _find_witness(data, offset, end_of_data, seed)

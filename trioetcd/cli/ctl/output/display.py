@@ -132,9 +132,9 @@ class Display:
                 self._list([", ".join(row) for row in rows], head, rows)
 
     def _list(self, lines: Sequence[bytes | str], head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        drawn = table(head, rows) if rows and self._terminal_columns else ""
-        if drawn and drawn.index("\n") <= self._terminal_columns:
-            self.line(drawn)
+        rendered = table(head, rows) if rows and self._terminal_columns else ""
+        if rendered and rendered.index("\n") <= self._terminal_columns:
+            self.line(rendered)
         else:
             self.lines(lines)
 

@@ -37,13 +37,13 @@ def of_endpoint(endpoint: str, response: Any, *, is_hex: bool) -> list[str]:
         f'"DBSizeInUse" : {response.dbSizeInUse}',
         f'"DBSizeQuota" : {getattr(response, "dbSizeQuota", 0)}',
         f'"Leader" : {response.leader}',
-        f'"IsLearner" : {_truth(response.isLearner)}',
+        f'"IsLearner" : {_boolean(response.isLearner)}',
         f'"RaftIndex" : {response.raftIndex}',
         f'"RaftAppliedIndex" : {response.raftAppliedIndex}',
         f'"Errors" : [{" ".join(response.errors)}]',
         f'"Endpoint" : {_quoted(endpoint)}',
         f'"DowngradeTargetVersion" : {_quoted(downgrade.targetVersion if downgrade else "")}',
-        f'"DowngradeEnabled" : {_truth(bool(downgrade and downgrade.enabled))}',
+        f'"DowngradeEnabled" : {_boolean(bool(downgrade and downgrade.enabled))}',
         "",
     ]
 
@@ -52,7 +52,7 @@ def of_health(endpoint: str, is_healthy: bool, took: str, error: str) -> list[st
     """Format the result of an endpoint's health check."""
     return [
         f'"Endpoint" : {_quoted(endpoint)}',
-        f'"Health" : {_truth(is_healthy)}',
+        f'"Health" : {_boolean(is_healthy)}',
         f'"Took" : {took}',
         f'"Error" : {error}',
         "",
@@ -80,7 +80,7 @@ def _pair(prefix: str, pair: m.KeyValue, is_hex: bool) -> Iterator[str]:  # noqa
 def _range(response: m.RangeResponse, is_hex: bool) -> Iterator[str]:  # noqa: FBT001
     for pair in response.kvs:
         yield from _pair("", pair, is_hex)
-    yield f'"More" : {_truth(response.more)}'
+    yield f'"More" : {_boolean(response.more)}'
     yield f'"Count" : {response.count}'
 
 
@@ -96,7 +96,7 @@ def _delete(response: m.DeleteRangeResponse, is_hex: bool) -> Iterator[str]:  # 
 
 
 def _txn(response: m.TxnResponse, is_hex: bool) -> Iterator[str]:  # noqa: FBT001
-    yield f'"Succeeded" : {_truth(response.succeeded)}'
+    yield f'"Succeeded" : {_boolean(response.succeeded)}'
     for one in response.responses:
         yield from of(one.response, is_hex=is_hex) or []
 
@@ -132,7 +132,7 @@ def _members(response: m.MemberListResponse, is_hex: bool) -> Iterator[str]:  # 
         yield f'"Name" : {_quoted(member.name)}'
         yield from (f'"PeerURL" : {_quoted(url)}' for url in member.peerURLs)
         yield from (f'"ClientURL" : {_quoted(url)}' for url in member.clientURLs)
-        yield f'"IsLearner" : {_truth(member.isLearner)}'
+        yield f'"IsLearner" : {_boolean(member.isLearner)}'
         yield ""
 
 
@@ -189,7 +189,7 @@ def _quoted(text: str) -> str:
     return quote(text.encode())
 
 
-def _truth(value: bool) -> str:  # noqa: FBT001
+def _boolean(value: bool) -> str:  # noqa: FBT001
     return str(value).lower()
 
 

@@ -21,11 +21,11 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     def line(left: str, middle: str, right: str) -> str:
         return left + middle.join("─" * width for width in widths) + right
 
-    drawn = [line("┌", "┬", "┐"), "│" + "│".join(map(_centred, titles, widths)) + "│"]
+    rendered = [line("┌", "┬", "┐"), "│" + "│".join(map(_centered, titles, widths)) + "│"]
     if rows:
-        drawn.append(line("├", "┼", "┤"))
-        drawn += ["│" + "│".join(map(_right, row, widths)) + "│" for row in rows]
-    return "\n".join([*drawn, line("└", "┴", "┘")])
+        rendered.append(line("├", "┼", "┤"))
+        rendered += ["│" + "│".join(map(_right, row, widths)) + "│" for row in rows]
+    return "\n".join([*rendered, line("└", "┴", "┘")])
 
 
 def human_bytes(size: int) -> str:
@@ -41,7 +41,7 @@ def _width(text: str) -> int:
     return sum(2 if unicodedata.east_asian_width(character) in "WF" else 1 for character in text)
 
 
-def _centred(text: str, width: int) -> str:
+def _centered(text: str, width: int) -> str:
     space = width - _width(text)
     return " " * (space // 2) + text + " " * (space - space // 2)
 
