@@ -61,7 +61,7 @@ def measure(options: Options) -> dict[str, Any]:
             for servers in (source, standby)
         )
         both = [f"--endpoints={urls(standby)}", f"--source-endpoints={urls(source)}", *tls]
-        follower = stack.enter_context(started([*TRIOETCD, "standby", "follow", *both]))
+        replicator = stack.enter_context(started([*TRIOETCD, "standby", "follow", *both]))
         wait_for(
             lambda: new.call(StandbyRequest()).verified_revision or None,
             "a hash check",
@@ -71,7 +71,7 @@ def measure(options: Options) -> dict[str, Any]:
 
         stack.enter_context(started([*put, f"--rate={rate}", f"--total={rate * STEP_SECONDS_MAX}"], quiet=True))
         wait_for(lambda: revision(old) > keys + 1 or None, "the load to start", seconds_max=60, every=0.1)
-        figures = {"target updates/s": rate} | measure_lag(old, new, follower.pid, standby, 5 * options.seconds)
+        figures = {"target updates/s": rate} | measure_lag(old, new, replicator.pid, standby, 5 * options.seconds)
         promotion = stack.enter_context(started([*TRIOETCD, "standby", "promote", *both, "--fence-source"]))
         figures |= measure_pause(old, new, promotion)
         figures["standby member peak RSS, MB"] = max(status_bytes(one.pid, "VmHWM") for one in standby) / 1e6
@@ -95,10 +95,10 @@ def peak_update_rate(members: int, certificates: Certificates, options: Options)
 
 
 def measure_lag(
-    old: blocking.Client, new: blocking.Client, follower_pid: int, standby: Sequence[Server], seconds: float
+    old: blocking.Client, new: blocking.Client, replicator_pid: int, standby: Sequence[Server], seconds: float
 ) -> dict[str, float]:
     """Sample the time from a write's acknowledgement by the source until the standby serves its revision."""
-    lags, began, first, cpu = [], time.monotonic(), revision(old), Usage.of(follower_pid).cpu_seconds
+    lags, began, first, cpu = [], time.monotonic(), revision(old), Usage.of(replicator_pid).cpu_seconds
     members_cpu = sum(Usage.of(one.pid).cpu_seconds for one in standby)
     while time.monotonic() < began + seconds:
         target, written_at = old.put("probe", "").header.revision, time.monotonic()
@@ -112,8 +112,8 @@ def measure_lag(
         "median lag, s": statistics.median(lags),
         "maximum lag, s": max(lags),
         "all standby members' CPU, µs/update": members_cpu / updates * 1e6,
-        "follower CPU, µs/update": (Usage.of(follower_pid).cpu_seconds - cpu) / updates * 1e6,
-        "follower peak RSS, MB": status_bytes(follower_pid, "VmHWM") / 1e6,
+        "replicator CPU, µs/update": (Usage.of(replicator_pid).cpu_seconds - cpu) / updates * 1e6,
+        "replicator peak RSS, MB": status_bytes(replicator_pid, "VmHWM") / 1e6,
     }
 
 

@@ -36,7 +36,7 @@ BANS = (
             "production/clock.py",
             "production/environment.py",
             "net/http11/responses.py",
-            "cli/replication/follower.py",
+            "cli/replication/runtime.py",
             "testing/server.py",
         ),
     ),
@@ -67,7 +67,7 @@ BANS = (
     Ban(
         "trio.to_thread.",
         "blocking work is passed in",
-        owners=("production/environment.py", "cli/process/log_control.py", "cli/replication/follower.py"),
+        owners=("production/environment.py", "cli/process/log_control.py", "cli/replication/runtime.py"),
     ),
     Ban(
         "threading.",

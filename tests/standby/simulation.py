@@ -1,4 +1,4 @@
-"""A standby and its promotion, with faults in both clusters, the follower and the promotion itself.
+"""A standby and its promotion, with faults in both clusters, the replicator and the promotion itself.
 
 To run other seeds than those in the test suite:
 

@@ -77,7 +77,7 @@ async def test_writes_and_linearizable_reads_are_refused(autojump_clock: MockClo
     assert (await client.get("first", serializable=True)).kvs[0].value == b"1"
 
 
-async def test_leases_do_not_expire_while_the_follower_is_down(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_leases_do_not_expire_while_the_replicator_is_down(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(5)).ID)
     await trio.sleep(30)
@@ -204,7 +204,7 @@ async def test_invalid_changes_are_refused_whole(autojump_clock: MockClock, pair
     assert machine_of(pair.standby).store.get(b"next") is None
 
 
-async def test_a_spare_follower_waits_and_then_takes_over(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_spare_replicator_waits_and_then_takes_over(autojump_clock: MockClock, pair: Pair) -> None:
     async with trio.open_nursery() as nursery:
         async with pair.following():
             await trio.sleep(1)
@@ -213,4 +213,4 @@ async def test_a_spare_follower_waits_and_then_takes_over(autojump_clock: MockCl
             assert (await read_status(pair.standby_client)).session == 1
         await pair.source_client.put("k", "v")
         await pair.wait_equal()
-        await pair.promote()  # ends the spare follower
+        await pair.promote()  # ends the spare replicator

@@ -50,7 +50,7 @@ def create_members(page: Page, block: str, members: list[Server], suffix: str) -
 
 
 def create_standby(page: Page, source: list[Server], standby: list[Server]) -> subprocess.Popen[str]:
-    """Create the data directories and return the follower, which waits for the members to start."""
+    """Create the data directories and return the replicator, which waits for the members to start."""
     page.environment.update(SOURCE=urls(source), STANDBY=urls(standby))
     save, init, follow = page.blocks("Creating a standby")
     page.run(save)
@@ -87,14 +87,14 @@ def test_kube_apiserver_migrates_under_load_and_returns(page: Page) -> None:
         load = Load(api, pool)
         load.wait_for_progress()
         initializations = api.metric(CACHE_INITIALIZATIONS)
-        follower = create_standby(page, source, standby)
+        replicator = create_standby(page, source, standby)
         with running(*standby):
             wait_verified(page)
             set_switch(page, f"kill {gateway.pid}")  # the test restarts it, as a service manager would
             promotion = page.talk(page.blocks("Promoting")[0])
             gateway.wait(120)
             page.talk(start_gateway + urls(standby))
-            assert (promotion.wait(120), follower.wait(60)) == (0, 0)
+            assert (promotion.wait(120), replicator.wait(60)) == (0, 0)
             for member in source:
                 member.kill()
             load.wait_for_progress()
@@ -122,7 +122,7 @@ def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str
             setup.call(m.AuthUserAddRequest(name="root", password="secret"))
             setup.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
             setup.call(m.AuthEnableRequest())
-        follower = create_standby(page, source, standby)
+        replicator = create_standby(page, source, standby)
         with running(*standby), blocking.connect([urls(standby)], tls=tls, credentials=("late", "pw")) as new:
             wait_verified(page)
             old.put("leased", "v", lease=old.lease_grant(900, lease_id=9).ID)
@@ -140,7 +140,7 @@ def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str
             old.call(m.AuthUserGrantRoleRequest(user="late", role="root"))
             set_switch(page, "true")
             assert f"hashes matched at revision {deleted}" in page.run(promote)
-            assert follower.wait(60) == 0
+            assert replicator.wait(60) == 0
             assert new.put("k", "v").header.revision == deleted + 1
             lease = new.lease_time_to_live(9, keys=True)
             assert (lease.grantedTTL, lease.keys) == (900, [b"leased"])

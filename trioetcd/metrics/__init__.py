@@ -12,9 +12,8 @@ from collections.abc import Callable
 from typing import Final
 
 from trioetcd.metrics.durations import Durations
-from trioetcd.metrics.handling import HandlingTimes
 from trioetcd.metrics.histograms import histograms_text
-from trioetcd.metrics.rpcs import CODE_NAMES, UNKNOWN_VERSION, CallMonitor, RpcCalls, RpcCounters
+from trioetcd.metrics.rpcs import CODE_NAMES, UNKNOWN_VERSION, CallMonitor, HandlingTimes, RpcCalls, RpcCounters
 from trioetcd.metrics.source import (
     ROUND_TRIP_BOUNDS_SECONDS,
     MetricsSource,

@@ -7,8 +7,9 @@ prometheus_client would block the event loop for about 9 ms per scrape.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Any, Final, Protocol
 
 from trioetcd.api.errors import Code
@@ -216,3 +217,36 @@ _PATHS: Final = {
     "stream": [rpc.grpc_path for rpc in RPCS if not _is_unary(rpc)],
     "unary": [rpc.grpc_path for rpc in RPCS if _is_unary(rpc)],
 }
+
+
+_HANDLING_NAME: Final = "grpc_server_handling_seconds"
+_HANDLING_BOUNDS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+_HANDLING_HEADER: Final = (
+    f"# HELP {_HANDLING_NAME} Histogram of response latency (seconds) of gRPC that had been application-level "
+    f"handled by the server.\n# TYPE {_HANDLING_NAME} histogram\n"
+)
+
+
+class HandlingTimes:
+    """A latency histogram for each RPC that was called (`--metrics=extensive`), with the default Prometheus buckets."""
+
+    def __init__(self) -> None:
+        self._times: dict[str, tuple[list[int], list[float]]] = {}
+
+    def observe(self, rpc: Rpc, seconds: float) -> None:
+        counts, total = self._times.setdefault(labels_of(rpc), ([0] * (len(_HANDLING_BOUNDS_SECONDS) + 1), [0.0]))
+        counts[bisect_left(_HANDLING_BOUNDS_SECONDS, seconds)] += 1
+        total[0] += seconds
+
+    def text(self) -> bytes:
+        """Render the histograms in the text format. The result is empty until a call is observed."""
+        return "".join(self._lines()).encode()
+
+    def _lines(self) -> Iterator[str]:
+        if self._times:
+            yield _HANDLING_HEADER
+        bounds = [*(f"{bound:g}" for bound in _HANDLING_BOUNDS_SECONDS), "+Inf"]
+        for labels, (counts, (total,)) in sorted(self._times.items()):
+            for bound, count in zip(bounds, accumulate(counts), strict=True):
+                yield f'{_HANDLING_NAME}_bucket{{{labels},le="{bound}"}} {count}\n'
+            yield f"{_HANDLING_NAME}_sum{{{labels}}} {total}\n{_HANDLING_NAME}_count{{{labels}}} {sum(counts)}\n"

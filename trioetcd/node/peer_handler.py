@@ -71,7 +71,7 @@ class PeerHandler:
         return self._membership.knows(member_id)
 
     def removed_by(self, member_id: int) -> None:
-        """Stop on a peer's report of this member's removal, because the log entry may never arrive."""
+        """Stop because a peer reported that this member was removed. The removal's log entry may never arrive."""
         self._log.warning("a peer reports that this member was removed from the cluster", peer_id=f"{member_id:x}")
         self._membership.removed.set()
 

@@ -12,7 +12,7 @@ SEND_SLICE_BYTES = 256 * 1024
 
 
 class GuardedStream(trio.abc.HalfCloseableStream):
-    """A stream that fails if a receive takes `receive_seconds` or sending a slice takes `send_seconds`.
+    """A stream with timeouts: `receive_seconds` for each receive, and `send_seconds` for each slice sent.
 
     A timeout raises `trio.BrokenResourceError` and stores the reason in `failure`. If set, `on_end` is called on EOF,
     on a receive failure or on close.

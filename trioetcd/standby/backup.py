@@ -1,4 +1,4 @@
-"""Continuous backup: writes a follower's changes to an archive, starts new generations and deletes expired ones."""
+"""Continuous backup: writes a replicator's changes to an archive, starts new generations and deletes expired ones."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trioetcd.standby.archive import (
     generation_paths,
     staging_path,
 )
-from trioetcd.standby.follower import Follower
+from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.source import Runtime, Source, is_permanent
 from trioetcd.storage.changes import Changes, Diverged
 from trioetcd.storage.filesystem import OsFileSystem
@@ -91,9 +91,9 @@ class Backup:
         async def write(changes: Changes) -> None:
             await runtime.run_blocking(partial(writer.append, changes))
 
-        follower = Follower(source=source, write=write, position=writer.position, runtime=runtime)
+        replicator = Replicator(source=source, write=write, position=writer.position, runtime=runtime)
         try:
-            async with follower.running():
+            async with replicator.running():
                 runtime.log.info(
                     "recording changes", path=str(writer.generation.path), revision=writer.position.revision
                 )
@@ -101,7 +101,7 @@ class Backup:
                 age_seconds = max(runtime.now_ms() - manifest.created_ms, 0) / 1000
                 await trio.sleep(max(self._snapshot_seconds - age_seconds, 0))
                 staged = await self._download(source)
-                await follower.catch_up()
+                await replicator.catch_up()
         finally:
             with trio.CancelScope(shield=True):
                 await runtime.run_blocking(writer.save_manifest)

@@ -20,8 +20,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
-from trioetcd.standby.follower import Follower
 from trioetcd.standby.replication import compare_hashes, verify
+from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
 from trioetcd.standby.source import Runtime, Source, WrongCluster, call, is_permanent
 from trioetcd.storage.changes import Diverged
@@ -85,18 +85,18 @@ class Promotion:
                 raise PromotionFailed(f"{error}; {outcome}") from error
             self._runtime.log.warning("the promotion was interrupted", outcome=outcome)
             raise
-        self._runtime.log.info("the standby is open for writes", revision=promoted.revision)
+        self._runtime.log.info("the standby now accepts writes", revision=promoted.revision)
         return promoted if promoted.verified_revision == promoted.revision else await self._verify_late(promoted)
 
     async def _promote(self) -> Promoted:
         with self._timeout:
             session = await StandbySession.claim(self._standby)
-            follower = await session.follower(self._source.client, self._runtime)
-            self._source = follower.source  # checks the cluster ID, in case `switch` redirects this client too
+            replicator = await session.replicator(self._source.client, self._runtime)
+            self._source = replicator.source  # checks the cluster ID, in case `switch` redirects this client too
             async with background() as nursery:
                 nursery.start_soon(_keep_claim, session)
-                async with follower.running():
-                    revision, verified = await self._fence_and_drain(follower, session)
+                async with replicator.running():
+                    revision, verified = await self._fence_and_drain(replicator, session)
                 await self._switch()
                 await self._recheck_fence(session, revision)
             self._may_open = True
@@ -104,17 +104,17 @@ class Promotion:
             return Promoted(revision, verified, trio.current_time() - self._fenced_at)
         raise PromotionFailed(f"the promotion did not finish within {self._pause_seconds_max:g} s of fencing")
 
-    async def _fence_and_drain(self, follower: Follower, session: StandbySession) -> tuple[int, int]:
-        source = follower.source
+    async def _fence_and_drain(self, replicator: Replicator, session: StandbySession) -> tuple[int, int]:
+        source = replicator.source
         await _own_fences(source, _tag_of(session.status))
-        await _drain(follower)
+        await _drain(replicator)
         started = trio.current_time()
-        verified = await verify(follower, session)
+        verified = await verify(replicator, session)
         is_hash_quick = trio.current_time() - started <= self._fenced_hash_seconds_max
         await _check_writable(self._standby)
         for _ in range(_CATCH_UP_ROUNDS):  # hashing may have left a backlog, which would lengthen the pause
             started = trio.current_time()
-            await follower.catch_up()
+            await replicator.catch_up()
             if trio.current_time() - started < _CAUGHT_UP_SECONDS:
                 break
 
@@ -124,11 +124,11 @@ class Promotion:
         self._fence_id = _new_fence_id(session, self._runtime)
         await source.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, self._fence_id, m.AlarmType.CORRUPT))
         revision = (await source.head()).revision
-        if not await _drain(follower):
+        if not await _drain(replicator):
             raise PromotionFailed("the source did not report the TTL of every lease")
         if is_hash_quick and verified != revision:
-            verified = await verify(follower, session)
-        if await source.auth_version() != follower.position.auth_version:
+            verified = await verify(replicator, session)
+        if await source.auth_version() != replicator.position.auth_version:
             raise PromotionFailed("users or roles changed during the promotion")
         await self._check_fence(session, revision)
         return revision, verified
@@ -158,14 +158,14 @@ class Promotion:
             try:
                 await StandbySession.claim(self._standby)
             except NotStandby:
-                return "the standby has opened anyway, and the source stays fenced"
+                return "the standby was promoted nevertheless, and the source stays fenced"
             except EtcdError:
-                return f"the standby may have opened, so the source stays fenced: {_RECOVERY}"
+                return f"the standby may have been promoted, so the source stays fenced: {_RECOVERY}"
         try:
             await _lift(self._source, self._fence_id)
         except (EtcdError, Diverged) as error:
             return f"the fence could not be lifted ({error}): {_RECOVERY}"
-        return "this attempt's fence was lifted, and it did not open the standby"
+        return "this attempt's fence was lifted, and it did not promote the standby"
 
     async def _verify_late(self, promoted: Promoted) -> Promoted:
         try:
@@ -174,7 +174,7 @@ class Promotion:
             self._runtime.log.warning("the final revision was not hashed", error=str(error))
             return promoted
         except Diverged as error:
-            raise PromotionFailed(f"the standby is open and the source stays fenced, but {error}") from error
+            raise PromotionFailed(f"the standby was promoted and the source stays fenced, but {error}") from error
         return promoted._replace(verified_revision=verified)
 
 
@@ -212,17 +212,17 @@ async def unfence(*, source: Client, standby: Client, runtime: Runtime) -> int:
 
 
 async def _keep_claim(session: StandbySession) -> None:
-    """Keep the session busy, so that a waiting follower does not take over."""
+    """Keep the session busy, so that a waiting replicator does not take over."""
     while True:
         await trio.sleep(1)
         await session.report(error=session.status.error)
 
 
-async def _drain(follower: Follower) -> bool:
-    await follower.catch_up()
-    await follower.sync_compaction()
-    await follower.sync_auth()
-    return await follower.sync_leases()
+async def _drain(replicator: Replicator) -> bool:
+    await replicator.catch_up()
+    await replicator.sync_compaction()
+    await replicator.sync_auth()
+    return await replicator.sync_leases()
 
 
 async def _check_writable(standby: Client) -> None:

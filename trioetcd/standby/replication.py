@@ -11,13 +11,13 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Client, Compacted, EtcdError, FutureRevision, Unavailable
-from trioetcd.standby.follower import Follower
+from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.session import NotStandby, StandbySession, read_status
 from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, call, is_permanent
 from trioetcd.storage.changes import Diverged
 
 TAKEOVER_SECONDS: Final = 5.0
-"""How long another session must be idle before a follower takes over. This affects only progress, not safety."""
+"""How long another session must be idle before a replicator takes over. This affects only progress, not safety."""
 _RETRY_SECONDS: Final = 1.0
 _REHASH_SECONDS: Final = 60.0
 _HASH_ATTEMPTS: Final = 5
@@ -43,12 +43,12 @@ async def follow(*, source: Client, standby: Client, hash_seconds: float, runtim
                 await Source(source, runtime).head()  # leaves the standby to a process that can reach the source
             session = await StandbySession.claim(standby)
             own_session = session.status.session
-            follower = await session.follower(source, runtime)
-            async with follower.running():
-                runtime.log.info("following the source", revision=follower.position.revision)
+            replicator = await session.replicator(source, runtime)
+            async with replicator.running():
+                runtime.log.info("following the source", revision=replicator.position.revision)
                 while True:
                     await trio.sleep_until(hash_due)
-                    is_verified = await _try_verify(follower, session, runtime)
+                    is_verified = await _try_verify(replicator, session, runtime)
                     hash_due = trio.current_time() + (
                         hash_seconds if is_verified else min(hash_seconds, _REHASH_SECONDS)
                     )
@@ -67,9 +67,9 @@ async def follow(*, source: Client, standby: Client, hash_seconds: float, runtim
             await trio.sleep(_RETRY_SECONDS)
 
 
-async def _try_verify(follower: Follower, session: StandbySession, runtime: Runtime) -> bool:
+async def _try_verify(replicator: Replicator, session: StandbySession, runtime: Runtime) -> bool:
     try:
-        revision = await verify(follower, session)
+        revision = await verify(replicator, session)
     except _Inconclusive as error:
         runtime.log.warning(error.message)
         return False
@@ -85,16 +85,16 @@ async def _record(divergence: Diverged, standby: Client, runtime: Runtime) -> No
         runtime.log.warning("failed to record the error in the standby", error=str(error))
 
 
-async def verify(follower: Follower, session: StandbySession) -> int:
-    """Compare hashes while the follower runs, and record the result. Returns the verified revision."""
-    revision = await compare_hashes(follower.source, session.standby, partial(_align, follower))
+async def verify(replicator: Replicator, session: StandbySession) -> int:
+    """Compare hashes while the replicator runs, and record the result. Returns the verified revision."""
+    revision = await compare_hashes(replicator.source, session.standby, partial(_align, replicator))
     await session.report(verified_revision=revision)
     return revision
 
 
-async def _align(follower: Follower) -> None:
-    await follower.catch_up()
-    await follower.sync_compaction()
+async def _align(replicator: Replicator) -> None:
+    await replicator.catch_up()
+    await replicator.sync_compaction()
 
 
 async def compare_hashes(source: Source, standby: Client, align: Callable[[], Awaitable[None]]) -> int:

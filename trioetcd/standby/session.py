@@ -10,7 +10,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.client import Client, EtcdError
-from trioetcd.standby.follower import Follower
+from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
 from trioetcd.standby.source import Runtime, Source, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
@@ -47,10 +47,10 @@ class StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
         return cls(standby, await _send(standby, StandbyRequest(Action.CLAIM)))
 
-    async def follower(self, source: Client, runtime: Runtime) -> Follower:
+    async def replicator(self, source: Client, runtime: Runtime) -> Replicator:
         status, auth = self.status, await call(self.standby, m.AuthStatusRequest())
         position = Position(header_of(status).revision, status.checksum, (auth.authRevision, auth.enabled))
-        return Follower(
+        return Replicator(
             source=Source(source, runtime, status.source_id), write=self.write, position=position, runtime=runtime
         )
 

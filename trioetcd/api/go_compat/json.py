@@ -109,7 +109,7 @@ def parse(text: bytes, shape: Shape | None) -> Raw:
 
 
 def _read_value(text: bytes, word: bytes, position: int, frames: list[_Frame]) -> int:
-    """Store the value that begins with `word` if the shape selects it, and return the next position."""
+    """Parse the value whose first token is `word`, store it unless it is skipped, and return the next position."""
     frame = frames[-1]
     name, frame.name = frame.name, None
     wanted = frame.members is None or name in frame.shape

@@ -128,7 +128,7 @@ def restore(file: Path, *, skip_hash_check: bool, bump_revision: int, mark_compa
     """
     if bool(bump_revision) != mark_compacted:
         raise Unreadable(
-            "--mark-compacted required if --bump-revision > 0, and not allowed without", Exit.BAD_ARGUMENTS
+            "--mark-compacted required if --bump-revision > 0; use both flags or neither", Exit.BAD_ARGUMENTS
         )
     from trioetcd.cli.files.snapshot_files import restore_file  # noqa: PLC0415 # see above
 

@@ -12,7 +12,7 @@ import click
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.settings import CtlGroup
 from trioetcd.cli.output_file import output_file
-from trioetcd.cli.replication.follower import PositiveDuration, explained_failures, real_runtime, until_signal
+from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
 from trioetcd.standby import restore as restoring
 from trioetcd.standby.archive import BackupError, format_time, number_of
 from trioetcd.standby.backup import Backup

@@ -21,7 +21,7 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.settings import CtlGroup, Duration, credentials_of, tls_of
 from trioetcd.cli.files.utl import member_flags, member_options
 from trioetcd.cli.process import UMASK
-from trioetcd.cli.replication.follower import PositiveDuration, explained_failures, real_runtime, until_signal
+from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
 from trioetcd.client import Client
 from trioetcd.standby import promotion, replication
 from trioetcd.standby.archive import format_time
@@ -62,7 +62,7 @@ def _open_source(call: Invocation, options: dict[str, str]) -> AbstractAsyncCont
 
 @click.group(cls=CtlGroup)
 def standby() -> None:
-    """Replicate a cluster to a standby, and promote it. --endpoints names the standby."""
+    """Replicate a cluster to a standby, and promote it. --endpoints refers to the standby."""
 
 
 @standby.command()
@@ -124,8 +124,10 @@ async def status(call: Invocation) -> None:
 
 @standby.command()
 @_source_options
-@click.option("--fence-source", is_flag=True, help="Make the source reject all writes before the standby opens.")
-@click.option("--switch", metavar="COMMAND", help="Shell command that redirects clients before the standby opens.")
+@click.option("--fence-source", is_flag=True, help="Make the source reject all writes before promoting the standby.")
+@click.option(
+    "--switch", metavar="COMMAND", help="Shell command that redirects clients before the standby accepts writes."
+)
 @click.option(
     "--max-pause",
     type=PositiveDuration(),
@@ -138,7 +140,7 @@ async def status(call: Invocation) -> None:
     type=Duration(),
     default="500ms",
     show_default=True,
-    help="If hashing takes longer than this, verify the final revision after opening.",
+    help="If hashing takes longer than this, compare the final hashes after writes have resumed.",
 )
 @click.option("--force", is_flag=True, help="Promote without the source. Its latest writes may be lost.")
 @click.option(
@@ -150,7 +152,7 @@ async def status(call: Invocation) -> None:
 )
 @unbounded
 async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: str | None, **options: Any) -> None:
-    """Open the standby for writes."""
+    """Make the standby a normal, writable cluster."""
     if fence_source == force:
         raise bad_arguments(
             "pass either --fence-source, which stops all writes to the source, or --force if it is gone"

@@ -90,8 +90,8 @@ class Link:
     async def call(self, method: Method, request: object, token: str | None, *, repeatable: bool) -> Any:
         """Send a unary request. A read that fails on a reused connection is retried on a new one.
 
-        Raises CannotConnect or Untouched if the request was not processed, one of BROKEN if it may have been, and
-        EtcdError if the server rejected it.
+        Raises `CannotConnect` or `Untouched` if the request was not processed, an error listed in `BROKEN` if it may
+        have been processed, and `EtcdError` if the server rejected it.
         """
         while self._has_grpc and (taken := await self._take_grpc()) is not None:
             connection, was_kept = taken

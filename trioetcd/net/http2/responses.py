@@ -78,7 +78,7 @@ class Responses:
         self.end(stream, trailers)
 
     def _encode_complete(self, name: bytes, head: Block, data: bytes, trailers: Block) -> bytes | None:
-        """Encode a complete response for the encoded stream ID `name`.
+        """Encode a complete response for one stream. `name` is the stream ID in wire format.
 
         Return None if the data does not fit in one frame or the headers are not in the HPACK table yet.
         """

@@ -3,8 +3,8 @@
 One watch on the whole key space delivers every revision. Watches do not report lease TTLs, lease expiry, compactions or
 auth changes, so these are polled. A poll's result is written only after every revision that preceded the poll.
 
-A follower does not reconnect. Any error ends it, and its successor starts by proving that the source still has the same
-history: same cluster ID, no lower revision, and the same content in the copy's last revision.
+A replicator does not reconnect. Any error stops it. The next replicator first checks that the source still has the same
+history: the same cluster ID, no lower revision, and the same content in the copy's last revision.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ Write = Callable[[Changes], Awaitable[None]]
 """Returns once the changes are durable."""
 
 
-class Follower:
+class Replicator:
     """Copies changes after `position`, which it advances as they are written."""
 
     def __init__(self, *, source: Source, write: Write, position: Position, runtime: Runtime) -> None:
