@@ -82,7 +82,7 @@ class Runner(Asyncio):
     async def hold(
         self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
     ) -> AsyncIterator[Held[T]]:
-        """Keep a Trio context entered during the block, and cancel the block if the context does."""
+        """Keep a Trio context entered during the block, and propagate its cancellation to the block."""
         self._check_blocks()
         held = Held(self.thread, context, outlives_others=outlives_others)
         task = _current_task()

@@ -84,7 +84,7 @@ class Runner(Blocking):
             return taken[0]
 
     def run(self, function: Callable[[], Awaitable[T]], keep: Callable[[T], object] | None = None) -> T:
-        """Return the function's result, even if it arrives while the deadline passes.
+        """Return the function's result, even if it arrives just as the deadline expires.
 
         An interrupt such as Ctrl-C cancels the function. If it completes anyway, its result is passed to `keep`.
         """
@@ -159,7 +159,7 @@ class Runner(Blocking):
 
 
 def _cancel_and_wait(work: Work[Any]) -> None:
-    """Wait for the outcome of interrupted work. Its cleanup is bounded by a few seconds."""
+    """Wait for the outcome of interrupted work. Its cleanup takes at most a few seconds."""
     while not work.result.is_done:
         with suppress(KeyboardInterrupt):  # a repeated Ctrl-C; the caller raises the first
             work.cancel()
@@ -260,7 +260,7 @@ class Mirror(MirrorFacade[Runner]):
     """
 
     def changes(self) -> Items[int]:
-        """Yield the revision now and after each change."""
+        """Yield the current revision, and again after each change."""
         return _Changes(self)
 
     def wait_changed(self, since: int | None = None) -> int:

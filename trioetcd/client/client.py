@@ -149,7 +149,7 @@ class Client(Calls):
     def mirror(
         self, key: Text, *, prefix: bool = False, range_end: Text | None = None
     ) -> AbstractAsyncContextManager[Mirror]:
-        """Keep a local, read-only copy of a key or a range, selected as in `get`, up to date during the block.
+        """Maintain an up-to-date, read-only copy of a key or a range (selected as in `get`) during the block.
 
             async with client.mirror("config/", prefix=True) as config:
                 async for _ in config.changes():

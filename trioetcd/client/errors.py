@@ -102,7 +102,10 @@ class ResourceExhausted(EtcdError):
 
 
 class NoSpace(ResourceExhausted):
-    """The cluster has exceeded its storage quota. Compact the history; with etcd, also defragment and disarm."""
+    """The cluster has exceeded its storage quota.
+
+    To recover, compact the history. With etcd, also defragment the members and disarm the NOSPACE alarm.
+    """
 
 
 class Unauthenticated(EtcdError):

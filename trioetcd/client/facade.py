@@ -46,7 +46,7 @@ class BaseRunner(ABC):
         """Return the current thread or task."""
 
     def _check_blocks(self) -> Sequence[Held[Any]]:
-        """Return the caller's open blocks. Raises the error, such as LeaseLost, that interrupted any of them."""
+        """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
         blocks = tuple(self.thread.blocks.get(self._caller(), ()))
         for held in blocks:
             held.raise_if_interrupted()

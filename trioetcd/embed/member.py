@@ -49,8 +49,8 @@ async def embed(
     requests, which in a new cluster requires a quorum.
 
     Raises TypeError and ConfigError for invalid settings, StartRefused for an unusable data directory, and OSError for
-    an address in use. If the member fails later, the block is cancelled and the member's error is raised. However the
-    block exits, the member shuts down gracefully and transfers leadership.
+    an address in use. If the member fails later, the block is cancelled and the member's error is raised. On any exit
+    from the block, the member shuts down gracefully and transfers leadership.
     """
     flags = to_flags({**settings, "data_dir": data_dir})
     parsed = look_up(flags, {})

@@ -1,4 +1,4 @@
-"""Converts the keywords of `embed` to flags, so that they are parsed and validated like those of `trioetcd serve`."""
+"""Converts the keyword arguments of `embed` to flags, so that they are validated as in `trioetcd serve`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _UNSUPPORTED: Final = {
     ("log-", "enable-log-"): "configure the standard logger 'trioetcd' instead",
     ("enable-pprof", "experimental-memory-mlock"): "it would affect the whole host process",
     ("discovery",): "pass initial_cluster instead",
-    ("config-file",): "pass its settings as keywords instead",
+    ("config-file",): "pass its settings as keyword arguments instead",
 }
 
 

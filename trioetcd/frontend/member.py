@@ -16,7 +16,7 @@ class Following(Protocol):
     """Closes streams that require a leader when the member has none."""
 
     def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
-        """During the block, call `end` if the call requires a leader and there has been none for too long."""
+        """During the block, invoke `end` if the RPC requires a leader and the member has had none for too long."""
         ...
 
 

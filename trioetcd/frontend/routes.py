@@ -141,7 +141,7 @@ def build_routes(
     has_gateway: bool = True,
     more: Mapping[str, Route] | None = None,
 ) -> Routes:
-    """Build a member's routing table from its RPCs, its status endpoints and `more`.
+    """Build a member's routing table from its RPCs, its status endpoints and the routes in `more`.
 
     At most `concurrent_streams` RPCs run at a time. RPCs are omitted if `has_gateway` is false.
     """

@@ -47,7 +47,7 @@ class StreamingCall(Protocol):
 
 @runtime_checkable
 class OpensCalls(Protocol):
-    """A service method that provides its own calls, as the proxy does to pipeline keep-alives."""
+    """A service method that creates its own `StreamingCall` objects. The proxy uses this to pipeline keep-alives."""
 
     def open_call(self, context: CallContext) -> AbstractAsyncContextManager[StreamingCall]: ...
 
@@ -72,7 +72,7 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
 
 
 def _require_leader_opener(open_call: OpenCall, following: _Following) -> OpenCall:
-    """Wrap `open_call` so that require-leader calls fail after a prolonged leader loss, as in etcd.
+    """Wrap `open_call` so that require-leader calls fail after a long time without a leader, as in etcd.
 
     Watches handle this themselves, because they first deliver their buffered events.
     """

@@ -112,7 +112,7 @@ class UnaryRpc:
             self._monitor.note_slow(self._rpc, message, context, seconds)
 
     async def _end(self, call: Awaitable[object], began_at: float) -> object:
-        """Await a call that was counted when it started, and count its outcome."""
+        """Await a call whose start is already in the metrics, and record its outcome."""
         try:
             response = await call
         except ApiError as error:
@@ -176,7 +176,7 @@ class InlineCall:
         return True
 
     def wake(self, value: object) -> None:
-        """Run the second step on the result, and send its response."""
+        """Pass the result to the call's second step, and send the response."""
         if not self.is_waiting:
             return
         self.is_waiting = False

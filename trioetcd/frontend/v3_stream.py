@@ -251,7 +251,7 @@ class StreamHandler:
         self._calls.stream_messages_received += 1
 
     def _only_request(self, request: Request) -> object | None:
-        """Return the stream's only request, or None if more may follow or a timeout or leader is required."""
+        """Return the stream's only request. Return None if more may follow or it needs a timeout or a leader."""
         headers = request.headers
         if request.body is None or b"grpc-timeout" in headers or b"grpc-metadata-hasleader" in headers:
             return None

@@ -88,7 +88,7 @@ class Generation:
 
     @classmethod
     def publish(cls, staged: Path, *, source_id: int, history: int | None, created_ms: int) -> Generation:
-        """Turn a staged snapshot into the next generation. A `history` of None starts a new history."""
+        """Publish a staged snapshot as the next generation. A `history` of None starts a new history."""
         number = max(map(number_of, generation_paths(staged.parent)), default=0) + 1
         manifest = Manifest(1, source_id, history or number, created_ms, read_position(staged / SNAPSHOT), [])
         with closing(_FS.open(staged / SNAPSHOT)) as file:

@@ -2,6 +2,8 @@
 
     claim --> catch up, compare hashes --> fence --> drain, verify --> switch clients --> check fence --> open
 
+To open the standby is to send it the OPEN request, which permanently enables writes.
+
 The fence is a CORRUPT alarm in the source. It goes through the source's log, so every later write fails, including
 lease expiry. Its member ID is not a real member's: the high half identifies the standby, and the low half the attempt.
 
@@ -49,8 +51,8 @@ class Promotion:
     Args:
         switch: redirects clients while neither cluster accepts writes. It may stop the source.
         pause_seconds_max: the time after fencing at which the attempt is abandoned.
-        fenced_hash_seconds_max: the final revision is hashed before opening if the first comparison took no longer
-            than this. Otherwise it is hashed after opening.
+        fenced_hash_seconds_max: the final revision is hashed while writes are paused if the first comparison took no
+            longer than this. Otherwise it is hashed after writes resume.
     """
 
     def __init__(
@@ -75,7 +77,7 @@ class Promotion:
         self._may_open = False  # set before OPEN is sent
 
     async def run(self) -> Promoted:
-        """Promote the standby, or raise `PromotionFailed`. Cancellation rolls back like a failure."""
+        """Promote the standby, or raise `PromotionFailed`. Cancellation rolls back in the same way as a failure."""
         try:
             promoted = await self._promote()
         except BaseException as error:
@@ -179,7 +181,7 @@ class Promotion:
 
 
 async def force_promotion(*, source: Client | None, standby: Client, bump: int, runtime: Runtime) -> StandbyResponse:
-    """Open a standby whose source is gone, and return its last status. Refuses if `source` can still commit writes."""
+    """Promote a standby whose source is lost, and return its last status. Fails if `source` still accepts writes."""
     if source is not None:
         try:
             alarms = await _corrupt_alarms(Source(source, runtime))
@@ -212,7 +214,7 @@ async def unfence(*, source: Client, standby: Client, runtime: Runtime) -> int:
 
 
 async def _keep_claim(session: StandbySession) -> None:
-    """Keep the session busy, so that a waiting replicator does not take over."""
+    """Keep the session active, so that a waiting replicator does not take over."""
     while True:
         await trio.sleep(1)
         await session.report(error=session.status.error)
@@ -247,7 +249,7 @@ async def _corrupt_alarms(source: Source) -> list[int]:
 
 
 async def _own_fences(source: Source, tag: int) -> list[int]:
-    """List this standby's fences. Any other CORRUPT alarm rules out a promotion."""
+    """List this standby's fences. Any other CORRUPT alarm prevents promotion."""
     alarms = await _corrupt_alarms(source)
     if any(one >> 32 != tag for one in alarms):
         raise PromotionFailed("the source has another CORRUPT alarm: it is corrupt, or another standby has fenced it")

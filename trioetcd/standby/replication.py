@@ -129,6 +129,6 @@ async def compare_hashes(source: Source, standby: Client, align: Callable[[], Aw
 
 
 def _scope_of(response: m.HashKVResponse) -> tuple[int, int]:
-    """Return the hashed and the compact revision. Compacting at revision 1 or lower removes nothing."""
+    """Return the hashed revision and the compact revision. Compacting at revision 1 or lower removes nothing."""
     assert response.header is not None
     return response.hash_revision or response.header.revision, max(response.compact_revision, 1)

@@ -56,7 +56,7 @@ class Replicator:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Follow the source during the block. `Diverged`, `EtcdError` or an error of `write` ends the block."""
+        """Follow the source during the block. Raises `Diverged`, `EtcdError` and any error from `write`."""
         async with background() as nursery:
             await self._read_revision()
             with trio.move_on_after(_STALL_SECONDS) as timeout:

@@ -67,7 +67,7 @@ class StandbySession:
         await self._send_next(StandbyRequest(Action.REPORT, revision=verified_revision, error=error))
 
     async def open(self, revision: int, *, bump: int = 0) -> None:
-        """Open the standby for writes. After an `EtcdError` it may still open, until the next claim."""
+        """Enable writes. If this raises `EtcdError`, the request may still take effect until the next claim."""
         try:
             await _send(self.standby, StandbyRequest(Action.OPEN, self.status.session, revision=revision, bump=bump))
         except NotStandby:

@@ -94,7 +94,7 @@ class Source:
         return header
 
     async def compact_revision(self, known: int) -> int:
-        """Find the compact revision, which is at least `known`. Only HashKV reports it, and that scans the database."""
+        """Find the compact revision, which is at least `known`. Only HashKV, a full scan, reports it directly."""
         if not await self.is_compacted(max(known, 1)):
             return known
         low, high = max(known, 1) + 1, (await self.head()).revision

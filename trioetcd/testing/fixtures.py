@@ -78,7 +78,7 @@ def _options(item: pytest.Item) -> dict[str, Any]:
     """Merge the `etcd` markers of a test, its class and its module. The closest marker wins."""
     markers = [*item.iter_markers("etcd")]
     if any(marker.args for marker in markers):
-        pytest.fail("the etcd marker takes only keywords, such as size=5", pytrace=False)
+        pytest.fail("the etcd marker takes only keyword arguments, such as size=5", pytrace=False)
     return {name: value for marker in reversed(markers) for name, value in marker.kwargs.items()}
 
 

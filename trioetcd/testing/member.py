@@ -307,7 +307,7 @@ class MemoryMember:
                 await self._disk_free.wait()
 
     def _write_wal_without_sync(self) -> None:
-        """Run the WAL write in progress up to its fsync, so that a crash has unsynced bytes to tear."""
+        """Run the WAL write in progress up to its fsync, so that a crash can produce a torn write."""
 
         def stop_at_sync(operation: str) -> None:
             if operation.startswith("sync "):

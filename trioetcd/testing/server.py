@@ -39,15 +39,15 @@ class MemoryServer:
     """A cluster of `size` members, numbered from 0. Its methods block, and may be called from any thread.
 
     `auth` enables authentication. `tls=True` serves HTTPS, and `tls="mutual"` also requires a client certificate. Other
-    keywords are those of `MemoryCluster` or `MemberConfig`.
+    keyword arguments are passed to `MemoryCluster` or `MemberConfig`.
 
     Attributes:
         host: the address of all members.
         port: the port of member 0.
         ports: the ports, by member number.
         endpoints: the client URLs, by member number.
-        credentials: the root user's name and password, with `auth`.
-        tls: the paths `ca`, `cert` and `key` for clients, with `tls`.
+        credentials: the root user's name and password, if `auth` is set.
+        tls: the client's `ca`, `cert` and `key` paths, if `tls` is set.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class MemoryServer:
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """The keywords that trioetcd's three `connect` functions need for `auth` and `tls`."""
+        """The credentials and TLS settings, as keyword arguments for any of trioetcd's `connect` functions."""
         return {"credentials": self.credentials, "tls": self.tls}
 
     def connect(self, *members: int, **options: Any) -> blocking.Client:

@@ -31,7 +31,8 @@ LOG_LINES_MAX: Final = 1000
 class VirtualEtcd:
     """A cluster of `size` members, numbered from 0: `async with VirtualEtcd().running() as etcd`.
 
-    `auth` enables authentication, with the user in `credentials`. Other keywords are passed to `MemoryCluster`.
+    `auth` enables authentication, and `credentials` then holds the user name and password. Other keyword arguments are
+    passed to `MemoryCluster`.
     """
 
     def __init__(self, size: int = 3, *, seed: int = 0, auth: bool = False, **options: Any) -> None:
@@ -66,7 +67,7 @@ class VirtualEtcd:
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """The keywords that `trioetcd.client.connect` needs to reach this cluster."""
+        """The keyword arguments that `trioetcd.client.connect` needs to reach this cluster."""
         return {"open_stream": self._dial, "transport": "grpc", "random": self.random, "credentials": self.credentials}
 
     def connect(self, *members: int, **options: Any) -> AbstractAsyncContextManager[Client]:
@@ -170,7 +171,7 @@ class VirtualEtcd:
         return member
 
     def _quorum_of(self, member: MemoryMember) -> list[MemoryMember]:
-        """Return the running members that `member` can reach, if they are a majority."""
+        """Return the running members that `member` can reach, provided that they form a majority."""
         reached = [one for one in self.cluster.running if not self.cluster.network.is_cut(member.name, one.name)]
         return reached if len(reached) > len(self.cluster.members) // 2 else []
 

@@ -41,7 +41,7 @@ class Calls:
         keys_only: bool = False,
         count_only: bool = False,
     ) -> m.RangeResponse:
-        """Read a key, the keys from `key` up to `range_end` (exclusive), or with `prefix` all keys starting with `key`.
+        """Read one key, the range from `key` to `range_end` (exclusive), or all keys with a prefix (`prefix=True`).
 
         A `serializable` read is served from one member's local state and may be stale. Raises Compacted or
         FutureRevision if `revision` is not available.

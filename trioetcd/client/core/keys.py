@@ -50,7 +50,7 @@ def to_int(number: int, name: str) -> int:
 
 
 def to_enum(member: E, kind: type[E]) -> E:
-    """Validate an enum argument. Members and integers are accepted; other values raise TypeError."""
+    """Validate an enum argument. Raises TypeError unless it is an enum member or an integer."""
     given: object = member
     if not isinstance(given, int):
         names = ", ".join(f"{kind.__name__}.{each.name}" for each in kind)

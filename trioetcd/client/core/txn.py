@@ -61,17 +61,17 @@ class Operand(Generic[V]):
 
 
 def version_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare a key's version: the number of writes since its creation, or 0 if it does not exist."""
+    """Compare a key's version, which is the number of writes since its creation. A missing key compares as 0."""
     return Operand(m.CompareTarget.VERSION, "version", key, prefix=prefix)
 
 
 def create_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare the revision at which a key was created, or 0 if it does not exist."""
+    """Compare the revision at which a key was created. A missing key compares as 0."""
     return Operand(m.CompareTarget.CREATE, "create_revision", key, prefix=prefix)
 
 
 def mod_revision_of(key: Text, *, prefix: bool = False) -> Operand[int]:
-    """Compare the revision at which a key was last modified, or 0 if it does not exist."""
+    """Compare the revision at which a key was last modified. A missing key compares as 0."""
     return Operand(m.CompareTarget.MOD, "mod_revision", key, prefix=prefix)
 
 
@@ -81,7 +81,7 @@ def value_of(key: Text, *, prefix: bool = False) -> Operand[Text]:
 
 
 def lease_of(key: Text, *, prefix: bool = False) -> Operand[LeaseId]:
-    """Compare a key's lease ID, or 0 if it has no lease."""
+    """Compare a key's lease ID. A key without a lease compares as 0."""
     return Operand(m.CompareTarget.LEASE, "lease", key, prefix=prefix)
 
 

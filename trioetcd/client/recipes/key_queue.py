@@ -79,7 +79,7 @@ class KeyQueue:
         self._random = random
 
     async def take_turn(self, lease: int, value: Text) -> Place:
-        """Join the queue and wait to reach its front. Revoke the lease to leave, including after a cancellation.
+        """Join the queue and wait to reach its front. To leave it, even after cancellation, revoke the lease.
 
         Raises LeaseLost if the key was deleted while waiting.
         """

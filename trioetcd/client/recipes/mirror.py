@@ -96,7 +96,7 @@ class Mirror(Contents):
         self._rolled_back_from = 0
 
     def changes(self) -> Changes:
-        """Yield the revision now and after each change: `async for revision in mirror.changes()`.
+        """Yield the current revision, and again after each change: `async for revision in mirror.changes()`.
 
         Changes that arrive while the loop body runs are reported as one.
         """

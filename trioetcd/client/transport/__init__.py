@@ -22,7 +22,7 @@ class Messages(Protocol):
 
 
 class Connection(Protocol):
-    """A connection to a server. Connection failures raise one of BROKEN."""
+    """A connection to a server. Connection failures raise an error listed in `BROKEN`."""
 
     async def call(self, method: Method, request: object, token: str | None) -> Any:
         """Send a request and return its first response. Raises EtcdError if the server rejects it."""

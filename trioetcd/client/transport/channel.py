@@ -111,7 +111,7 @@ class Session:
         self.token: str | None = None if credentials is not None else ""
 
     def may_renew(self, token: str, error: EtcdError) -> bool:
-        """Return True, and discard `token`, if authenticating again can fix `error`."""
+        """If authenticating again can fix `error`, discard `token` and return True."""
         if self.credentials is None or error.message not in STALE_TOKEN:
             return False
         if self.token == token:  # otherwise another call has already replaced it

@@ -199,7 +199,7 @@ class GrpcConnection:
         return None if is_ok else self._error_of(stream)
 
     async def _wait_stream_slot(self) -> None:
-        """Wait for a free stream slot. Raises Untouched if this connection will never have one."""
+        """Wait for a free stream slot. Raises `Untouched` if no slot will ever become free."""
         while not self._http.can_open:
             if self._http.is_draining or not self._http.streams:  # no open streams means that the limit is 0
                 raise Untouched("the server accepts no more calls on this connection")

@@ -1,7 +1,7 @@
 """Writes a connection's output, using one write per event loop iteration.
 
-An inline socket is written directly by the code that produces a response, or through the outbox when under load. Other
-streams need a writer task.
+If the socket supports non-blocking sends, the code that produces a response writes it directly, or through the outbox
+under load. Other streams need a writer task.
 """
 
 from __future__ import annotations

@@ -180,7 +180,7 @@ class _InlineCall(InlineCall, StreamOwner):
         self._session.start_task(partial(self._resume, later, owner))
 
     async def _resume(self, later: Later, owner: _TaskCall) -> None:
-        """Finish the call even if it is already canceled: its write was applied, and `resume` reports it."""
+        """Finish the call even if it was canceled, because its write was applied and `resume` must report it."""
         with owner.scope:
             try:
                 response = await self._rpc.resume(later)

@@ -91,7 +91,7 @@ class AuditedHandler:
         self._audit = audit
 
     async def handle(self, connection: ServerConnection, request: Request, context: CallContext) -> None:
-        """Serve a request and record it. If the client disconnects, there is no status, but the write may apply."""
+        """Serve and record a request. After a disconnect, the status is unknown and the write may still be applied."""
         try:
             await self._handler.handle(connection, request, context)
         finally:
