@@ -30,7 +30,10 @@ class NoTokens(NamedTuple):
 
 
 class JwtTokens(NamedTuple):
-    """Signed tokens. A missing public key is derived from the private key; a public key by itself only verifies."""
+    """Signed tokens.
+
+    A missing public key is derived from the private key. Without a private key, tokens can be verified but not issued.
+    """
 
     sign_method: str
     private_key: Path | None

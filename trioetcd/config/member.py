@@ -49,7 +49,7 @@ class InitialMember(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
-    """Level, format and outputs of the log (`stderr`, `stdout`, or paths of files).
+    """The log level, format and outputs. An output is `stderr`, `stdout` or a file path.
 
     The format `auto` is `console` on a terminal and `json` elsewhere.
     """

@@ -50,7 +50,7 @@ def peer_tls(settings: Settings) -> TlsConfig:
 
 
 def _pair(settings: Settings, certificate: str, key: str) -> KeyPair | None:
-    """Return a certificate and its key, or None. Setting only one is an error; etcd only rejects that for https."""
+    """Return a certificate and its key, or None. Unlike etcd, reject one without the other even without https."""
     files = _file(settings, certificate), _file(settings, key)
     if files[0] is None or files[1] is None:
         for file, missing in zip(files, (key, certificate), strict=True):

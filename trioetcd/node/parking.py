@@ -40,7 +40,7 @@ class Signal:
 
 
 class Waiter(Protocol):
-    """Receives one value: a parked task, or a callback that continues an inline call."""
+    """The recipient of one result. It is either a parked task or a callback that continues an inline call."""
 
     @property
     def is_waiting(self) -> bool:

@@ -78,7 +78,7 @@ class PromotionForwarder(Protocol):
 
 
 class PeerHash(NamedTuple):
-    """The hash of another member's keys at the requested revision; `revision` is that member's current one."""
+    """The hash of a peer's keys at the requested revision. The `revision` field is the peer's current revision."""
 
     hash: int
     revision: int

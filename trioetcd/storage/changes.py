@@ -62,7 +62,7 @@ class Revision(_Strict, array_like=True):
 
 
 class Auth(_Strict):
-    """The complete auth state. The pair `(revision, enabled)` grows with every change."""
+    """The complete auth state. Every change increases the tuple `(revision, enabled)`."""
 
     revision: _Int64
     enabled: bool
@@ -148,7 +148,7 @@ def apply_changes(state: State, changes: Changes) -> None:
 
 
 def _check(store: MvccStore, revision: Revision) -> None:
-    """Check that the revision follows the store's, and that its key versions follow the stored versions."""
+    """Check that the revision is the store's next one, and that its key versions continue the stored ones."""
     if revision.number != store.revision + 1:
         raise Diverged(f"revision {revision.number} does not follow revision {store.revision}")
     changed: set[bytes] = set()

@@ -44,7 +44,7 @@ def untracked(items: list[T]) -> list[T]:
 
 
 class SortedKeys(SortedList):  # type: ignore[misc] # sortedcontainers is untyped
-    """A `SortedList` of keys whose sublists (except the initial sublist of an empty list) are untracked."""
+    """A `SortedList` of keys that hides its sublists from the garbage collector, except the one it starts with."""
 
     DEFAULT_LOAD_FACTOR = 400
     """A sublist holds up to twice this many keys. The library's default of 1,000 makes insertions slower."""

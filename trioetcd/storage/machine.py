@@ -305,7 +305,7 @@ class StateMachine:
     ) -> Outcome:
         """Apply a configuration change or record its rejection. `conf_state` is the resulting Raft configuration.
 
-        The result is the new tuple of members, or `refusal` if it is given.
+        The proposer receives `refusal` if the change was rejected, and the new member list otherwise.
         """
         self._advance(index, term)
         self.applied = self.applied._replace(conf_state=conf_state)

@@ -44,7 +44,7 @@ def preallocate(descriptor: int, size: int) -> None:
 
 
 def lock_nowait(descriptor: int, *, shared: bool = False) -> None:
-    """Lock a file until it is closed. Raises BlockingIOError if another holder conflicts."""
+    """Lock a file until it is closed. Raises BlockingIOError if a conflicting lock is held."""
     if sys.platform == "win32":
         raise OSError(errno.ENOSYS, "data directories are not supported on Windows")
     fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)

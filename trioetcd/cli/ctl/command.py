@@ -153,7 +153,7 @@ async def _run(settings: Settings, seconds: float | None, function: Callable[[In
 
 
 async def _cause(client: Client, settings: Settings) -> str:
-    """Explain a timeout, if connecting fails or the cluster has no leader."""
+    """Return the likely cause of a timeout: a failed connection, or a cluster without a leader."""
     with trio.move_on_after(_CAUSE_SECONDS):
         try:
             # The deadline may have interrupted a retry, so one attempt without retries recovers the connection error.

@@ -46,7 +46,10 @@ async def selected_endpoints(call: Invocation, *, cluster: bool) -> tuple[str, .
 @_cluster
 @connected
 async def health(call: Invocation, *, cluster: bool) -> None:
-    """Check the health of each endpoint. Reads a key and checks for alarms; exits with 1 if any is unhealthy."""
+    """Check the health of each endpoint.
+
+    Reads a key and checks for alarms. Exits with status 1 if any endpoint is unhealthy.
+    """
     endpoints = await selected_endpoints(call, cluster=cluster)
     found: dict[str, Health] = {}
 

@@ -21,7 +21,7 @@ _KEYS_MAX = 1000
 
 
 def complete_key(context: click.Context, _: click.Parameter, begun: str) -> list[CompletionItem]:
-    """Return the keys with the prefix `begun`, each cut after its next slash."""
+    """Return the keys that start with `begun`, each truncated after its next slash."""
     start = os.fsencode(begun)
     request = m.RangeRequest(
         key=start or FROM_KEY, range_end=prefix_end(start), limit=_KEYS_MAX, keys_only=True, serializable=True

@@ -90,7 +90,7 @@ async def _add_and_wait(
 
 
 async def _reason_to_go_first(call: Invocation, leaving: m.Member, peer_urls: list[str]) -> str:
-    """Return the reason to remove the old member before the new one is added; empty if there is none."""
+    """Return why the old member must be removed before the new one is added, or an empty string."""
     if not leaving.clientURLs:
         return "it has never started"
     if not await _is_reachable(call, leaving):

@@ -25,7 +25,7 @@ _DIGEST_BYTES: Final = 32
 
 
 class _SnapshotGroup(CtlGroup):
-    """Points users of `snapshot status` and `snapshot restore`, which etcdctl 3.5 had, to `trioetcd utl`."""
+    """Suggests `trioetcd utl` for etcdctl 3.5's `snapshot status` and `snapshot restore` commands."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

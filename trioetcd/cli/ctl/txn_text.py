@@ -4,7 +4,7 @@
                                                 OPERATOR: = != < >
     request   get, put or del, with the arguments and flags of the commands
 
-Parts end with an empty line.
+The comparisons, the success requests and the failure requests each end with an empty line.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@
 4. Rename `trioetcd-converted` to `etcd-original`, which is a complete data directory for etcd.
 
 An etcd that starts before step 2 waits for the lock on its database, and would then accept writes that the copy lacks.
-The conversion therefore gives way to such an etcd, and holds that lock until the end in case it has missed one.
+The conversion therefore aborts if it detects such an etcd. It also holds that lock until it finishes, in case one went
+undetected.
 
 A separate `--wal-dir` may be a mount point, so it has its own work directory and its files are moved one by one.
 """
@@ -73,7 +74,7 @@ def _separate_wal_dir(config: MemberConfig) -> Path | None:
 
 
 def _last_etcd_start_ns(data_dir: Path) -> int:
-    """Before etcd opens its database, it creates and removes a file to check that this directory is writable."""
+    """Return the mtime of `snap`, in which etcd creates and removes a test file before it opens its database."""
     return (data_dir / "member" / "snap").stat().st_mtime_ns
 
 
@@ -96,7 +97,7 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
         raise StartRefused(f"member {own_id:x} was removed from its cluster, or never finished joining it")
     if len(members) > 1 and not never_had_leader(source) and not config.force_new_cluster:
         raise StartRefused(
-            f"it belongs to a cluster of {len(members)} members and may lack recent writes, and trioetcd cannot join "
+            f"it belongs to a cluster of {len(members)} members and may lack recent writes. trioetcd cannot join "
             "etcd members. Stop every etcd member and copy their data directories to each host. Then run "
             "`trioetcd utl import DIR1 DIR2 ...` with each member's flags and a new --data-dir (see docs/MIGRATION.md)"
         )

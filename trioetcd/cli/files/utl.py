@@ -217,8 +217,9 @@ def dump(directory: Path, wal_dir: Path | None, start_index: int) -> None:
 def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash_check: bool, **settings: str) -> None:
     """Create a member's data directory from etcd's files.
 
-    SOURCE is a snapshot, or the data directories of a stopped etcd cluster, of which the most up-to-date is used. Keys
-    and their history, leases, alarms, users and roles are imported. Create every new member from the same SOURCE.
+    SOURCE is a snapshot, or the data directories of a stopped etcd cluster. If several directories are given, the most
+    up-to-date one is used. Keys and their history, leases, alarms, users and roles are imported. Create every new
+    member from the same SOURCE.
     """
     from trioetcd.cli.files.etcd_files import import_files  # noqa: PLC0415 # see above
 
@@ -232,9 +233,10 @@ def import_(sources: tuple[Path, ...], *, source_wal_dir: Path | None, skip_hash
 @click.option("--wal-dir", type=click.Path(path_type=Path), help="WAL directory, if outside the data directory.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a snapshot whose SHA-256 is missing or wrong.")
 def export(sources: tuple[Path, ...], file: Path, *, wal_dir: Path | None, skip_hash_check: bool) -> None:
-    """Write FILE, a snapshot for `etcdutl snapshot restore`.
+    """Write a snapshot to FILE for `etcdutl snapshot restore`.
 
-    SOURCE is a snapshot, or the data directories of a stopped trioetcd cluster, of which the most up-to-date is used.
+    SOURCE is a snapshot, or the data directories of a stopped trioetcd cluster. If several directories are given, the
+    most up-to-date one is used.
     """
     from trioetcd.cli.files.etcd_files import export_files  # noqa: PLC0415 # see above
 

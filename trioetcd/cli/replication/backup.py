@@ -22,7 +22,7 @@ _directory = click.argument("directory", type=click.Path(path_type=Path, file_ok
 
 @click.group(cls=CtlGroup)
 def backup() -> None:
-    """Back up every change, and restore any revision or time."""
+    """Back up continuously, and restore to any revision or time."""
 
 
 @backup.command()
@@ -90,7 +90,7 @@ def _milliseconds(_: click.Context, __: click.Parameter, text: str | None) -> in
 @click.option("--generation", type=click.IntRange(min=1), help="Use only the generation with this number.")
 @explained_failures()
 def restore(directory: Path, file: Path, revision: int | None, time_ms: int | None, generation: int | None) -> None:
-    """Write FILE, a snapshot that trioetcd and etcd can restore.
+    """Write a snapshot to FILE that trioetcd or etcd can restore.
 
     Without --revision or --time, the latest state in the backup is restored.
     """

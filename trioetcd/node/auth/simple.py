@@ -1,6 +1,6 @@
 """Simple tokens: 16 random letters, a dot, and the index of the log entry that granted the token.
 
-Tokens are held only in memory and are lost on restart. Each member expires them based on their local use.
+Tokens are held only in memory and are lost on restart. Each member tracks their idle time separately.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class Compactor:
         self._scheduled.set()
 
     async def wait_compacted(self, revision: int) -> None:
-        """Wait until the history before `revision` is no longer indexed, charged to the quota or in new snapshots."""
+        """Wait until the history before `revision` has left the index, the quota usage and any new snapshot."""
         self.wake()
         while self._machine.store.compaction.finished_revision < revision:
             await self._waiters.park()

@@ -70,7 +70,7 @@ class Publisher:
         )
 
     async def wait_servable(self) -> None:
-        """Wait until the member is published. A restarted member times out so that it can serve local reads."""
+        """Wait until the member is published. After a restart, time out so that local reads can be served."""
         with trio.move_on_after(self._timeout_seconds):
             await self._published.wait()
         if self._published.is_set():

@@ -20,7 +20,7 @@ COMMIT_NOTICE_DELAY_SECONDS: Final = 0.002
 
 
 class CommitNotices:
-    """Sends the commit index to followers when no append has carried it in time."""
+    """Sends the commit index to followers, unless an append delivers it first."""
 
     def __init__(self, *, raw_node: RawNode) -> None:
         self._raw_node = raw_node

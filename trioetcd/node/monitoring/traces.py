@@ -106,7 +106,7 @@ class Tracer:
         return len(self._spans)
 
     def take(self, bytes_max: int) -> tuple[bytes, int]:
-        """Remove the oldest spans from the queue. Return them as an export request, and their number."""
+        """Remove the oldest spans from the queue. Return an export request for them, and their count."""
         taken: list[bytes] = []
         size = 0
         while self._spans and size < bytes_max:

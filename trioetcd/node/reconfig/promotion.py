@@ -54,7 +54,7 @@ class Promotion:
         return await self._propose(member_id)
 
     async def promote_as_follower(self, member_id: int, forwarded: Awaitable[tuple[Member, ...]]) -> tuple[Member, ...]:
-        """Complete an authorized client's promotion. `forwarded` is the leader's `promote`."""
+        """Complete an authorized client's promotion. `forwarded` calls `promote` on the leader."""
         try:
             return await forwarded
         except ApiError as error:

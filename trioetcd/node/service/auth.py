@@ -122,7 +122,7 @@ class AuthService:
     async def user_change_password(
         self, request: m.AuthUserChangePasswordRequest, context: CallContext
     ) -> m.AuthUserChangePasswordResponse:
-        """Change a password and invalidate the user's simple tokens. If it is empty, use `hashedPassword`."""
+        """Change a password and invalidate the user's simple tokens. An empty password selects `hashedPassword`."""
         hashed = await self._hash(request.password, context) if request.password else request.hashedPassword
         changed = m.AuthUserChangePasswordRequest(name=request.name, hashedPassword=hashed)
         return await self._change(changed, context, m.AuthUserChangePasswordResponse)

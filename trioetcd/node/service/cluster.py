@@ -66,7 +66,7 @@ class ClusterService:
         return m.MemberListResponse(header=self._headers.at(0), members=_messages(members))
 
     async def member_add(self, request: m.MemberAddRequest, _: CallContext) -> m.MemberAddResponse:
-        """Register a member that has yet to start. Its ID is derived from its peer URLs and the current time."""
+        """Register a new member before it starts. Its ID is derived from its peer URLs and the current time."""
         urls = peer_urls_of(request)
         if request.isLearner and self._machine.members.learner_limit != self._max_learners:
             await self._known_requests.check(LearnerLimitSet)

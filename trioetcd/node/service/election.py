@@ -30,7 +30,7 @@ class ElectionService:
         self._headers = headers
 
     async def campaign(self, request: m.CampaignRequest, context: CallContext) -> m.CampaignResponse:
-        """Wait to be elected. As in etcd, the response header is from the moment the candidate joined.
+        """Wait to be elected. As in etcd, the response header has the revision at which the candidate joined.
 
         Campaigning again with the same lease keeps the queue position and updates the value. A call that fails or is
         cancelled while waiting withdraws its candidacy.

@@ -59,7 +59,7 @@ class StoppedMember:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Lock the directory. Raises `StartRefused` if it is not a member's, or `DirectoryInUse` if it is in use."""
+        """Lock the directory. Raises `StartRefused` if it is not a data directory, or `DirectoryInUse` if locked."""
         if not self._filesystem.exists(self.data_dir):
             raise StartRefused(f"{self.data_dir}: there is no such directory")
         owner = owner_of(self._filesystem, self.data_dir)

@@ -42,7 +42,7 @@ class Credentials(NamedTuple):
 
 
 class Caller(NamedTuple):
-    """A request's Authorization header and its client certificate name, which is used if the header is absent."""
+    """A request's Authorization header and client certificate name. The name is used if the header is absent."""
 
     authorization: bytes = b""
     certificate_user: str | None = None

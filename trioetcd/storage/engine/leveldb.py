@@ -13,7 +13,7 @@ blocks are read straight from the mapped file. Compressed tables from earlier re
 
 Blocking behavior with plyvel and LevelDB 1.22:
 
-- A write waits while merges are behind, but holds neither the GIL nor LevelDB's mutex meanwhile.
+- A write stalls while merges have a backlog, but holds neither the GIL nor LevelDB's mutex while it waits.
 - Reads take the mutex briefly. LevelDB holds it to create and delete files, but never across an fsync.
 - Each `put` into a batch releases the GIL, so a thread would queue for the GIL once per key. Batches are therefore
   built on the event loop, and only written in a thread.

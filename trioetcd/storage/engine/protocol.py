@@ -88,7 +88,10 @@ class Engine(Reader, Protocol):
         ...
 
     def release_removed(self) -> Callable[[], None] | None:
-        """Return a function that frees deleted files, to run in a thread, or None. No write may be in progress."""
+        """Return a function that frees deleted files, or None if there are none. Run the function in a thread.
+
+        No write may be in progress during this call.
+        """
         ...
 
     def settle(self) -> None:

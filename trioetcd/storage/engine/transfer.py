@@ -192,7 +192,7 @@ class EngineReceiver:
         return total
 
     def abort(self) -> None:
-        """Delete the partial engine. May be called unless `finish` has succeeded."""
+        """Delete the partial engine. Do not call this after `finish` has succeeded."""
         if self._is_open:
             with suppress(EngineDamage):  # A failed engine has no background work, and is about to be removed.
                 self._engine.settle()

@@ -1,8 +1,8 @@
 """Decides whether etcd accepted a request in its WAL.
 
-etcd checks permissions when it applies an entry, so the WAL also holds rejected requests. Its rules differ from this
-program's, and some changed in patch releases, while its files record only the minor version. Guessing would either drop
-an acknowledged write or apply a rejected one, so a request on which the releases disagree raises `UnknownOutcome`.
+etcd checks permissions when it applies an entry, so the WAL also holds rejected requests. Its rules differ from
+trioetcd's, and some changed in patch releases, while its files record only the minor version. Guessing would either
+drop an acknowledged write or apply a rejected one, so a request on which the releases disagree raises `UnknownOutcome`.
 """
 
 from __future__ import annotations

@@ -133,7 +133,7 @@ _REQUIRED_BUCKETS: Final = {name for name, _ in _LARGE_BUCKETS.values()} - {OWN_
 
 
 def _small_bucket_items(pairs: Pairs) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield (bucket, key, value) for pairs that belong in small buckets."""
+    """Convert engine pairs to (bucket, key, value) items for etcd's small metadata buckets."""
     for key, raw in pairs:
         if key.startswith(ALARM_PREFIX):
             (member_id,) = _NUMBER.unpack_from(key, len(ALARM_PREFIX) + 1)

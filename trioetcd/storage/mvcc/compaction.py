@@ -96,7 +96,7 @@ class Compaction:
         self._remaining = self._index.compactable()
 
     def step(self, records_max: int = _STEP_RECORDS) -> bool:
-        """Visit and drop at most `records_max` keys and revisions, between two batches. Return whether work remains."""
+        """Compact up to `records_max` keys and revisions, and return whether work remains. Call between batches."""
         if not self.is_pending or self.is_paused:
             return self.is_pending
         if self.finished_revision == self.kept_revision:

@@ -139,7 +139,7 @@ class KeyIndex:
         return run
 
     def lived_slices(self, key: bytes, end: bytes | None, main: int, keys_max: int) -> Iterator[list[int]]:
-        """Scan a whole range as of a main revision. Writes between steps do not affect the result; compaction does."""
+        """Scan a range as of a main revision. The result is affected by compaction between steps, but not by writes."""
         start: bytes | None = key
         while start is not None:
             revs, start, _ = self.scan(start, end, position_after(main), keys_max)

@@ -101,7 +101,7 @@ def has_filters(request: m.RangeRequest) -> bool:
 
 
 class Reader:
-    """Reads the contents of one response, under `start_read`. `allowance` limits the work of the first step."""
+    """Reads the contents of one response. Run it with `start_read`. `allowance` limits the first step's work."""
 
     __slots__ = ("_allowance", "_held_bytes", "_store", "_view")
 
@@ -173,7 +173,7 @@ class Reader:
             )
 
     def _scan(self, key: bytes, end: bytes | None, position: int, needed: int | None) -> Steps[tuple[list[int], int]]:
-        """Return the revisions of the first `needed` keys of a range (None: all), and the number of keys in it."""
+        """Return the revisions of a range's first `needed` keys (all if None), and the range's total key count."""
         store = self._store
         revs: list[int] = []
         count = 0

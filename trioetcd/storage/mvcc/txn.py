@@ -121,7 +121,7 @@ def apply_delete_range(
 
 
 def read_txn(store: Versions, request: m.TxnRequest) -> m.TxnResponse | Unfinished[m.TxnResponse]:
-    """Run a transaction that `is_read_only`, without going through the log. Raises COMPACTED and FUTURE_REV."""
+    """Run a read-only transaction, without going through the log. Raises COMPACTED and FUTURE_REV."""
     return start_read(store, _read_txn(store, request))
 
 

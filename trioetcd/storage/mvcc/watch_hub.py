@@ -7,8 +7,8 @@ store by `catch_up_steps` whenever its queue has capacity, until it is synced ag
 - notifying it immediately would block the event loop, as with a large deletion or a change with thousands of watchers.
 
 A slow reader therefore uses bounded memory and misses no events, unless compaction passes its position. It is then
-canceled with the compact revision. Compaction waits for *punctual* watchers, which are unsynced even though their
-clients keep up. A watcher with a future start revision is synced but ignores earlier changes.
+canceled with the compact revision. Compaction does wait for unsynced watchers whose clients are keeping up. A watcher
+with a future start revision is synced but ignores earlier changes.
 
 All methods are synchronous and run between apply batches. Behavior follows etcd's watchable store and watch server,
 including fixes made after 3.5.1 (progress before a future start revision, and deletions at the compact revision).
@@ -164,7 +164,7 @@ class WatchHub:
                     self._unsynced[watcher] = self._keeping_up[watcher] = None
 
     def _awaits_history(self) -> bool:
-        """Return whether compaction must wait for punctual watchers to catch up.
+        """Return whether compaction must wait for unsynced watchers whose clients are keeping up.
 
         If all their queues are full, they become ordinary unsynced watchers that compaction may cancel.
         """
