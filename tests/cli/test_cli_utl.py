@@ -136,7 +136,7 @@ def test_migrate(tmp_path: Path, target: str, code: int, text: str) -> None:
 def test_files_of_others_are_refused_by_name(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     assert "is the data directory of etcd" in utl("defrag", "--data-dir", tmp_path).output
-    assert "there is no such directory" in utl("defrag", "--data-dir", tmp_path / "none").output
+    assert "no such directory" in utl("defrag", "--data-dir", tmp_path / "none").output
 
 
 def test_files_that_are_let_go_are_waited_for() -> None:

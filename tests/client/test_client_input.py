@@ -91,7 +91,7 @@ async def test_guards_have_all_orders(autojump_clock: MockClock) -> None:
 
 
 async def test_how_to_connect_is_checked_at_once() -> None:
-    with pytest.raises(ValueError, match="expected a transport of auto, grpc, json, not 'http'"):
+    with pytest.raises(ValueError, match="transport must be one of auto, grpc, json, not 'http'"):
         async with etcd.connect(["host"], transport="http"):
             pass
     with pytest.raises(TypeError, match=r"expected credentials as a pair: \(user, password\)"):

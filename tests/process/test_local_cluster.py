@@ -71,7 +71,7 @@ def test_clusters_that_start_at_once_choose_different_ports(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["3"], "has a cluster of 1: run `trioetcd cluster 1`, or use another --folder"),
+        (["3"], "has a 1-member cluster: run `trioetcd cluster 1`, or use another --folder"),
         (["1", "--max-wals=3"], "was not created with --max-wals=3"),
         (["1", "--name=a"], "--name differs between members"),
     ],

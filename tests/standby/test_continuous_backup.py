@@ -116,7 +116,7 @@ async def test_every_revision_survives_restarts_and_new_generations(
         expected = await pair.source_client.call(m.HashKVRequest(revision))
         assert archive.restored_hash(f"--revision={revision}") == expected.hash
     for flag in ("--revision=1", "--revision=14", "--time=2001-01-01T00:00:00Z", "--time=2101-01-01T00:00:00Z"):
-        assert "does not contain that point" in archive.restore(flag, code=1)
+        assert "does not contain the requested state" in archive.restore(flag, code=1)
     assert "time zone" in archive.restore("--time=2001-01-01T00:00:00", code=1)
     shutil.rmtree(archive.path / "generation-000002")
     assert "generation-000002 is missing" in archive.verify(1)

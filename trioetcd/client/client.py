@@ -111,7 +111,7 @@ async def open_channel(
         )
     transport = transport or ("auto" if open_stream is None else "json")
     if transport not in get_args(Transport):
-        raise ValueError(f"expected a transport of {', '.join(get_args(Transport))}, not {transport!r}")
+        raise ValueError(f"transport must be one of {', '.join(get_args(Transport))}, not {transport!r}")
     places = parse_endpoints(endpoints, scheme="http" if tls is None else "https")
     open_grpc = open_stream or network(tls, has_grpc=True)
     open_stream = open_stream or network(tls, has_grpc=False)

@@ -43,7 +43,9 @@ def parse_auto_compaction(mode: str, retention: str) -> AutoCompaction | None:
         return RevisionCompaction(revisions) if revisions else None
     period_seconds = number * _HOUR_SECONDS if number is not None else _duration_seconds(retention)
     if 0 < period_seconds < PERIOD_SECONDS_MIN:
-        raise ConfigError(f"--auto-compaction-retention={retention} is too short; expected 10ms or more, or 0 for none")
+        raise ConfigError(
+            f"--auto-compaction-retention={retention} is too short; expected 10ms or more, or 0 to disable it"
+        )
     return PeriodicCompaction(period_seconds) if period_seconds else None
 
 

@@ -59,7 +59,9 @@ async def _find_cluster(config: MemberConfig, environment: Environment) -> Joini
 
 def _refuse_etcd(cluster: RemoteCluster, url: str) -> None:
     if cluster.version is None:
-        raise StartRefused(f"{url} is a member of an etcd cluster, which trioetcd cannot join: start a new one")
+        raise StartRefused(
+            f"{url} is a member of an etcd cluster, which trioetcd cannot join: create a new cluster instead"
+        )
 
 
 async def _match(config: MemberConfig, environment: Environment, cluster: RemoteCluster) -> Joining:

@@ -136,10 +136,12 @@ def _newest_reaching(paths: list[Path], target: Target) -> Path:
         else:
             problems.append(str(coverage))
     if not matches:
-        raise BackupError("\n  ".join(["the backup does not contain that point:", *reversed(problems)]))
+        raise BackupError("\n  ".join(["the backup does not contain the requested state:", *reversed(problems)]))
     if len(matches) > 1:
         names = " and ".join(path.name for path in matches.values())
-        raise BackupError(f"{names} contain that point, possibly with different data: choose one with --generation")
+        raise BackupError(
+            f"{names} contain that restore point, possibly with different data: choose one with --generation"
+        )
     return matches.popitem()[1]
 
 

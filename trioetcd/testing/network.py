@@ -87,7 +87,7 @@ class MemoryNetwork:
     def listen(self, name: str, url: str) -> MemoryListener:
         """Listen at a URL. Raises OSError if it is already in use."""
         if url in self._listeners:
-            raise OSError(f"{url} is already in use: listen somewhere else, or close the other listener")
+            raise OSError(f"{url} is already in use: use another URL, or close the other listener")
         listener = MemoryListener(network=self, host=name, url=url)
         self._listeners[url] = listener
         return listener

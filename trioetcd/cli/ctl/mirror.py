@@ -54,7 +54,9 @@ _TOO_MANY: Final = ErrorKind.REQUEST_TOO_MANY_REQUESTS.message
 @click.option("--dest-cacert", default="", help="CA bundle for verifying the destination (PEM).")
 @click.option("--dest-cert", default="", help="Client certificate for the destination (PEM).")
 @click.option("--dest-key", default="", help="Private key for --dest-cert (PEM).")
-@click.option("--dest-insecure-transport", type=bool, default=True, help="If false, DESTINATION defaults to TLS.")
+@click.option(
+    "--dest-insecure-transport", type=bool, default=True, help="If false, use TLS when DESTINATION has no scheme."
+)
 @unbounded
 async def make_mirror(call: Invocation, destination: str, **options: Any) -> None:
     """Mirror keys to the cluster at DESTINATION until interrupted.

@@ -94,7 +94,7 @@ OPTIONS: Final = (
     _option("--cert", default="", help="Client certificate (PEM)."),
     _option("--key", default="", help="Private key for --cert (PEM)."),
     _option("--insecure-skip-tls-verify", is_flag=True, help="Do not verify the server's certificate."),
-    _option("--insecure-transport", type=bool, default=True, help="If false, endpoints default to TLS."),
+    _option("--insecure-transport", type=bool, default=True, help="If false, use TLS for endpoints without a scheme."),
     # Accepted and ignored: these configure Go's gRPC client.
     _option("--keepalive-time", default="2s", type=Duration(), hidden=True),
     _option("--keepalive-timeout", default="6s", type=Duration(), hidden=True),

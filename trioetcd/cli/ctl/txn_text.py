@@ -87,7 +87,7 @@ def read_requests(source: TextIO) -> list[m.RequestOp]:
 def parse_compare(line: str) -> m.Compare:
     match = _COMPARE.fullmatch(line)
     if match is None or match[1] not in _TARGETS:
-        raise _invalid(f'malformed comparison: {line}; expected one such as mod("key") > "0"')
+        raise _invalid(f'malformed comparison: {line}; expected a form such as mod("key") > "0"')
     target, field = _TARGETS[match[1]]
     text = unquote(match[4])
     value: int | bytes = text

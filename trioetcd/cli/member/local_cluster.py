@@ -70,7 +70,7 @@ def configure(size: int, folder: Path, flags: Mapping[str, str], reserved: ExitS
     found = sorted(folder.glob("m*.yaml"))
     if found and found != files:
         raise ConfigError(
-            f"{folder} has a cluster of {len(found)}: run `trioetcd cluster {len(found)}`, or use another --folder"
+            f"{folder} has a {len(found)}-member cluster: run `trioetcd cluster {len(found)}`, or use another --folder"
         )
     requested = gather(flags, {})
     for file in found:

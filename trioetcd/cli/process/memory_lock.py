@@ -16,6 +16,6 @@ def lock_memory() -> None:
     """Lock all current and future pages. Raises `StartRefused` if the resource limit does not allow it."""
     if ctypes.CDLL(None, use_errno=True).mlockall(_FLAGS):
         raise StartRefused(
-            f"--memory-mlock: this process may not lock its memory ({os.strerror(ctypes.get_errno())}); raise the "
+            f"--memory-mlock: this process cannot lock its memory ({os.strerror(ctypes.get_errno())}); raise the "
             "limit (ulimit -l unlimited, LimitMEMLOCK=infinity in a unit file), or remove the flag"
         )

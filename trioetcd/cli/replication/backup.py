@@ -86,7 +86,7 @@ def _milliseconds(_: click.Context, __: click.Parameter, text: str | None) -> in
 @_directory
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--revision", type=click.IntRange(min=1), help="Restore this revision.")
-@click.option("--time", "time_ms", callback=_milliseconds, help="Restore the state recorded by this RFC 3339 time.")
+@click.option("--time", "time_ms", callback=_milliseconds, help="Restore the state as of this RFC 3339 time.")
 @click.option("--generation", type=click.IntRange(min=1), help="Use only the generation with this number.")
 @explained_failures()
 def restore(directory: Path, file: Path, revision: int | None, time_ms: int | None, generation: int | None) -> None:

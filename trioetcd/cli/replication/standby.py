@@ -155,7 +155,7 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
     """Make the standby a normal, writable cluster."""
     if fence_source == force:
         raise bad_arguments(
-            "pass either --fence-source, which stops all writes to the source, or --force if it is gone"
+            "pass either --fence-source, which stops all writes to the source, or --force if the source is lost"
         )
     if force:
         if switch:

@@ -26,7 +26,7 @@ class HeaderReader:
     """Joins CONTINUATION frames and decodes header blocks, using the client's HPACK table if it has one."""
 
     def __init__(self, heads: HeaderBlockCache) -> None:
-        """`heads` is shared by all connections."""
+        """`heads` is the cache of decoded header blocks, which all connections share."""
         self._heads = heads
         self._decoder: Decoder | None = None  # used until the client sets its table size to 0
         self._is_stateless = False

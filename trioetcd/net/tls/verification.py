@@ -87,7 +87,7 @@ class Trust:
                 store.add_cert(crypto.load_certificate(crypto.FILETYPE_ASN1, der))
 
     def candidates(self, chain: Sequence[crypto.X509]) -> list[crypto.X509]:
-        """Return the CAs whose names match the leaf of `chain` or one of its issuers."""
+        """Return the CAs whose subject is the leaf's subject, or the issuer of any certificate in `chain`."""
         names = dict.fromkeys([*(_fields(certificate).issuer for certificate in chain), _fields(chain[0]).subject])
         return [authority for name in names for authority in self._by_subject.get(name, ())]
 

@@ -261,7 +261,7 @@ class Snapshotter:
                 machine.reload(copy, scanned)
                 if machine.applied.index != index:
                     raise RuntimeError(
-                        f"the installed engine is at index {machine.applied.index}, its snapshot at {index}: "
+                        f"the installed engine is at index {machine.applied.index}, but its snapshot is at {index}: "
                         "the database and the log do not match"
                     )
                 on_loaded()

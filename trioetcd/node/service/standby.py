@@ -22,7 +22,7 @@ class StandbyService:
         self._headers = headers
 
     async def control(self, request: StandbyRequest, context: CallContext) -> StandbyResponse:
-        """Read the standby's status linearizably, or propose the request. Only a standby proposes these requests."""
+        """Serve STATUS with a linearizable read, and propose other actions. Those fail unless this is a standby."""
         components, machine = self._components, self._components.machine
         if request.action not in list(Action):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")

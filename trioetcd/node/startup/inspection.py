@@ -61,7 +61,7 @@ class StoppedMember:
     def held(self) -> Iterator[None]:
         """Lock the directory. Raises `StartRefused` if it is not a data directory, or `DirectoryInUse` if locked."""
         if not self._filesystem.exists(self.data_dir):
-            raise StartRefused(f"{self.data_dir}: there is no such directory")
+            raise StartRefused(f"{self.data_dir}: no such directory")
         owner = owner_of(self._filesystem, self.data_dir)
         if owner == "etcd":
             raise StartRefused(
@@ -135,7 +135,7 @@ class StoppedMember:
                 raise WalDamage(
                     self._wal_dir,
                     0,
-                    f"it has entries {log.start.index} to {log.last_index}, the database is at {applied}",
+                    f"it has entries {log.start.index} to {log.last_index}, but the database is at {applied}",
                 )
         return f"{records} records, {size_bytes / 1e6:,.1f} MB, revision {revision}, applied up to entry {applied}"
 

@@ -42,7 +42,7 @@ def prepare_open(directory: Path) -> list[Cut]:
         if manifest.fault is None:
             raise
         where = f"its {manifest.path.name} is damaged at offset {manifest.intact_bytes}: {manifest.fault}"
-        raise LevelDamage(f"{where}; according to the valid part, {damage}") from damage
+        raise LevelDamage(f"{where}; based on the edits before that offset, {damage}") from damage
     if manifest.fault is not None:
         cut_file(manifest.path, manifest.intact_bytes)
         size_bytes = manifest.size_bytes - manifest.intact_bytes

@@ -116,6 +116,6 @@ def _nanoseconds(text: str) -> int:
         return 0
     found = _TIME.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is not a time")
+        raise ValueError(f"{text!r} is not a valid timestamp")
     seconds, fraction, zone = found.groups()
     return int(datetime.fromisoformat(seconds + zone).timestamp()) * _SECOND + int((fraction or "0").ljust(9, "0"))
