@@ -78,7 +78,7 @@ async def _match(config: MemberConfig, environment: Environment, cluster: Remote
 
 
 async def fetch_peer_members(config: MemberConfig, environment: Environment, recovered: Recovered) -> Recovered:
-    """Fetch the member list from peers. If none responds, the member waits for an incoming connection.
+    """Fetch the member list from peers. If none responds, this member waits for a peer to connect.
 
     No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
     """

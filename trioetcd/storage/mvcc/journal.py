@@ -1,7 +1,7 @@
 """Recent creations and deletions of keys, for counting a range at an older revision without scanning it.
 
-Every page of a paged list reports how many keys remain, at the revision of the first page. The index knows the current
-count, and the journal knows the difference. Updates do not change a count and are not recorded.
+Every page of a paged list reports how many keys remain, at the revision of the first page. The index has the
+current count, and the journal has the change since then. Updates do not change a count and are not recorded.
 
 The journal is bounded, and starts empty after a restart or a large deletion. Reads at older revisions scan their range.
 """
