@@ -104,7 +104,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--connections", type=_numbers, default=(), help="connection counts (default: depends on the workload)")
     add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="load generator for JSON requests")
     add("--keys", type=int, default=1_000_000, help="number of keys for `keys` and `waits` (default: 1,000,000)")
-    add("--scale", type=float, default=1.0, help="size factor for scale, catch-up, rewrite and standby (default: 1)")
+    add("--scale", type=float, default=1.0, help="size factor for scale, catch-up, rewrite, capacity and standby")
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
 

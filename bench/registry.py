@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from bench import (
+    capacity,
     catch_up,
     clients,
     durability,
@@ -65,6 +66,7 @@ BENCHMARKS = (
     Benchmark("fixtures", "the pytest fixtures compared with three etcd processes", fixtures.measure, fixtures.page),
     Benchmark("keys", "many keys: memory, startup time, disk use", keys.measure, keys.page),
     Benchmark("rewrite", "rewriting and compacting: bytes written, disk use, pauses", rewrite.measure, rewrite.page),
+    Benchmark("capacity", "one large member: restart, compaction, a new follower", capacity.measure, capacity.page),
     Benchmark("scale", "cost per lease, watcher and key", scale.measure, scale.page),
     Benchmark("waits", "latency of other clients during one large request", waits.measure, waits.page),
     Benchmark("failover", "time without a leader after kill -9", failover.measure, failover.page),
