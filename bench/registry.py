@@ -39,6 +39,7 @@ BENCHMARKS = (
     Benchmark(
         "workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page
     ),
+    Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark(
         "load",
         "JSON API on one member: puts, ranges, transactions, leases",

@@ -12,6 +12,7 @@ import statistics
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,7 +33,12 @@ QUOTA_BYTES = 8 << 30
 """The standard lines never compact, so long runs would exceed the default quota."""
 COLUMNS = {"rate": "ops/s", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op", "peak_rss_mb": "peak RSS MB"}
 
+GROWTH_LINES = ("update", "get", "list")
+"""The workloads that touch all objects and can be repeated on one cluster."""
+
 Figures = dict[str, float]
+Samples = dict[str, dict[str, list[Figures]]]
+"""Each round's figures, by subject and workload."""
 
 
 class Subject(NamedTuple):
@@ -45,24 +51,44 @@ class Subject(NamedTuple):
 
 def measure(options: Options) -> dict[str, Any]:
     members = options.members or 3
-    samples: dict[str, dict[str, list[Figures]]] = {
-        name: {line: [] for line in options.lines} for name in options.kinds
-    }
+    samples: Samples = {name: {line: [] for line in options.lines} for name in options.kinds}
     for number in range(options.rounds):
         with ExitStack() as stack:
             order = options.kinds[::-1] if number % 2 else options.kinds
             subjects = [stack.enter_context(start(name, members, options)) for name in order]
-            for line in options.lines:
-                for subject in subjects:
-                    try:
-                        figures = measure_line(subject, line, options)
-                    except BenchError as error:
-                        raise BenchError(f"{line} on {subject.name}: {error}") from error
-                    samples[subject.name][line].append(figures)
-                    progress = ", ".join(f"{name} {_number(value)}" for name, value in figures.items())
-                    print(f"round {number + 1}  {subject.name:8}  {line:8}  {progress}", flush=True)
+            _run_round(number, subjects, options, samples)
+    return _result(samples, options)
+
+
+def measure_growth(options: Options) -> dict[str, Any]:
+    """Compare trioetcd with itself at ten times the objects. Both clusters are filled once and serve every round."""
+    options = replace(options, lines=tuple(line for line in options.lines if line in GROWTH_LINES))
+    with ExitStack() as stack:
+        subjects = []
+        for objects in (options.objects, 10 * options.objects):
+            subject = stack.enter_context(start("trioetcd", options.members or 3, replace(options, objects=objects)))
+            subjects.append(subject._replace(name=f"{objects:,} objects"))
+        samples: Samples = {subject.name: {line: [] for line in options.lines} for subject in subjects}
+        for number in range(options.rounds):
+            _run_round(number, subjects[::-1] if number % 2 else subjects, options, samples)
+    return _result(samples, options)
+
+
+def _run_round(number: int, subjects: list[Subject], options: Options, samples: Samples) -> None:
+    for line in options.lines:
+        for subject in subjects:
+            try:
+                figures = measure_line(subject, line, options)
+            except BenchError as error:
+                raise BenchError(f"{line} on {subject.name}: {error}") from error
+            samples[subject.name][line].append(figures)
+            progress = ", ".join(f"{name} {_number(value)}" for name, value in figures.items())
+            print(f"round {number + 1}  {subject.name:8}  {line:8}  {progress}", flush=True)
+
+
+def _result(samples: Samples, options: Options) -> dict[str, Any]:
     settings = {
-        "members": members,
+        "members": options.members or 3,
         "objects": options.objects,
         "fsync delay ms": options.fsync_ms,
         "seconds": options.seconds,

@@ -61,3 +61,12 @@ def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
         call(server, "/v3/kv/put", {"key": key, "value": b64(b"changed")})
         with pytest.raises(BenchError, match=error):
             workloads.measure_line(subject, line, options)
+
+
+@pytest.mark.process
+def test_growth_compares_two_sizes() -> None:
+    require("go")
+    result = workloads.measure_growth(parse("--members=1", "--objects=50", "--seconds=0.1", "--lines=create,get"))
+    rounds = {name: {line: len(each) for line, each in lines.items()} for name, lines in result["samples"].items()}
+    assert rounds == {"50 objects": {"get": 2}, "500 objects": {"get": 2}}
+    assert workloads.page(result).startswith("500 objects / 50 objects:")
