@@ -10,11 +10,11 @@ import trio
 
 from tests.proxy.rig import PROXY_URL
 from tests.simulation.health import Health
-from tests.simulation.model import GUEST, WRITES, Model, Outcome, is_for_guest, parts_of, summarize
+from tests.simulation.model import ACCESS_CHANGES, GUEST, WRITES, Model, Outcome, parts_of, summarize
 from tests.simulation.world import World
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.client import Compacted, DeadlineExceeded, EtcdError, Unavailable
+from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.channel import STALE_TOKEN, Channel
 from trioetcd.client.transport.methods import METHODS
@@ -40,6 +40,7 @@ class _Start(NamedTuple):
 
     time: float
     revision: int  # the highest in any linearizable response
+    compacted: int  # the highest acknowledged compaction
     outcomes: int
     access_changes: int  # acknowledged so far
 
@@ -50,6 +51,7 @@ class Clients:
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.revision = 1
+        self._compacted = 0
         self._access_changes = 0
         self._world = world
         self._cluster = cluster
@@ -86,14 +88,16 @@ class Clients:
         """Send a request and check the result. Return the response, or None after an error."""
         route = route or self.route()
         channel = await self.channel(route)
-        start = _Start(trio.current_time(), self.revision, len(self._model.outcomes), self._access_changes)
+        start = _Start(
+            trio.current_time(), self.revision, self._compacted, len(self._model.outcomes), self._access_changes
+        )
         access_changes = len(self._model.guest_access) - 1
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
                 response = await channel.call(request, METHODS[type(request)].response)
         except (EtcdError, trio.TooSlowError) as error:
-            self.counts["failed"] += 1
-            if isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError) or error.message == DROPPED[1]:
+            self.counts["failed" if _is_outage(error) else "refused"] += 1
+            if _is_outage(error):
                 self._check_latency(request, route, start, error)
             elif isinstance(request, _KV) and error.message not in STALE_TOKEN:
                 self._check_refusal(request, route, start, error)
@@ -102,14 +106,40 @@ class Clients:
         self._check_latency(request, route, start, None)
         if isinstance(request, _KV):
             self._check_response(request, route, start, response)
-        elif isinstance(request, m.LeaseGrantRequest | m.LeaseKeepAliveRequest):
-            if response.TTL > 0:
-                self._model.promise(response.ID, start.time + response.TTL)
-            else:
-                assert request.ID not in self._model.leases, f"a live lease was reported as gone: {request}"
-        elif isinstance(request, m.AuthRoleGrantPermissionRequest | m.AuthRoleRevokePermissionRequest):
+        elif isinstance(request, m.LeaseGrantRequest | m.LeaseKeepAliveRequest | m.LeaseTimeToLiveRequest):
+            self._check_lease(request, start, response)
+        elif isinstance(request, ACCESS_CHANGES):
             self._access_changes = max(self._access_changes, access_changes + 1)
         return response
+
+    async def expect_refusal(
+        self, request: Any, kind: ErrorKind, route: Route | None = None, *, token: str | None = None
+    ) -> None:
+        """Send a request that must fail with this error. `token` replaces the route's credentials."""
+        channel = await self.channel(route or self.route())
+        if token is not None:
+            channel = channel.with_token(token)
+        try:
+            with trio.fail_after(TIMEOUT_SECONDS):
+                await channel.call(request, METHODS[type(request)].response)
+        except (EtcdError, trio.TooSlowError) as error:
+            if not (_is_outage(error) or error.message in (kind.message, *STALE_TOKEN)):
+                raise AssertionError(f"a request failed with the wrong error: {request}: {error!r}") from error
+            self.counts["refused"] += 1
+        else:
+            raise AssertionError(f"a request was not refused: {request}: expected {kind.message}")
+
+    def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
+        model = self._model
+        if isinstance(request, m.LeaseTimeToLiveRequest) and response.grantedTTL:
+            assert response.grantedTTL == model.leases.get(request.ID, response.grantedTTL), f"wrong TTL: {response}"
+            keys = [model.keys_of(request.ID, revision) for revision in range(start.revision, model.revision + 1)]
+            assert sorted(response.keys) in keys, f"a lease lists the wrong keys: {response}, not any of {keys}"
+        elif response.TTL > 0:
+            assert model.leases.get(response.ID, response.TTL) == response.TTL, f"wrong TTL: {response}"
+            model.promise(response.ID, start.time + response.TTL)
+        else:
+            assert request.ID not in model.leases, f"a live lease was reported as gone: {request}"
 
     def _check_latency(self, request: object, route: Route, start: _Start, error: Exception | None) -> None:
         deadline = self._health.deadline(route.url, start.time)
@@ -127,14 +157,16 @@ class Clients:
         revision, result = response.header.revision, summarize(response)
         if _is_write(request):
             self._find_outcome(Outcome(request, (revision, result)), start)
+            if isinstance(request, m.CompactionRequest):
+                self._compacted = max(self._compacted, request.revision)
         else:
-            expected = self._model.read(request, revision)
+            is_serializable = getattr(request, "serializable", False)
+            expected = self._model.read(request, revision, 0 if is_serializable else start.compacted)
             assert result == expected, f"a read returned wrong data: {request} at {revision}: {result}, not {expected}"
-            if getattr(request, "serializable", False):
+            if is_serializable:
                 return
             if route.user == GUEST:
-                is_permitted = is_for_guest(request) and any(self._model.guest_access[start.access_changes :])
-                assert is_permitted, f"a read was served without permission: {request}"
+                assert any(self.permissions(request, start.access_changes)), f"a read was not permitted: {request}"
         assert revision >= start.revision, f"a response was stale: {route} returned {revision} after {start.revision}"
         self.revision = max(self.revision, revision)
 
@@ -142,17 +174,28 @@ class Clients:
         if _is_write(request):
             self._find_outcome(Outcome(request, error.message), start)
             return
-        if error.message == ErrorKind.PERMISSION_DENIED.message and route.user == GUEST:
-            is_justified = not (is_for_guest(request) and all(self._model.guest_access[start.access_changes :]))
-        else:
-            is_justified = isinstance(error, Compacted) and 0 < getattr(request, "revision", 0) < self._model.compacted
+        revision = getattr(request, "revision", 0)
+        is_justified = {
+            ErrorKind.PERMISSION_DENIED.message: route.user == GUEST
+            and not all(self.permissions(request, start.access_changes)),
+            ErrorKind.COMPACTED.message: 0 < revision < self._model.compacted,
+            ErrorKind.FUTURE_REV.message: revision > start.revision,
+        }.get(error.message)
         assert is_justified, f"a read was wrongly refused: {request} to {route}: {error!r}"
+
+    def permissions(self, request: Any, access_changes: int) -> list[bool]:
+        """Return whether the guest could make a request, for each state since the given number of changes."""
+        return [access.permits(request) for access in self._model.guest_access[access_changes:]]
 
     def _find_outcome(self, outcome: Outcome, start: _Start) -> None:
         """Check that a write was committed, with this result, between its request and its response."""
         outcomes = self._model.outcomes
         candidates = [one for one in outcomes[start.outcomes :] if one.request == outcome.request]
         assert outcome in candidates, f"a write's response does not match the log: {outcome}, not in {candidates}"
+
+
+def _is_outage(error: Exception) -> bool:
+    return isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError) or error.message == DROPPED[1]
 
 
 def _is_write(request: object) -> bool:

@@ -28,7 +28,7 @@ class _Span:
 class Health:
     def __init__(self, world: World, cluster: MemoryCluster) -> None:
         self._cluster = cluster
-        self._bound_seconds = 0.25 + 20 * (world.disk_seconds + 2 * world.network_seconds)
+        self.bound_seconds = 0.25 + 20 * (world.disk_seconds + 2 * world.network_seconds)
         self._calls = 3 if world.has_auth else 1  # a request may be refused for its token, log in, and be sent again
         self._spans: list[_Span] = []
 
@@ -44,7 +44,7 @@ class Health:
         """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
         urls = [member.client_url for member in self._cluster.members]
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
-        deadline = started + self._calls * self._bound_seconds
+        deadline = started + self._calls * self.bound_seconds
         if any(span.kind == "slow_link" for span in recent):
             deadline += self._calls * 7 * SLOW_LINK_SECONDS
         end = min(deadline, trio.current_time())

@@ -6,8 +6,10 @@ every response can be compared with the model's as soon as it arrives.
 
 from __future__ import annotations
 
+import math
 import operator
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 import trio
@@ -18,17 +20,50 @@ from trioetcd.storage.internal_ops import LeaseExpired
 from trioetcd.storage.requests import RaftRequest
 
 Keys = dict[bytes, m.KeyValue]
-GUEST, GUEST_KEY = "guest", b"k/a"
-"""A user, and the only key that it can be granted."""
+GUEST = "guest"
+"""A user and its role. Its permissions change during the run."""
 
-WRITES = (m.PutRequest, m.DeleteRangeRequest, m.TxnRequest)
+WRITES = (m.PutRequest, m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, m.CompactionRequest)
+ACCESS_CHANGES = (
+    *(m.AuthRoleGrantPermissionRequest, m.AuthRoleRevokePermissionRequest),
+    *(m.AuthUserGrantRoleRequest, m.AuthUserRevokeRoleRequest, m.AuthUserChangePasswordRequest),
+)
+TARGETS = ("version", "create_revision", "mod_revision", "value", "lease")  # by CompareTarget
 _RESULTS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by CompareResult
-_TARGETS = ("version", "create_revision", "mod_revision", "value", "lease")  # by CompareTarget
+_STABLE_SORT_MAX = 6  # etcd's sort may reorder ties among more keys
 
 
 class Outcome(NamedTuple):
     request: object
     result: object  # the revision and `summarize` of the response, or an error message
+
+
+class Refused(Exception):
+    def __init__(self, kind: ErrorKind) -> None:
+        super().__init__(kind.message)
+
+
+class Access(NamedTuple):
+    """The guest's permissions at one point in the log."""
+
+    has_role: bool
+    grants: dict[tuple[bytes, bytes], int]  # the permission type, by key and range end
+
+    def permits(self, op: Any) -> bool:
+        """Check the keys that a request names. Keys that it affects through a lease are not included."""
+        return all(map(self._permits_part, parts_of(op)))
+
+    def _permits_part(self, part: Any) -> bool:
+        is_write = isinstance(part, WRITES)
+        if is_write and not self._covers(part, m.PermissionType.WRITE):
+            return False
+        return (is_write and not part.prev_kv) or self._covers(part, m.PermissionType.READ)
+
+    def _covers(self, part: Any, needed: int) -> bool:
+        spans = [_bounds(*span) for span, kind in self.grants.items() if kind in (needed, m.PermissionType.READWRITE)]
+        start, end = _bounds(part.key, getattr(part, "range_end", b""))
+        gaps = [start, *(high for _, high in spans if start < high < end)]  # a gap can start only here
+        return self.has_role and all(any(low <= key < high for low, high in spans) for key in gaps)
 
 
 class Model:
@@ -37,9 +72,9 @@ class Model:
         self.events: list[m.Event] = []
         self.outcomes: list[Outcome] = []
         self.compacted = 0
-        self.leases: set[int] = set()
+        self.leases: dict[int, int] = {}  # the TTL, by ID
         self.auth_revision = 0  # 0 while auth is off
-        self.guest_access = [False]  # after each change
+        self.guest_access = [Access(True, {})]  # after each change
         self._promised_until: dict[int, float] = {}
         self._expired_at: dict[int, float] = {}
         self._values: set[bytes] = set()
@@ -50,28 +85,37 @@ class Model:
 
     def apply(self, request: RaftRequest, term: int) -> None:
         op, user, auth_revision = request
-        is_stale = auth_revision < self.auth_revision
-        match op:
-            case m.PutRequest() | m.DeleteRangeRequest() | m.TxnRequest() if not is_stale:
-                self.outcomes.append(Outcome(op, self._write(op, user)))
-            case m.LeaseGrantRequest():
-                self.leases.add(op.ID)
-            case m.LeaseRevokeRequest() if not (is_stale and self._keys_of(op.ID)):
-                self._revoke(op.ID)
-            case LeaseExpired() if op.term == term and op.lease_id in self.leases:
-                self._expired_at[op.lease_id] = trio.current_time()
-                self.promise(op.lease_id, 0)
-                self._revoke(op.lease_id)
-            case m.CompactionRequest() if op.revision <= self.revision:
-                self.compacted = max(self.compacted, op.revision)
-            case m.AuthRoleGrantPermissionRequest():
-                self._set_guest_access(True)
-            case m.AuthRoleRevokePermissionRequest() if self.guest_access[-1]:
-                self._set_guest_access(False)
+        if isinstance(op, WRITES):
+            if auth_revision >= self.auth_revision or not self._key_requests(op):
+                self.outcomes.append(Outcome(op, self._result_of(op, user)))
+        elif isinstance(op, m.LeaseGrantRequest) and op.ID not in self.leases:
+            self.leases[op.ID] = op.TTL
+            self._expired_at.pop(op.ID, None)
+            self._promised_until.pop(op.ID, None)
+        elif isinstance(op, LeaseExpired) and op.term == term and op.lease_id in self.leases:
+            self._expired_at[op.lease_id] = trio.current_time()
+            self.promise(op.lease_id, 0)
+            self._revoke(op.lease_id)
+        elif isinstance(op, ACCESS_CHANGES) and self.auth_revision and user != GUEST:
+            self._change_access(op)
 
-    def _set_guest_access(self, is_granted: bool) -> None:
-        self.guest_access.append(is_granted)
+    def _change_access(self, op: Any) -> None:
+        has_role, grants = self.guest_access[-1]
+        match op:
+            case m.AuthRoleGrantPermissionRequest():
+                grants = grants | {(op.perm.key, op.perm.range_end): op.perm.permType}
+            case m.AuthRoleRevokePermissionRequest() if (op.key, op.range_end) in grants:
+                grants = {span: kind for span, kind in grants.items() if span != (op.key, op.range_end)}
+            case m.AuthUserGrantRoleRequest() if not has_role:
+                has_role = True
+            case m.AuthUserRevokeRoleRequest() if has_role:
+                has_role = False
+            case m.AuthUserChangePasswordRequest():
+                pass
+            case _:
+                self.auth_revision -= 1  # the request has no effect
         self.auth_revision += 1
+        self.guest_access.append(Access(has_role, grants))
 
     def promise(self, lease: int, until: float) -> None:
         """Record that a client may rely on a lease until then."""
@@ -79,52 +123,99 @@ class Model:
         expired_at = self._expired_at.get(lease, until)
         assert expired_at >= until - 1e-6, f"a lease expired early: {lease:x} at {expired_at}, not {until}"
 
-    def _keys_of(self, lease: int) -> list[bytes]:
-        return sorted(key for key, kv in self.states[-1].items() if kv.lease == lease)
+    def keys_of(self, lease: int, revision: int = -1) -> list[bytes]:
+        return sorted(key for key, kv in self.states[revision].items() if lease and kv.lease == lease)
+
+    def _deletions_of(self, lease: int) -> list[m.DeleteRangeRequest]:
+        return [m.DeleteRangeRequest(key=key) for key in self.keys_of(lease)]
+
+    def _key_requests(self, op: Any) -> list[Any]:
+        """Return the requests that a write needs permission for. Using a lease requires permission to revoke it."""
+        if isinstance(op, m.LeaseRevokeRequest):
+            return self._deletions_of(op.ID)
+        if isinstance(op, m.CompactionRequest):
+            return []
+        return [op, *(one for put in _puts(op) for one in self._deletions_of(put.lease))]
+
+    def _result_of(self, op: Any, user: str) -> object:
+        try:
+            if user == GUEST and (
+                isinstance(op, m.CompactionRequest)
+                or not all(map(self.guest_access[-1].permits, self._key_requests(op)))
+            ):
+                return ErrorKind.PERMISSION_DENIED.message
+            carry_out = {
+                m.LeaseRevokeRequest: lambda: self._revoke(op.ID),
+                m.CompactionRequest: lambda: self._compact(op),
+            }
+            result = carry_out.get(type(op), lambda: self._write(op))()
+        except Refused as refusal:
+            return str(refusal)
+        return self.revision, result
+
+    def _compact(self, op: m.CompactionRequest) -> None:
+        self._check_revision(op.revision, self.compacted + 1)
+        self.compacted = op.revision
+
+    def _check_revision(self, revision: int, oldest: int) -> None:
+        if not oldest <= revision <= self.revision:
+            raise Refused(ErrorKind.COMPACTED if revision < oldest else ErrorKind.FUTURE_REV)
 
     def _revoke(self, lease: int) -> None:
-        self.leases.discard(lease)
-        deletions = [m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=key)) for key in self._keys_of(lease)]
-        self._write(m.TxnRequest(success=deletions), "")
+        if self.leases.pop(lease, None) is None:
+            raise Refused(ErrorKind.LEASE_NOT_FOUND)
+        self._write(m.TxnRequest(success=[m.RequestOp(request_delete_range=one) for one in self._deletions_of(lease)]))
 
-    def _write(self, op: Any, user: str) -> object:
-        if user == GUEST and not (self.guest_access[-1] and is_for_guest(op)):
-            return ErrorKind.PERMISSION_DENIED.message
+    def _write(self, op: Any) -> object:
         keys, events = dict(self.states[-1]), []
-        result = self._execute(op, self.states[-1], keys, events)
-        if any(event.kv.lease and event.kv.lease not in self.leases for event in events):
-            return ErrorKind.LEASE_NOT_FOUND.message
+        result = self._execute(op, self.states[-1], keys, events, self.compacted)
         if events:
-            values = {event.kv.value for event in events} - {b""}
+            values = {put.value for put in _puts(op)} - {b""}
             assert not values & self._values, f"a write was committed twice: {op}"
             self._values |= values
             self.states.append(keys)
             self.events += events
-        return self.revision, result
+        return result
 
-    def read(self, op: Any, revision: int) -> object:
+    def read(self, op: Any, revision: int, oldest: int) -> object:
+        """Return the result at `revision`, or an error message. The history before `oldest` is compacted."""
         assert revision <= self.revision, f"a read saw an uncommitted revision: {revision}"
-        return self._execute(op, self.states[revision], self.states[revision], [])
+        try:
+            return self._execute(op, self.states[revision], self.states[revision], [], oldest)
+        except Refused as refusal:
+            return str(refusal)
 
-    def _execute(self, op: Any, before: Keys, keys: Keys, events: list[m.Event]) -> object:
-        revision = self.revision + 1
+    def _execute(self, op: Any, before: Keys, keys: Keys, events: list[m.Event], oldest: int) -> object:
         match op:
+            case m.RangeRequest() if op.revision:
+                self._check_revision(op.revision, oldest)
+                return _range(op, self.states[op.revision])
             case m.RangeRequest():
-                return _range(op, self.states[op.revision] if op.revision else keys)
+                return _range(op, keys)
             case m.PutRequest():
                 old = keys.get(op.key)
-                created, version = (old.create_revision, old.version + 1) if old else (revision, 1)
-                keys[op.key] = m.KeyValue(op.key, created, revision, version, op.value, op.lease)
+                keys[op.key] = self._next_version(op, old)
                 events.append(m.Event(m.EventType.PUT, keys[op.key], old))
                 return old if op.prev_kv else None
             case m.DeleteRangeRequest():
                 deleted = _select(op, keys)
                 for kv in deleted:
-                    events.append(m.Event(m.EventType.DELETE, m.KeyValue(kv.key, 0, revision), keys.pop(kv.key)))  # noqa: PERF401
+                    tombstone = m.KeyValue(kv.key, 0, self.revision + 1)
+                    events.append(m.Event(m.EventType.DELETE, tombstone, keys.pop(kv.key)))
                 return len(deleted), deleted if op.prev_kv else []
         succeeded = all(_holds(compare, before) for compare in op.compare)
         branch = op.success if succeeded else op.failure
-        return succeeded, [self._execute(_unwrap(one), before, keys, events) for one in branch]
+        return succeeded, [self._execute(_unwrap(one), before, keys, events, oldest) for one in branch]
+
+    def _next_version(self, op: m.PutRequest, old: m.KeyValue | None) -> m.KeyValue:
+        if op.lease and op.lease not in self.leases:
+            raise Refused(ErrorKind.LEASE_NOT_FOUND)
+        if old is None and (op.ignore_value or op.ignore_lease):
+            raise Refused(ErrorKind.KEY_NOT_FOUND)
+        revision = self.revision + 1
+        old = old or m.KeyValue(create_revision=revision)
+        value, lease = (old if op.ignore_value else op).value, (old if op.ignore_lease else op).lease
+        return m.KeyValue(op.key, old.create_revision, revision, old.version + 1, value, lease)
 
 
 def summarize(response: Any) -> object:
@@ -136,10 +227,12 @@ def summarize(response: Any) -> object:
             return response.prev_kv
         case m.DeleteRangeResponse():
             return response.deleted, list(response.prev_kvs)
-    return response.succeeded, [
-        summarize(one.response_range or one.response_put or one.response_delete_range or one.response_txn)
-        for one in response.responses
-    ]
+        case m.TxnResponse():
+            return response.succeeded, [
+                summarize(one.response_range or one.response_put or one.response_delete_range or one.response_txn)
+                for one in response.responses
+            ]
+    return None
 
 
 def parts_of(op: Any) -> Iterator[Any]:
@@ -152,27 +245,60 @@ def parts_of(op: Any) -> Iterator[Any]:
         yield op
 
 
-def is_for_guest(op: Any) -> bool:
-    return all(part.key == GUEST_KEY and not getattr(part, "range_end", b"") for part in parts_of(op))
+def _puts(op: Any) -> list[m.PutRequest]:
+    return [part for part in parts_of(op) if isinstance(part, m.PutRequest)]
 
 
 def _unwrap(op: m.RequestOp) -> Any:
     return op.request_range or op.request_put or op.request_delete_range or op.request_txn
 
 
+def _bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
+    return key, b"\xff" if range_end == b"\0" else range_end or key + b"\0"  # all simulated keys are ASCII
+
+
 def _select(op: Any, keys: Keys) -> list[m.KeyValue]:
-    return [keys[key] for key in sorted(keys) if op.key <= key < (op.range_end or op.key + b"\0")]
+    start, end = _bounds(op.key, op.range_end)
+    return [keys[key] for key in sorted(keys) if start <= key < end]
 
 
 def _holds(compare: m.Compare, keys: Keys) -> bool:
-    field = _TARGETS[compare.target]
-    kvs = _select(compare, keys) or [m.KeyValue()]
-    return all(_RESULTS[compare.result](getattr(kv, field), getattr(compare, field) or 0) for kv in kvs)
+    field, kvs = TARGETS[compare.target], _select(compare, keys)
+    if field == "value" and not kvs:
+        return False
+    wanted = getattr(compare, field) or getattr(m.KeyValue(), field)
+    return all(_RESULTS[compare.result](getattr(kv, field), wanted) for kv in kvs or [m.KeyValue()])
+
+
+@dataclass(eq=False)
+class _AnyTieOrder:
+    """Equals each list of `length` key-value pairs that a correct, unstable sort could put first."""
+
+    kvs: list[m.KeyValue]
+    ranks: list[object]
+    length: int
+
+    __hash__ = None
+
+    def __eq__(self, other: object) -> bool:
+        places = [self.kvs.index(kv) for kv in other if kv in self.kvs]
+        return len(set(places)) == len(other) and [self.ranks[one] for one in places] == self.ranks[: self.length]
 
 
 def _range(op: m.RangeRequest, keys: Keys) -> object:
     found = _select(op, keys)
-    kvs = [] if op.count_only else [kv for kv in found if kv.mod_revision >= op.min_mod_revision]
-    field = ("key", *_TARGETS)[op.sort_target]
-    kvs.sort(key=operator.attrgetter(field), reverse=op.sort_order == m.SortOrder.DESCEND)
-    return kvs[: op.limit or None], len(found), 0 < op.limit < len(kvs)
+    kvs = [
+        kv
+        for kv in found
+        if not op.count_only
+        and op.min_mod_revision <= kv.mod_revision <= (op.max_mod_revision or math.inf)
+        and op.min_create_revision <= kv.create_revision <= (op.max_create_revision or math.inf)
+    ]
+    filters = op.min_mod_revision, op.max_mod_revision, op.min_create_revision, op.max_create_revision
+    if op.limit and not op.sort_order and not any(filters):
+        del kvs[op.limit + 1 :]  # etcd applies the limit first if no order is given
+    rank = operator.attrgetter(("key", *TARGETS)[op.sort_target])
+    kvs.sort(key=rank, reverse=op.sort_order == m.SortOrder.DESCEND)
+    shown, length = [replace(kv, value=b"") for kv in kvs] if op.keys_only else kvs, op.limit or len(kvs)
+    listed = _AnyTieOrder(shown, [*map(rank, kvs)], length) if len(kvs) > _STABLE_SORT_MAX else shown[:length]
+    return listed, len(found), length < len(kvs)

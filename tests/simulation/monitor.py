@@ -5,6 +5,7 @@ The monitor wraps production methods to observe their arguments. It never change
 
 from __future__ import annotations
 
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -189,6 +190,13 @@ class Monitor:
                 last = self._committed[-1]
                 assert self._logs[member_id].has(last.index, last.term), f"a leader lacks a committed entry: {last}"
         assert self._leaders.setdefault(term, member_id) == member_id, f"two leaders in one term: {term}"
+        if any(entry.type is not NORMAL for entry in ready.entries):
+            log = driver._raw_node._core.log
+            pending = [
+                one for one in log.slice(log.applied + 1, log.last_index() + 1, sys.maxsize) if one.type is not NORMAL
+            ]
+            own = [one for one in pending if one.term == term]
+            assert not own or len(pending) == 1, f"membership changes overlap: {pending}"
         if ready.hard_state is not None and ready.hard_state.commit > max(self._commit_index, len(self._committed) - 1):
             index = self._commit_index = ready.hard_state.commit
             voters = driver._raw_node._core.tracker.configuration.voters

@@ -168,6 +168,14 @@ class Operations(Faults):
             await member.wait_ended()
             self._cluster.members = tuple(self._cluster.others(member))
 
+    async def update_members(self, *_: object) -> None:
+        """Send membership changes to all members at the same time. Raft must admit only one at a time."""
+        async with trio.open_nursery() as nursery:
+            for member in self._cluster.running:
+                urls = [str(url) for url in member.config.initial_advertise_peer_urls]
+                nursery.start_soon(self._call, member, m.MemberUpdateRequest(ID=member.id, peerURLs=urls))
+                nursery.start_soon(self._call, member, m.StatusRequest())
+
     def _membership(self) -> tuple[Member, ...]:
         machines = [member.parts.machine for member in self._cluster.running]
         return max(machines, key=lambda machine: machine.applied.index).members.members() if machines else ()

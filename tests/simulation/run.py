@@ -24,6 +24,7 @@ from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
 from tests.simulation.world import TRIGGERS, Fault, World
 from trioetcd.api import messages as m
 from trioetcd.log import Logger, null_logger
+from trioetcd.node.background.lease_expiry import LOOK_SECONDS
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -197,9 +198,19 @@ class _Simulation:
             await self._clients.call(self._workload.put(KEYS[0]), self._clients.route(member))
             await self._clients.call(m.RangeRequest(**ALL_KEYS), self._clients.route(member))
         await cluster.wait_for(lambda: not model.leases, "leases to expire", timeout_seconds=TTL_SECONDS_MAX + 2)
+        if self._random.random() < 0.25:
+            await self._check_timely_expiry()
         await cluster.wait_for(
             lambda: all(watcher.revision == model.revision for watcher in watchers), "watchers", timeout_seconds=15
         )
+
+    async def _check_timely_expiry(self) -> None:
+        call = self._clients.call
+        lease = await call(m.LeaseGrantRequest(TTL=2))
+        if self._random.random() < 0.5:
+            await call(m.LeaseKeepAliveRequest(ID=lease.ID))
+        seconds = lease.TTL + LOOK_SECONDS + self._health.bound_seconds
+        await self._cluster.wait_for(lambda: not self._model.leases, "a timely lease expiry", timeout_seconds=seconds)
 
     async def _check_power_loss(self) -> None:
         """Cut all power right after a response. For two members, it is the response to the removal of one."""
@@ -223,8 +234,10 @@ class _Simulation:
         for member in cluster.members:
             machine = member.parts.machine
             keys = {kv.key: kv for kv in machine.store.range(m.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
-            actual = machine.store.revision, keys, set(machine.leases.all)
-            expected = self._model.revision, self._model.states[-1], self._model.leases
+            membership = set(machine.applied.conf_state.voters), {one.id for one in machine.members.members()}
+            actual = machine.store.revision, keys, set(machine.leases.all), membership
+            ids = {one.id for one in cluster.members}
+            expected = self._model.revision, self._model.states[-1], set(self._model.leases), (ids, ids)
             assert actual == expected, f"the final state is wrong: {member.name} has {actual}, not {expected}"
 
     def _leftovers(self) -> Iterator[str]:

@@ -13,12 +13,14 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from itertools import count
 from random import Random
 from types import SimpleNamespace
 from typing import Any, Self
 from unittest.mock import patch
 
+import bcrypt
 import trio
 
 from trioetcd.net.sockets import LeanSocketStream
@@ -222,6 +224,7 @@ def simulated_system() -> Iterator[None]:
         "trio.lowlevel.notify_closing": lambda _: None,
         "trioetcd.frontend.listener.open_accepted": _open_accepted,
         "trioetcd.net.http11.client._has_input": lambda one: isinstance(one, MemoryStream) and Socket(one).events(),
+        "bcrypt.checkpw": cache(bcrypt.checkpw),
         "trioetcd.frontend.listener.set": _OrderedSet,
         "trioetcd.frontend.grpc.session.set": _OrderedSet,
         "trioetcd.net.http11.reaper.set": _OrderedSet,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pkgutil import resolve_name
 
 import pytest
 import trio
@@ -12,13 +13,14 @@ from tests.simulation.mutants import mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS
 from tests.simulation.run import run_world
-from tests.simulation.world import KINDS, Fault, draw_world
+from tests.simulation.world import KINDS, LIMITS, Fault, draw_world
 from trioetcd.storage.mvcc.versions import Versions
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_all_checks_pass(seed):
-    report = run_world(draw_world(seed))
+    world = draw_world(seed)
+    report = run_world(replace(world, settings=world.settings | {"quota_backend_bytes": 0}))
     assert all(report.requests[kind] for kind in ("grpc", "json", "watch events", "with a latency bound"))
     assert report.states["put served inline"] > report.states["put served by a task"]
 
@@ -58,6 +60,11 @@ def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
 
 def test_every_fault_kind_is_implemented():
     assert [kind for kind in KINDS if not hasattr(Operations, kind)] == []
+
+
+@pytest.mark.parametrize("name", LIMITS)
+def test_a_limit_still_exists(name):
+    assert resolve_name(name) not in LIMITS[name]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)

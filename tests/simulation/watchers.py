@@ -1,4 +1,4 @@
-"""Watchers that read slowly, start in the past, request progress, and move between members."""
+"""Watchers that share streams, read slowly, start in the past, request progress, and move between members."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from random import Random
 import trio
 
 from tests.simulation.clients import PASSWORD, Clients, Route
-from tests.simulation.model import Model
-from tests.simulation.workload import ALL_KEYS, KEYS
+from tests.simulation.model import GUEST, Model
+from tests.simulation.workload import ALL_KEYS, BULK_KEYS, KEYS
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, Compacted, EtcdError
-from trioetcd.client.transport import BROKEN, Untouched
+from trioetcd.client.transport import BROKEN, Messages, Untouched
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 HOST = "watcher"
+_ALL_WATCHES = -1
 _OWN_STREAM = METHODS[m.WatchRequest]._replace(shares_stream=False, requires_leader=False)
 _PROGRESS = m.WatchRequest(progress_request=m.WatchProgressRequest())
 
@@ -42,39 +44,97 @@ class Watcher:
                 prev_kv=choice([True, False]),
                 progress_notify=True,
             )
-            record = WatchRecord(request=request, created_revision=0)
+            records = {0: WatchRecord(request=request, created_revision=0)}
             try:
                 with suppress(EtcdError, Untouched, *BROKEN), trio.move_on_after(choice([2, 2, 6, math.inf])):
-                    await self._follow(record, self._clients.route()._replace(host=HOST))
+                    await self._follow(records, self._clients.route()._replace(host=HOST))
             finally:
-                problems = check_watch(record, self._model.events)
-                assert not problems, f"a watch broke its guarantees: {request}: {problems}"
+                for record in records.values():
+                    problems = check_watch(record, self._model.events)
+                    assert not problems, f"a watch broke its guarantees: {record.request}: {problems}"
             await trio.sleep(0.3)
 
-    async def _follow(self, record: WatchRecord, route: Route) -> None:
-        channel, token = await self._clients.channel(route), ""
+    def _extra_watch(self, watch_id: int) -> m.WatchCreateRequest:
+        choice = self._random.choice
+        key, end = sorted(self._random.sample([*KEYS, b"k0", *BULK_KEYS[::24]], 2))
+        return m.WatchCreateRequest(
+            key=key,
+            range_end=choice([b"", end, end, b"\0"]),
+            start_revision=choice([0, max(1, self.revision - 5), self._model.compacted, self.revision + 3]),
+            filters=choice([[], [], [m.FilterType.NOPUT], [m.FilterType.NODELETE]]),
+            prev_kv=choice([True, False]),
+            progress_notify=choice([True, False]),
+            fragment=choice([True, False]),
+            watch_id=watch_id,
+        )
+
+    async def _follow(self, records: dict[int, WatchRecord], route: Route) -> None:
+        channel, token, user = await self._clients.channel(route), "", route.user
+        access_changes = len(self._model.guest_access) - 1  # the member applies these before it accepts a new token
         if channel.has_credentials:
-            login = m.AuthenticateRequest(name=route.user, password=PASSWORD)
+            user = GUEST if self._random.random() < 0.3 else user
+            login = m.AuthenticateRequest(name=user, password=PASSWORD)
             token = (await channel.with_token("").call(login, m.AuthenticateResponse)).token
-        channel = channel.forwarding(token, _OWN_STREAM, m.WatchRequest)
-        async with channel.stream(m.WatchRequest(create_request=record.request)) as stream:
-            while (response := await stream.receive()) is not None:
-                if response.canceled:
-                    if not any(message in response.cancel_reason for message in STALE_TOKEN):
-                        is_justified = record.first_revision < response.compact_revision <= self._model.compacted
-                        assert is_justified, f"a watch was wrongly canceled: {record.request}: {response}"
+        channel, request = channel.forwarding(token, _OWN_STREAM, m.WatchRequest), records[0].request
+        async with channel.stream(m.WatchRequest(create_request=request)) as stream:
+            response = await stream.receive()
+            if response is None or any(message in response.cancel_reason for message in STALE_TOKEN):
+                return
+            is_permitted = ErrorKind.PERMISSION_DENIED.message not in response.cancel_reason
+            expected = self._clients.permissions(request, access_changes) if user == GUEST else [True]
+            assert is_permitted in expected, f"a watch got the wrong permission: {request}: {response}"
+            if is_permitted:
+                await self._receive(stream, response, records, can_send=route.transport == "grpc" and user != GUEST)
+
+    async def _receive(
+        self, stream: Messages, response: m.WatchResponse | None, records: dict[int, WatchRecord], *, can_send: bool
+    ) -> None:
+        """Record responses until the first watch ends, while other watches on the stream come and go."""
+        active: dict[int, WatchRecord] = {}
+        canceling: set[int] = set()
+        while response is not None:
+            watch_id = response.watch_id
+            if response.fragment:
+                rest = await stream.receive()
+                if rest is None:
                     return
-                if response.created:
-                    record.created_revision = response.header.revision
-                else:
+                assert rest.watch_id == watch_id, f"a watch response interrupted the fragments of another: {rest}"
+                response, rest.events = rest, [*response.events, *rest.events]
+                continue
+            if response.canceled:
+                if any(message in response.cancel_reason for message in STALE_TOKEN):
+                    return
+                is_compacted = records[watch_id].first_revision < response.compact_revision <= self._model.compacted
+                assert is_compacted or watch_id in canceling, f"a watch was wrongly canceled: {response}"
+                active.pop(watch_id, None)
+                if not watch_id:
+                    return
+            elif response.created:
+                active[watch_id] = records[watch_id]
+                active[watch_id].created_revision = response.header.revision
+            else:
+                assert watch_id in (*active, _ALL_WATCHES), f"a response is for no active watch: {response}"
+                for record in active.values() if watch_id == _ALL_WATCHES else [active[watch_id]]:
                     self._record(record, response)
-                if route.transport == "grpc" and (response.created or self._random.random() < 0.2):
-                    stream.send(_PROGRESS)
+            if can_send and (response.created or self._random.random() < 0.2):
+                stream.send(self._next_request(records, [one for one in active if one not in canceling], canceling))
+            response = await stream.receive()
+
+    def _next_request(self, records: dict[int, WatchRecord], active: list[int], canceling: set[int]) -> m.WatchRequest:
+        if self._random.random() < 0.7:
+            return _PROGRESS
+        if len(active) > self._random.randint(1, 3):
+            canceling.add(watch_id := self._random.choice(active[1:]))
+            return m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=watch_id))
+        request = self._extra_watch(len(records))
+        records[request.watch_id] = WatchRecord(request=request, created_revision=0)
+        return m.WatchRequest(create_request=request)
 
     def _record(self, record: WatchRecord, response: m.WatchResponse) -> None:
         record.responses.append(response)
         self._clients.counts["watch events" if response.events else "watch progress"] += len(response.events) or 1
-        self.revision = response.events[-1].kv.mod_revision if response.events else response.header.revision
+        if not record.request.watch_id:
+            self.revision = response.events[-1].kv.mod_revision if response.events else response.header.revision
         for event in response.events if record.request.prev_kv else ():
             is_due = event.kv.version != 1 and event.kv.mod_revision > self._model.compacted
             assert event.prev_kv or not is_due, f"a watch event lacks its previous value: {event}"

@@ -16,6 +16,7 @@ HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watc
 DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
+    "update_members",
 )
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS
 TRIGGERS = ("vote", "new leader", "snapshot taken", "snapshot received", "membership change", "compaction")
@@ -39,30 +40,45 @@ class World:
     burst: int  # concurrent clients around each fault
     has_auth: bool
     has_proxy: bool
+    has_bulk: bool  # some requests write, sort and delete dozens of keys
     watch_queue: int
     settings: dict[str, Any]  # for `MemoryCluster`
-    limits: dict[str, float]  # module constants, lowered so that a small load reaches them
+    limits: dict[str, Any]  # module constants, lowered so that a small load reaches them
     schedule: dict[int, Fault] = field(repr=False)
+
+
+# Module constants, with the values that a seed may give them.
+LIMITS = {
+    "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
+    "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": [2],
+    "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [8000],
+    "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": [0.001, 1.0],
+    "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": [1],
+    "trioetcd.node.maintenance.space_monitor.WARNING_PERCENTS": [(1, 2, 3)],
+    "trioetcd.node.background.purge.INTERVAL_SECONDS": [0.5],
+    "trioetcd.node.components._MESSAGE_BYTES_MAX": [1000],
+    "trioetcd.node.components._INFLIGHT_MESSAGES_MAX": [8],
+    "trioetcd.storage.containers.SortedKeys.DEFAULT_LOAD_FACTOR": [4],
+    "trioetcd.storage.machine._FLUSH_STEP_KEYS": [2],
+    "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records
+    "trioetcd.storage.mvcc.compaction._DELETIONS_PER_WRITE": [3],
+    "trioetcd.storage.mvcc.compaction._STEP_BYTES": [100],
+    "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],
+    "trioetcd.storage.mvcc.journal.ENTRIES_MAX": [8],
+    "trioetcd.storage.mvcc.range_index._RECENT_MAX": [0, 1],
+    "trioetcd.storage.mvcc.sort_runs.FOLLOWED_MAX": [2],
+    "trioetcd.storage.mvcc.sort_runs._MERGED_PER_SLICE": [2],
+    "trioetcd.storage.mvcc.watch_delivery.MESSAGE_BYTES_MAX": [600],
+    "trioetcd.storage.mvcc.watch_hub._BYTES_PER_SLICE": [500],
+    "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_STEP": [2],
+    "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
+    "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
+}
 
 
 def draw_world(seed: int) -> World:
     random = Random(f"{seed} world")
     choice = random.choice
-    limits = {
-        "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": choice([1, 3]),
-        "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": 2,
-        "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": 8000,
-        "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": choice([0.001, 1.0]),
-        "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": 1,
-        "trioetcd.node.background.purge.INTERVAL_SECONDS": 0.5,
-        "trioetcd.node.components._MESSAGE_BYTES_MAX": 1000,
-        "trioetcd.node.components._INFLIGHT_MESSAGES_MAX": 8,
-        "trioetcd.storage.machine._FLUSH_STEP_KEYS": 2,
-        "trioetcd.storage.mvcc.compaction._STEP_BYTES": 100,
-        "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
-        "trioetcd.storage.mvcc.watch_hub._CHANGES_PER_STEP": 2,
-        "trioetcd.storage.mvcc.watch_hub._BYTES_PER_SLICE": 500,
-    }
     return World(
         seed=seed,
         size=choice([1, 2, 3, 3, 3, 3, 3, 4, 5]),
@@ -73,6 +89,7 @@ def draw_world(seed: int) -> World:
         burst=choice([2, 4, 8]),
         has_auth=random.random() < 0.3,
         has_proxy=random.random() < 0.3,
+        has_bulk=random.random() < 0.25,
         watch_queue=choice([1, 4, 4096]),
         settings={
             "wal_segment_bytes": choice([8000, 30_000]),
@@ -81,10 +98,18 @@ def draw_world(seed: int) -> World:
             "slice_size": choice([SLICE_SIZE, SliceSize(1, 1, 1, 1), SliceSize(3, 2, 2, 1)]),
             "pre_vote": random.random() < 0.8,
             "lease_checkpoint_interval_seconds": choice([None, 1.0]),
+            "corrupt_check_interval_seconds": choice([None, None, None, 4.0]),
+            "quota_backend_bytes": choice([0, 0, 0, 0, 1 << 20]),  # never exceeded, but checked for each write
         },
-        limits={name: value for name, value in limits.items() if random.random() < 0.4},
+        limits=_draw_limits(seed),
         schedule=dict(enumerate(_draw_schedule(random))),
     )
+
+
+def _draw_limits(seed: int) -> dict[str, Any]:
+    """Draw each limit separately, so that adding or removing one does not change the rest of a world."""
+    randoms = {name: Random(f"{seed} {name}") for name in LIMITS}
+    return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
 def _draw_schedule(random: Random) -> list[Fault]:

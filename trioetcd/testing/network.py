@@ -275,19 +275,23 @@ class MemoryStream(trio.abc.HalfCloseableStream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Wait for data. Return `b""` at EOF."""
-        await trio.lowlevel.checkpoint()
         pipe = self._receives
-        while True:
-            self._raise_if_closed()
-            if pipe.broken:
-                raise trio.BrokenResourceError("the connection was reset")
-            if not pipe.is_held and (pipe.data or pipe.has_eof):
-                size = len(pipe.data) if max_bytes is None else max_bytes
-                data = bytes(pipe.data[:size])
-                del pipe.data[:size]
-                pipe.wake()
-                return data
+        if self._is_readable():
+            await trio.lowlevel.checkpoint()
+        while not self._is_readable():
             await pipe.changed.park()
+        self._raise_if_closed()
+        if pipe.broken:
+            raise trio.BrokenResourceError("the connection was reset")
+        size = len(pipe.data) if max_bytes is None else max_bytes
+        data = bytes(pipe.data[:size])
+        del pipe.data[:size]
+        pipe.wake()
+        return data
+
+    def _is_readable(self) -> bool:
+        pipe = self._receives
+        return self._closed or pipe.broken or (bool(pipe.data or pipe.has_eof) and not pipe.is_held)
 
     async def peek(self, size: int) -> bytes:
         """Wait for `size` bytes and return them without consuming them. Return fewer at EOF."""

@@ -1,0 +1,26 @@
+"""Run the simulator with its usual options, and report the lines that it executed in the core packages."""
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import sys
+
+import coverage
+
+PACKAGES = ("trioetcd/raft", "trioetcd/node/consensus", "trioetcd/storage/mvcc")
+PERCENT_MIN = 90
+
+
+def main() -> int:
+    measurement = coverage.Coverage(data_file=None, branch=False, source=PACKAGES)
+    with measurement.collect():
+        from tests.simulation.__main__ import main as simulate  # importing executes lines too
+
+        status = simulate()
+    percents = {name: measurement.report(include=f"{name}/*", skip_covered=True) for name in PACKAGES}
+    print(f"Line coverage: {', '.join(f'{name} {percent:.1f}%' for name, percent in percents.items())}")
+    return status or int(min(percents.values()) < PERCENT_MIN)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
