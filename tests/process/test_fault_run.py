@@ -7,18 +7,46 @@ import subprocess
 
 import pytest
 
+from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.programs import program
+from tests.harness.servers import cluster_of, running
 from tests.process import fault_run
+from tests.process.fault_run_system import Relays, filled, small_disk
 
 pytestmark = pytest.mark.process
 
 
-def test_a_history_across_a_kill_is_linearizable(tmp_path, capfd, monkeypatch):
-    monkeypatch.setattr(fault_run, "KINDS", ("kill",))
+@pytest.mark.slow
+def test_a_history_across_a_power_loss_is_linearizable(tmp_path, capfd, monkeypatch):
+    monkeypatch.setattr(fault_run, "KINDS", ("lose_page_cache",))
     fault_run.run(tmp_path, seconds=1, seed=1)
     output = capfd.readouterr().out
     assert "are linearizable" in output
     assert " 0 keys" not in output
+    assert "detected a changed value" in output
+
+
+@pytest.mark.slow
+def test_a_relay_cuts_only_one_direction(tmp_path):
+    servers = cluster_of("trioetcd", tmp_path, count=3)
+    relays = Relays(servers)
+    with relays.running(), running(*servers):
+        muted = wait_leader(servers)
+        muted_id = status(muted)["header"]["member_id"]
+        relays.cuts = {(muted.name, other.name) for other in servers}
+        wait_for(
+            lambda: status(muted).get("leader") not in (None, muted_id) or None,
+            "the old leader to hear from its successor",
+            seconds_max=30,
+            every=0.1,
+        )
+
+
+def test_a_filled_disk_refuses_writes(tmp_path):
+    with small_disk(tmp_path / "disk") as disk:
+        with filled(disk), pytest.raises(OSError, match="No space left"):
+            (disk / "file").write_bytes(b"data")
+        (disk / "file").write_bytes(b"data")
 
 
 @pytest.mark.parametrize(
