@@ -1,4 +1,4 @@
-"""Decides, from the injected faults alone, whether a request had to succeed and how fast."""
+"""Decides, from the injected faults and failed elections, whether a request had to succeed and how fast."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from dataclasses import dataclass
 
 import trio
 
+from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
 from tests.simulation.world import HARMLESS, OUTAGES, World
 from trioetcd.testing.cluster import MemoryCluster
 
 RECOVERY_SECONDS = 6.5
 """The time allowed after a fault starts or ends. It covers an election with two split votes."""
+_ELECTION_SECONDS = 3.0
+"""The time allowed after each repeated election. Timeouts are random, so no fixed number of rounds always suffices."""
 
 
 @dataclass
@@ -26,7 +29,8 @@ class _Span:
 
 
 class Health:
-    def __init__(self, world: World, cluster: MemoryCluster) -> None:
+    def __init__(self, world: World, cluster: MemoryCluster, monitor: Monitor) -> None:
+        self._monitor = monitor
         self._cluster = cluster
         self.bound_seconds = 0.25 + 20 * (world.disk_seconds + 2 * world.network_seconds)
         self._calls = 3 if world.has_auth else 1  # a request may be refused for its token, log in, and be sent again
@@ -40,8 +44,19 @@ class Health:
         yield
         span.end = trio.current_time()
 
+    async def wait_recovered(self) -> None:
+        """Call this after the last fault. If elections never succeed, the run fails as stuck."""
+        await trio.sleep(RECOVERY_SECONDS + 0.01)
+        while self._is_electing(trio.current_time()):  # noqa: ASYNC110 # each round extends the wait
+            await trio.sleep(0.5)
+
+    def _is_electing(self, since: float) -> bool:
+        return self._monitor.election_repeated_at > since - _ELECTION_SECONDS
+
     def deadline(self, url: str, started: float) -> float | None:
         """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
+        if self._is_electing(started):
+            return None
         urls = [member.client_url for member in self._cluster.members]
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
         deadline = started + self._calls * self.bound_seconds

@@ -5,6 +5,7 @@ The monitor wraps production methods to observe their arguments. It never change
 
 from __future__ import annotations
 
+import math
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -18,6 +19,7 @@ import msgpack
 import trio
 
 from tests.simulation.model import Model
+from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.service.kv import KvService
@@ -74,6 +76,7 @@ class DurableLog:
 class Monitor:
     def __init__(self, model: Model) -> None:
         self.reached: Counter[str] = Counter()
+        self.election_repeated_at = -math.inf  # the last response to a candidate whose previous term had no leader
         self._model = model
         self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
@@ -106,6 +109,7 @@ class Monitor:
                 (WriteAheadLog, "sync", self._on_sync),
                 (bootstrap, "_recover", self._on_recovered),
                 (KvService, "begin_put", self._on_put),
+                (LeaseExpiry, "_revoke", self._on_expiry),
             ):
                 stack.enter_context(self._observed(owner, name, observer))
             for state, method in _COUNTED.items():
@@ -133,6 +137,9 @@ class Monitor:
 
     def _on_put(self, *_: object, has_capacity: bool = False) -> None:
         self.note("put served by a task" if has_capacity else "put served inline")
+
+    def _on_expiry(self, _: object, expiry: LeaseExpiry, *__: object) -> None:
+        self.note("lease expiring", expiry._leadership.member_id)
 
     def _on_append(self, _: None, wal: WriteAheadLog, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         log = self._logs[_owner(wal)]
@@ -168,6 +175,8 @@ class Monitor:
         sender = transport.local.member_id
         log = self._logs[sender]
         for message in messages:
+            if message.type is MessageType.VOTE_RESP and max(self._leaders, default=1) < message.term - 1:
+                self.election_repeated_at = trio.current_time()
             match message.type:
                 case MessageType.VOTE | MessageType.VOTE_RESP if not message.reject:
                     vote = sender if message.type is MessageType.VOTE else message.to

@@ -58,6 +58,8 @@ class Operations(Faults):
         other = self._random.choice(self._cluster.others(member) or [member])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
+            if self._random.random() < 0.25:  # the snapshot then changes the membership too
+                nursery.start_soon(self._random.choice([self.add_member, self.remove_member]), other, seconds)
             await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
@@ -95,6 +97,26 @@ class Operations(Faults):
             with trio.move_on_after(1):
                 await self._monitor.wait_for("log truncated")
             await self.kill(member, seconds / 10)  # the overwritten entries are still in the WAL file
+
+    async def diverge(self, member: MemoryMember, _: float) -> None:
+        """Keep writing to a leader that has lost its quorum, while the disk of its last follower lags behind."""
+        leader = self._cluster.leader() or member
+        follower = self._random.choice(self._cluster.others(leader) or [leader])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._separate, [leader, follower], 3)
+            nursery.start_soon(self._write_steadily, leader, 8, 0.1)
+            await trio.sleep(self._random.choice([0, 0.25]))
+            await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4)
+
+    async def renew_late(self, member: MemoryMember, _: float) -> None:
+        """Renew a lease through every member just as the leader proposes its expiry."""
+        if lease := await self._call(member, m.LeaseGrantRequest(TTL=2)):
+            await trio.sleep(1.5)
+            with trio.move_on_after(1.5):
+                await self._monitor.wait_for("lease expiring")
+            async with trio.open_nursery() as nursery:
+                for one in self._cluster.running:
+                    nursery.start_soon(self._call, one, m.LeaseKeepAliveRequest(ID=lease.ID))
 
     async def slow_link(self, member: MemoryMember, seconds: float) -> None:
         links = Counter(frozenset((member.name, other.name)) for other in self._cluster.others(member))

@@ -49,7 +49,21 @@ BUGS = [
         "self._waiting.append((waiter,",
         "(self._round.reads if self._round else self._waiting).append((waiter,",
     ),
+    Bug(
+        "read-index-before-first-commit",
+        "reads",
+        "core.log.term_or_zero(core.log.committed) != core.term",
+        "not core.log.term_or_zero(core.log.committed)",
+    ),
+    Bug("half-is-a-commit-quorum", "quorum", "(len(acked) - 1) // 2", "len(acked) // 2"),
     # WAL, snapshots and engine
+    Bug("new-segment-renamed-unsynced", "log", "file.write(0, data)\n            file.sync()", "file.write(0, data)"),
+    Bug(
+        "wal-batch-negative-truncation",
+        "wal_writer",
+        "max(entries[0].index - self.entries[0].index, 0)",
+        "entries[0].index - self.entries[0].index",
+    ),
     Bug("wal-not-synced", "log", "(self._file or self._opened).sync()", "pass"),
     Bug("wal-keeps-overwritten-entries", "reading", "self._count = end", "self._count = max(end, self._count)"),
     Bug("snapshot-without-barrier", "snapshotting", "make_durable()", "pass"),
@@ -76,7 +90,19 @@ BUGS = [
         "compact(key, self.kept_revision + 1)",
     ),
     Bug("overwritten-key-keeps-lease", "versions", "if previous_lease:", "if previous_lease and lease:"),
+    Bug(
+        "journal-trusted-before-its-start",
+        "journal",
+        "position < self._start or (bool(revs) and revs[-1] >= position)",
+        "bool(revs) and revs[-1] >= position",
+    ),
     # Watches
+    Bug(
+        "rebind-reads-revision-of-new-store",
+        "watch_hub",
+        "former_revision or self._store.revision",
+        "former_revision or store.revision",
+    ),
     Bug(
         "slow-watcher-skips-revision",
         "watch_hub",
@@ -98,11 +124,29 @@ BUGS = [
     Bug("renewal-ignored", "lessor", "if lease.expires_at > now:", "if False:"),
     Bug("new-leader-forgets-leases", "lessor", "self._start_all(leases, self._clock())", "pass"),
     Bug("lock-does-not-wait", "lock", "if is_first:", "if True:"),
+    Bug(
+        "expired-lease-renewed-on-fast-path",
+        "lease_primary",
+        "lessor.is_checkpointed(lease) or lessor.is_expired(lease)",
+        "lessor.is_checkpointed(lease)",
+    ),
     # Auth
     Bug("write-not-authorized", "machine", "self.auth.check_request(request)", "pass"),
     Bug("nested-txn-not-authorized", "access", "_txn(access, info, op.request_txn)", "pass"),
     Bug("read-not-authorized", "authenticator", "auth.check_op(info, op)", "pass"),
+    Bug(
+        "revoked-permission-stays-cached",
+        "changes",
+        "state.put_role(role._replace(grants=grants))\n    state.next_revision()",
+        "state.put_role(role._replace(grants=grants))",
+    ),
     # Membership
+    Bug(
+        "membership-view-stale-after-snapshot",
+        "applier",
+        "self._quota.load()\n        self._membership.changed()",
+        "self._quota.load()",
+    ),
     Bug("removal-lost-on-power-loss", "applier", "await self._wal_writer.wait_commit_durable(entry.index)", "pass"),
     Bug(
         "configuration-not-stored",
@@ -111,6 +155,12 @@ BUGS = [
         "self._conf_state_bytes = msgpack.packb(conf_state) if term == 1 else self._conf_state_bytes",
     ),
     # Liveness
+    Bug(
+        "failed-snapshot-never-retried",
+        "replication",
+        "if message.reject:\n        progress.pending_snapshot = 0",
+        "if message.reject:\n        progress.pending_snapshot = 0\n        return",
+    ),
     Bug(
         "reads-starve-behind-writes",
         "reads",

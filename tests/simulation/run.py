@@ -14,7 +14,7 @@ import trio
 
 from tests.proxy.rig import proxied
 from tests.simulation.clients import PASSWORD, Clients
-from tests.simulation.health import RECOVERY_SECONDS, Health
+from tests.simulation.health import Health
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.operations import Operations
@@ -24,7 +24,6 @@ from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
 from tests.simulation.world import TRIGGERS, Fault, World
 from trioetcd.api import messages as m
 from trioetcd.log import Logger, null_logger
-from trioetcd.node.background.lease_expiry import LOOK_SECONDS
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -81,7 +80,7 @@ class _Simulation:
         self._cluster = MemoryCluster(
             world.size, seed=world.seed, disk_seconds=world.disk_seconds, log=log, **_SETTINGS | world.settings
         )
-        self._health = Health(world, self._cluster)
+        self._health = Health(world, self._cluster, self.monitor)
         self._injected: Counter[str] = Counter()
 
     async def run(self, instrument: trio.abc.Instrument | None) -> Report:
@@ -193,7 +192,7 @@ class _Simulation:
     async def _check_recovery(self, watchers: list[Watcher]) -> None:
         """With all faults undone, every member serves requests, leases expire, and watchers catch up."""
         cluster, model = self._cluster, self._model
-        await trio.sleep(RECOVERY_SECONDS + 0.01)
+        await self._health.wait_recovered()
         for member in cluster.members:
             await self._clients.call(self._workload.put(KEYS[0]), self._clients.route(member))
             await self._clients.call(m.RangeRequest(**ALL_KEYS), self._clients.route(member))
@@ -209,7 +208,7 @@ class _Simulation:
         lease = await call(m.LeaseGrantRequest(TTL=2))
         if self._random.random() < 0.5:
             await call(m.LeaseKeepAliveRequest(ID=lease.ID))
-        seconds = lease.TTL + LOOK_SECONDS + self._health.bound_seconds
+        seconds = lease.TTL + 0.5 + self._health.bound_seconds  # like etcd, the leader polls twice per second
         await self._cluster.wait_for(lambda: not self._model.leases, "a timely lease expiry", timeout_seconds=seconds)
 
     async def _check_power_loss(self) -> None:
@@ -230,7 +229,7 @@ class _Simulation:
         with trio.move_on_after(10):
             while any(self._leftovers()):  # noqa: ASYNC110 # no event covers all of them
                 await trio.sleep(0.1)
-        assert not any(self._leftovers()), f"resources leaked: {list(self._leftovers())}"
+        assert not any(self._leftovers()), f"resources are left over: {list(self._leftovers())}"
         for member in cluster.members:
             machine = member.parts.machine
             keys = {kv.key: kv for kv in machine.store.range(m.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
@@ -244,12 +243,14 @@ class _Simulation:
         for member in self._cluster.members:
             parts = member.parts
             proposals, applier, log = parts.proposals.status(), parts.applier.status(), parts.driver.status()
+            peers = {peer_id for peer_id, peer in parts.driver._transport._peers.items() if peer.is_member}
             amounts = {
                 "proposals": proposals.waiting + proposals.in_flight,
                 "apply queue": applier.queued + applier.waiting,
                 "watch streams": parts.machine.watch_hub.status().streams,
                 "write buffer": parts.machine.engine.weight,
                 "compaction": parts.machine.store.compaction.is_pending,
+                "peer list": peers != {one.id for one in self._cluster.others(member)},
                 "Raft log": log.last_index - log.snapshot_index > member.config.snapshot_count,
             }
             yield from (f"{name} of {member.name}" for name, amount in amounts.items() if amount)

@@ -14,7 +14,7 @@ from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS
 from tests.simulation.run import run_world
 from tests.simulation.world import KINDS, LIMITS, Fault, draw_world
-from trioetcd.storage.mvcc.versions import Versions
+from trioetcd.testing.member import MemoryMember
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
@@ -43,19 +43,15 @@ def test_a_seed_replays_exactly():
 
 
 def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
-    original = Versions.__init__
+    async def fail(_):
+        raise AssertionError("the planted bug")
 
-    def skip_a_revision_at_restart(self, *, scanned, **keywords):
-        original(self, scanned=scanned._replace(revision=scanned.revision + (scanned.revision > 1)), **keywords)
-
-    monkeypatch.setattr(Versions, "__init__", skip_a_revision_at_restart)
+    monkeypatch.setattr(MemoryMember, "stop", fail)
     schedule = dict(enumerate(Fault(at, kind, 0, 0.1) for at, kind in enumerate(["set_clock", "stop", "compact"])))
     world = replace(draw_world(2), size=1, schedule=schedule)
     error = attempt(world)
     assert isinstance(error, AssertionError)
-    reduced = reduce_schedule(world, error).schedule
-    assert schedule[1] in reduced.values()
-    assert schedule[2] not in reduced.values()
+    assert reduce_schedule(world, error).schedule == {1: schedule[1]}
 
 
 def test_every_fault_kind_is_implemented():

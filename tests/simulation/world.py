@@ -11,15 +11,18 @@ from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 # Method names of `Operations`.
 OUTAGES = ("kill", "stop", "isolate", "stall")
 """Faults that make one member useless. The others must continue if they are a quorum."""
-HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watchers")
+HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watchers", "renew_late")
 """Events that must not make any request fail."""
 DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
-    "update_members",
+    *("update_members", "diverge"),
 )
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS
-TRIGGERS = ("vote", "new leader", "snapshot taken", "snapshot received", "membership change", "compaction")
+TRIGGERS = (
+    *("vote", "new leader", "snapshot taken", "snapshot received"),
+    *("membership change", "compaction", "lease expiring"),
+)
 
 
 class Fault(NamedTuple):
@@ -79,9 +82,10 @@ LIMITS = {
 def draw_world(seed: int) -> World:
     random = Random(f"{seed} world")
     choice = random.choice
+    size = choice([1, 2, 3, 3, 3, 3, 3, 4, 5])
     return World(
         seed=seed,
-        size=choice([1, 2, 3, 3, 3, 3, 3, 4, 5]),
+        size=size,
         disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
         network_seconds=choice([0.0, 0.002, 0.02]),
         socket_bytes=choice([4096, 1 << 18]),
@@ -102,7 +106,7 @@ def draw_world(seed: int) -> World:
             "quota_backend_bytes": choice([0, 0, 0, 0, 1 << 20]),  # never exceeded, but checked for each write
         },
         limits=_draw_limits(seed),
-        schedule=dict(enumerate(_draw_schedule(random))),
+        schedule=dict(enumerate(_draw_schedule(random, size))),
     )
 
 
@@ -112,12 +116,14 @@ def _draw_limits(seed: int) -> dict[str, Any]:
     return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
-def _draw_schedule(random: Random) -> list[Fault]:
+def _draw_schedule(random: Random, size: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 4), *random.sample(HARMLESS, 2), "fall_behind"]
     # The first fault is alone, so that the latency bound applies.
     openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
     opening, at = random.choice(list(openings.items()))
+    if size == 5 and random.random() < 0.5:  # only five members allow a minority with a follower in it
+        opening, at = "diverge", 4.0
     schedule = [Fault(0.0, opening, random.choice(["leader", "leader", 0]), at)]
     for _ in range(random.randint(6, 12)):
         at += random.choice([0.01, 0.1, 1, 3]) * random.random()
