@@ -22,6 +22,7 @@ import trio
 from tests.client.flavors import FLAVORS, AsyncSyntax
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
+from trioetcd.client.transport.channel import Channel
 from trioetcd.embed import ConfigError, MemberRemoved, StartRefused, aio, blocking, embed
 from trioetcd.garbage import THRESHOLDS
 from trioetcd.storage.filesystem import DiskFailure
@@ -63,6 +64,32 @@ def test_a_disk_failure_is_raised_in_the_host(flavor: str, tmp_path: Path, monke
                     await client.put("k", "v")
                 await client.queue("empty").get()
 
+    FLAVORS[flavor].run(test)
+
+
+@pytest.mark.parametrize("flavor", ["asyncio", "blocking"])
+def test_a_disk_failure_takes_precedence_over_the_call_that_it_breaks(
+    flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "injected")
+
+    async def call_until_closed(channel: Channel, request: object, response_type: type) -> None:
+        """Outlast the cancellation, like a call that fails before the host's thread has been scheduled."""
+        with trio.CancelScope(shield=True):
+            for name in ("pwrite", "pwritev", "fdatasync"):
+                monkeypatch.setattr(os, name, fail)
+            while True:
+                with suppress(EtcdError):
+                    await call(channel, request, response_type)
+
+    async def test() -> None:
+        with pytest.raises(DiskFailure, match="injected"):
+            async with EMBED[flavor](tmp_path) as client:
+                monkeypatch.setattr(Channel, "call", call_until_closed)
+                await client.put("k", "v")
+
+    call = Channel.call
     FLAVORS[flavor].run(test)
 
 

@@ -75,6 +75,8 @@ class Runner(Asyncio):
                     await _wait_any(work.result)
             if work.result.is_cancelled:
                 raise
+            if work.result.error is not None and any(held.interrupted.is_done for held in self._enclosing_blocks()):
+                raise  # the block then raises its own error, which is the likely cause
             asyncio.get_running_loop().call_soon(_cancel_again, task, task.cancelling())
         return work.result.get()
 

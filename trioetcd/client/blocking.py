@@ -142,16 +142,21 @@ class Runner(Blocking):
         return threading.current_thread()
 
     def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
-        """Return False if the work was cancelled by the deadline or by the interruption of an enclosing block."""
+        """Return False if the work was cancelled by the deadline or by the interruption of an enclosing block.
+
+        If the work fails inside an interrupted block, raise the block's error, which is the likely cause.
+        """
         self.raise_deferred()
         interruptions = [held.interrupted for held in self._check_blocks()]
         work.start()
         wait_any([goal, work.result, *interruptions], self.seconds)
-        if goal.is_done or work.result.is_done:
-            return True
-        work.cancel()
-        wait_any([work.result])
-        return False
+        is_done = goal.is_done or work.result.is_done
+        if not is_done:
+            work.cancel()
+            wait_any([work.result])
+        if work.result.error is not None:
+            self._check_blocks()
+        return is_done
 
     def _raise_cancelled(self) -> NoReturn:
         self._check_blocks()

@@ -45,9 +45,12 @@ class BaseRunner(ABC):
     def _caller(self) -> object:
         """Return the current thread or task."""
 
+    def _enclosing_blocks(self) -> Sequence[Held[Any]]:
+        return tuple(self.thread.blocks.get(self._caller(), ()))
+
     def _check_blocks(self) -> Sequence[Held[Any]]:
         """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
-        blocks = tuple(self.thread.blocks.get(self._caller(), ()))
+        blocks = self._enclosing_blocks()
         for held in blocks:
             held.raise_if_interrupted()
         return blocks
