@@ -12,7 +12,9 @@ import grpc
 import pytest
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.client import Compacted, EtcdError, Tls, Unavailable
+from trioetcd.node.calls import CallContext
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
@@ -40,6 +42,21 @@ def test_advance_expires_exactly_the_leases_that_are_due(size: int) -> None:
             etcd.advance(seconds)
             client.put("written", "immediately")
             assert client.get("0", range_end="9").count == left
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_follower_forwards_writes_immediately_after_the_clock_jumps(seed: int) -> None:
+    async def main() -> None:
+        async with VirtualEtcd(3, seed=seed).running() as etcd:
+            follower = etcd.member((await etcd.leader() + 1) % 3)
+            for steps in range(8):
+                await etcd.advance(30, jump=trio.lowlevel.current_clock().jump)
+                for _ in range(steps):
+                    await trio.lowlevel.checkpoint()
+                await follower.services.kv.put(m.PutRequest(key=b"k"), CallContext())
+                await trio.sleep(0.3)  # the streams reconnect
+
+    simulate(main, seed=seed)
 
 
 def test_compact_discards_history() -> None:

@@ -15,6 +15,7 @@ from random import Random
 from typing import Any, Final, Self
 
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, Endpoint, connect
@@ -26,6 +27,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember
 
 LOG_LINES_MAX: Final = 1000
+_SETTLE_SECONDS_MAX: Final = 5.0  # under constant load, the event loop may never become idle
 
 
 class VirtualEtcd:
@@ -159,9 +161,13 @@ class VirtualEtcd:
         leader = self.member(await self.leader()) if self._has_quorum() else None
         are_revoked = None if leader is None else _watch_expiry(leader, seconds)
         self._log.info("advance", seconds=seconds)
-        if jump is not None:
+        if jump is None:
+            await trio.sleep(seconds)
+        else:
             jump(seconds)
-        await trio.sleep(seconds if jump is None else 0)
+            # A jump times out the streams between members, and a request that is forwarded while they close is lost.
+            with trio.move_on_after(_SETTLE_SECONDS_MAX):
+                await wait_all_tasks_blocked()
         if are_revoked is not None:
             await self.cluster.wait_for(are_revoked, "the revocation of expired leases")
 
