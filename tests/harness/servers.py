@@ -134,6 +134,15 @@ class Server:
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=REPOSITORY, env=environment)
 
+    def run_until_exit(self) -> int:
+        """Start a process that should exit by itself, and return its exit code. Kill it if it keeps running."""
+        self.spawn()
+        assert self.process is not None
+        try:
+            return self.process.wait(START_SECONDS_MAX)
+        finally:
+            self.kill()
+
     def wait_ready(self, seconds_max: float = START_SECONDS_MAX) -> None:
         """Wait until `/health` returns 200. Raises `ServerError` if the process exits or the time runs out."""
         deadline = time.monotonic() + seconds_max

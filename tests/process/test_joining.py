@@ -12,7 +12,6 @@ from tests.process.client import call
 
 pytestmark = pytest.mark.process
 
-SECONDS_MAX = 60.0
 TRIOETCD = [sys.executable, "-m", "trioetcd"]
 AT_ONCE = "--strict-reconfig-check=false"  # otherwise each membership change waits for 5 s of stable connections
 
@@ -57,9 +56,7 @@ def test_one_that_cannot_start_is_no_member(tmp_path: Path) -> None:
     second = joiner(tmp_path, "m2", first)
     second.command = [*second.command, f"--listen-client-urls=http://127.0.0.1:{first.client_port}"]
     with running(first):
-        second.spawn()
-        assert second.process is not None
-        assert second.process.wait(SECONDS_MAX) == 1
+        assert second.run_until_exit() == 1
         assert "Address already in use" in second.log_tail()
         assert members(first) == {"m1": True}
 

@@ -54,9 +54,7 @@ def test_the_end_by_a_short_table_is_explained_and_the_next_start_refuses_it(ser
         told = json.loads(server.log_path.read_text().splitlines()[-1])
         assert "SIGBUS" in told["msg"]
         assert f"its table {table} has 4096 bytes, expected" in told["reason"]
-        server.spawn()
-        assert server.process is not None
-        assert server.process.wait(EXIT_SECONDS_MAX) == 1
+        assert server.run_until_exit() == 1
         assert table in server.log_tail(1)
     finally:
         server.stop()

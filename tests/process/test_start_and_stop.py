@@ -24,9 +24,7 @@ EXIT_SECONDS_MAX = 60.0
 def start_and_wait_for_exit(server: Server) -> tuple[int, list[str]]:
     """Start a member that must fail. Return its exit code and its output, without the JSON log lines."""
     server.log_path.unlink(missing_ok=True)
-    server.spawn()
-    assert server.process is not None
-    code = server.process.wait(EXIT_SECONDS_MAX)
+    code = server.run_until_exit()
     lines = server.log_path.read_text().splitlines()
     return code, [line for line in lines if not line.startswith("{")]
 
