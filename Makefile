@@ -6,7 +6,9 @@ PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.versi
 BIN := .venv/bin
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 # Many tests wait for subprocesses, so three workers suit two cores.
-PYTEST := $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile $(PYTEST_ARGS)
+# tests/conftest.py orders the files. Without cached bytecode, every worker would rewrite every module's assertions.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile --no-loadscope-reorder \
+	$(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help serve test test-all lint format check simulate mutants bench docs clean

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
-from collections.abc import Generator
+from collections import defaultdict
+from collections.abc import Generator, Iterator
+from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
 from tests.harness.tiers import DEFERRED, QUICK_VARIABLE, Unavailable
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
+_SLOW_TIMEOUT_SECONDS = 600
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -22,20 +27,80 @@ def pytest_configure(config: pytest.Config) -> None:
     # Shells start background jobs with SIGINT ignored, and the programs under test would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    config.addinivalue_line("markers", "slow: takes too long for `make test`; runs in `make test-all`")
+    config.addinivalue_line(
+        "markers", "slow(unless={}): runs in `make test-all` with a longer timeout, unless it has the given parameters"
+    )
     os.environ[QUICK_VARIABLE] = "1" if config.option.quick else ""
+    if find_spec("hypothesis"):  # The certificate matrix also runs in an environment without it.
+        _disable_hypothesis_time_limits()
+
+
+def _disable_hypothesis_time_limits() -> None:
+    """Hypothesis fails a test whose examples take too long, which on a busy machine can happen to any test."""
+    from hypothesis import HealthCheck, settings
+
+    settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.load_profile("untimed")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from repeatedly scanning the test modules and items, which live until exit."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _collect_garbage() -> Iterator[None]:
+    """Keep full collections short and frequent, and report a leaked process or file in the module that leaked it.
+
+    Python postpones full collections while many old objects are tracked, so simulated disks would pile up.
+    """
+    gc.collect()
+    gc.freeze()
+    yield
+    gc.collect()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if config.option.quick:
-        for item in items:
-            if item.get_closest_marker("slow"):
-                item.add_marker(pytest.mark.skip(reason=DEFERRED))
+    for item in filter(_is_slow, items):
+        if config.option.quick:
+            item.add_marker(pytest.mark.skip(reason=DEFERRED))
+        elif not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_SECONDS))
     if config.option.remaining:
         # Only a recorded pass deselects a test, so no test can fall between the two runs.
         passed = set(config.cache.get(_PASSED_KEY, []))
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
         items[:] = [item for item in items if item.nodeid not in passed]
+    if hasattr(config, "workerinput"):
+        _start_long_files_first(items)
+
+
+def _is_slow(item: pytest.Item) -> bool:
+    return any(
+        "unless" not in mark.kwargs
+        or any(item.callspec.params[name] != value for name, value in mark.kwargs["unless"].items())
+        for mark in item.iter_markers("slow")
+    )
+
+
+def _start_long_files_first(items: list[pytest.Item]) -> None:
+    """Order files by a rough estimate of their run time, so that the xdist workers finish together."""
+    seconds: dict[Path, float] = defaultdict(float)
+    for item in items:
+        if item.get_closest_marker("skip"):
+            continue
+        if item.get_closest_marker("timeout"):
+            seconds[item.path] += 20
+        else:
+            seconds[item.path] += 2 if item.get_closest_marker("process") else 0.1
+    items.sort(key=lambda item: -seconds[item.path])
 
 
 @pytest.hookimpl(wrapper=True)

@@ -29,6 +29,10 @@ async def test_async(): require("sh")
 
 @pytest.mark.slow
 def test_slow(): pass
+
+@pytest.mark.slow(unless={"seed": 0})
+@pytest.mark.parametrize("seed", [0, 1])
+def test_seeded(seed): pass
 """
 
 
@@ -41,13 +45,13 @@ def test_the_two_tiers_run_every_test_once(tmp_path: Path) -> None:
     def run(tier: str) -> tuple[set[str], str]:
         command = [sys.executable, "-m", "pytest", "-rps", "--numprocesses=1", tier, tmp_path]
         output = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout
-        return set(re.findall(r"PASSED .*::test_(\w+)", output)), output
+        return set(re.findall(r"PASSED .*::test_(\S+)", output)), output
 
     passed, output = run("--quick")
-    assert passed == {"plain"}
-    assert "5 deferred" in output
+    assert passed == {"plain", "seeded[0]"}
+    assert "6 deferred" in output
     passed, output = run("--remaining")
-    assert passed == {"external", "fixture", "async", "slow"}
+    assert passed == {"external", "fixture", "async", "slow", "seeded[1]"}
     assert "no-such-program is not installed" in output
 
 

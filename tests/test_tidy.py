@@ -6,9 +6,10 @@ import ast
 import re
 import subprocess
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 from typing import NamedTuple
+
+import pytest
 
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "trioetcd"
@@ -115,35 +116,35 @@ FORBIDDEN_TEXT = tuple(
 
 
 class Module(NamedTuple):
-    """A source file and its text."""
+    """A source file, and the names that it uses with their lines."""
 
     path: Path
-    text: str
-    tree: ast.Module
+    docstring: str | None
+    uses: list[tuple[str, int]]
 
     def __str__(self) -> str:
         return str(self.path.relative_to(ROOT))
 
 
-def test_every_module_of_the_package_says_what_it_is() -> None:
-    silent = [str(module) for module in package() if not ast.get_docstring(module.tree)]
+def test_every_module_of_the_package_says_what_it_is(package: list[Module]) -> None:
+    silent = [str(module) for module in package if not module.docstring]
     assert silent == []
 
 
-def test_what_has_an_owner_is_used_by_nobody_else() -> None:
+def test_what_has_an_owner_is_used_by_nobody_else(package: list[Module]) -> None:
     found = [
         f"{module}:{line} uses {name}: {ban.reason}"
-        for module in package()
-        for name, line in uses(module.tree)
+        for module in package
+        for name, line in module.uses
         for ban in BANS
         if _matches(name, ban) and not _owns(module, ban)
     ]
     assert found == []
 
 
-def test_every_owner_uses_what_it_owns() -> None:
+def test_every_owner_uses_what_it_owns(package: list[Module]) -> None:
     """An exemption that is no longer needed must be deleted."""
-    used = {(str(module), name) for module in package() for name, _ in uses(module.tree)}
+    used = {(str(module), name) for module in package for name, _ in module.uses}
     idle = [
         f"{owner} does not use {ban.name}"
         for ban in BANS
@@ -177,17 +178,10 @@ def f(a: clock.struct_time, b: Random) -> clock.struct_time:
     assert banned == {"time.sleep", "os.urandom", "open", "os.fsync", "random.Random()"}
 
 
-@cache
-def sources() -> list[Module]:
-    """Every Python file of the package, the tests and the benchmarks."""
-    return [
-        _module(path) for folder in ("trioetcd", "tests", "bench") for path in sorted((ROOT / folder).rglob("*.py"))
-    ]
-
-
+@pytest.fixture(scope="module")
 def package() -> list[Module]:
-    """Every module of the package."""
-    return [module for module in sources() if module.path.is_relative_to(PACKAGE)]
+    """Every module of the package. The syntax trees are large, so they are not kept."""
+    return [_module(path) for path in sorted(PACKAGE.rglob("*.py"))]
 
 
 def uses(tree: ast.Module) -> Iterator[tuple[str, int]]:
@@ -207,12 +201,14 @@ def tracked_files() -> list[Path]:
     """List the files that git tracks or, outside a clone, all Python files."""
     listing = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=False)
     names = [name for name in listing.stdout.split("\0") if name]
-    return [path for name in names if (path := ROOT / name).is_file()] or [module.path for module in sources()]
+    return [path for name in names if (path := ROOT / name).is_file()] or [
+        path for folder in ("trioetcd", "tests", "bench") for path in sorted((ROOT / folder).rglob("*.py"))
+    ]
 
 
 def _module(path: Path) -> Module:
-    text = path.read_text()
-    return Module(path, text, ast.parse(text))
+    tree = ast.parse(path.read_text())
+    return Module(path, ast.get_docstring(tree), list(uses(tree)))
 
 
 def _matches(name: str, ban: Ban) -> bool:

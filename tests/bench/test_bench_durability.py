@@ -75,6 +75,7 @@ async def test_no_acknowledged_write_is_lost_with_the_page_cache(
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_no_acknowledged_write_is_lost_with_a_real_process() -> None:
     result = run_case(Case(members=1, kills=1, lose_page_cache=True), after=(0.3, 0.5))
     assert result["acknowledged"] > 0

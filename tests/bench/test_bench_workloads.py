@@ -38,6 +38,7 @@ def test_table_has_ratios_of_medians_and_their_geometric_mean() -> None:
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_every_line_runs_on_three_members_with_slow_disks() -> None:
     require("go")
     small = ("--objects=600", "--seconds=0.2", "--rounds=1")

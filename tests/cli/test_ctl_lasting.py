@@ -116,6 +116,7 @@ def test_a_server_that_is_away_is_named(server: Server) -> None:
     assert "127.0.0.1:1: cannot connect" in errors
 
 
+@pytest.mark.slow
 def test_snapshots_are_saved_again_and_again_and_the_oldest_removed(server: Server, tmp_path: Path) -> None:
     (tmp_path / "a-note.snap").touch()
     process = start(server, "snapshot", "save", str(tmp_path / "a.snap"), "--every", "1s", "--keep", "2")
@@ -128,6 +129,7 @@ def test_snapshots_are_saved_again_and_again_and_the_oldest_removed(server: Serv
     assert str(tmp_path / "a-note.snap") in left
 
 
+@pytest.mark.slow
 def test_du_lists_what_takes_room(server: Server) -> None:
     for key, size in (("/du/a/1", 100), ("/du/a/2", 100), ("/du/b", 50), ("/du/", 7)):
         run(server, "put", key, "x" * size)
@@ -136,6 +138,7 @@ def test_du_lists_what_takes_room(server: Server) -> None:
     assert ["280", "4", "/du/"] in [line.split() for line in run(server, "du").splitlines()]
 
 
+@pytest.mark.slow
 def test_keys_and_leases_go_through_a_file(server: Server, tmp_path: Path) -> None:
     run(server, "put", "move/text", 'a "quoted" ü\nline')
     lease = run(server, "lease", "grant", "1000").split()[1]
@@ -156,6 +159,7 @@ def test_keys_and_leases_go_through_a_file(server: Server, tmp_path: Path) -> No
     assert lease in run(server, "lease", "timetolive", lease, "--keys")
 
 
+@pytest.mark.slow
 def test_the_zeros_that_begin_a_lease_are_kept(server: Server, tmp_path: Path) -> None:
     lines = [
         '{"lease": "000000000000001f", "ttl": 1000}',
@@ -184,6 +188,7 @@ def test_top_prints_a_table_where_nobody_looks(server: Server) -> None:
     assert row.split()[:2] == ["m1", "leader"]
 
 
+@pytest.mark.slow
 def test_a_shell_completes_keys_and_values(server: Server) -> None:
     for key in ("complete/a/1", "complete/a/2", "complete/b"):
         run(server, "put", key, f"value of {key}")
@@ -221,6 +226,7 @@ def test_a_person_sees_tables_and_a_program_does_not(server: Server, monkeypatch
 
 
 @pytest.mark.parametrize("line", ["make-mirror --command-timeout=100ms 127.0.0.1:1", "lock l no-such-command"])
+@pytest.mark.slow
 def test_what_fails_among_several_things_is_told_in_a_line(server: Server, line: str) -> None:
     run(server, "put", "some", "key")
     process = start(server, *line.split())

@@ -224,6 +224,7 @@ async def test_a_proxy_finds_members_whose_certificates_are_good(nameserver: Nam
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_a_cluster_starts_by_srv_records(nameserver: Nameserver, tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=2)
     nameserver.records[SRV] = [f"0 0 {server.peer_port} localhost." for server in servers]

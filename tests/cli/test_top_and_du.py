@@ -29,6 +29,7 @@ def survivor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_top_as_json_without_quorum(survivor: str) -> None:
     up, down = json.loads(CliRunner().invoke(main, ["top", survivor, "--interval=10ms", "-w=json"]).stdout)
     assert (up["name"], down["name"], down["role"]) == ("m1", "m2", "down")

@@ -55,6 +55,7 @@ async def test_a_token_is_renewed_when_it_is_no_longer_valid(autojump_clock: Moc
                 await stranger.get("a/1")
 
 
+@pytest.mark.slow
 async def test_a_snapshot_begins_with_a_token_that_is_no_longer_valid(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         await root.put("k", "v")
@@ -66,6 +67,7 @@ async def test_a_snapshot_begins_with_a_token_that_is_no_longer_valid(autojump_c
                 await anext(pieces)
 
 
+@pytest.mark.slow
 async def test_a_watch_begins_with_a_token_that_is_no_longer_valid(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")

@@ -19,6 +19,7 @@ from trioetcd.testing.member import open_client
 pytestmark = pytest.mark.usefixtures("transport")
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_a_lease_lives_as_long_as_its_block(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         async with cluster.client.lease(5) as lease:
@@ -31,6 +32,7 @@ async def test_a_lease_lives_as_long_as_its_block(autojump_clock: MockClock) -> 
         assert (await cluster.client.leases()).leases == []
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_a_lease_outlives_leaders(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, cluster.client.lease(5) as lease:
         await cluster.client.put("k", "v", lease=lease.id)
@@ -42,6 +44,7 @@ async def test_a_lease_outlives_leaders(autojump_clock: MockClock) -> None:
         assert (await cluster.client.get("k")).count == 1
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_a_block_is_cancelled_when_its_lease_is_gone(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lease(6, lease_id=0x42) as lease:
@@ -61,6 +64,7 @@ async def test_a_block_is_cancelled_when_its_lease_is_gone(autojump_clock: MockC
         assert trio.current_time() - revoked_at[0] <= 2.1
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_a_block_ends_before_its_lease_may_when_nobody_answers(autojump_clock: MockClock) -> None:
     async def block(cluster: MemoryCluster) -> None:
         async with cluster.client.lease(9) as lease:

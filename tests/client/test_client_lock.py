@@ -31,6 +31,7 @@ async def note_leaders(client: etcd.Client, told: list[bytes]) -> None:
             told.append(leader.value)  # noqa: PERF401 # the list is read while this endless loop runs
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_one_at_a_time_in_the_order_of_coming(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         turns: list[int] = []
@@ -56,6 +57,7 @@ async def test_one_at_a_time_in_the_order_of_coming(autojump_clock: MockClock) -
         assert revisions == sorted(revisions)
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_waiting_goes_on_over_leaders_and_members_that_fail(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         held = trio.Event()
@@ -180,6 +182,7 @@ async def test_a_leadership_that_is_lost(autojump_clock: MockClock) -> None:
         assert (await cluster.client.leases()).leases == []
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_observing_goes_on_over_members_that_fail_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []

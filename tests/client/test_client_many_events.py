@@ -76,6 +76,7 @@ async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Ran
                     continue  # no leader, or already compacted
 
 
+@pytest.mark.slow
 async def test_ten_thousand_events(autojump_clock: MockClock) -> None:
     random = Random(7)
     async with MemoryCluster(3, seed=7) as cluster:

@@ -15,7 +15,7 @@ from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.client.transport.link import Transport
 
-pytestmark = [pytest.mark.conformance, pytest.mark.process]
+pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
 
 TRANSACTIONS = 200  # 50 keys each
 BETWEEN_FAULTS = 33

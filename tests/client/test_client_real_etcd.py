@@ -132,6 +132,7 @@ async def test_a_snapshot_comes_whole(members: list[Server], client_of: Connect)
         assert data[-32:] == sha256(data[:-32]).digest()
 
 
+@pytest.mark.slow
 async def test_calls_and_watches_go_on_when_the_member_they_talk_to_is_killed(
     members: list[Server], client_of: Connect
 ) -> None:
@@ -191,6 +192,7 @@ async def read_until(last: bytes, watch: etcd.Watch) -> list[list[m.Event]]:
 
 
 @pytest.mark.parametrize("transport", ["json", "grpc"])
+@pytest.mark.slow
 async def test_no_event_is_lost_behind_a_proxy_that_cuts_connections(members: list[Server], transport: Any) -> None:
     random, keys = Random(3), [b"cut/%d" % number for number in range(10)]
     async with trio.open_nursery() as nursery:

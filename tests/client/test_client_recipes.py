@@ -22,6 +22,7 @@ from trioetcd.testing.cluster import MemoryCluster
 pytestmark = pytest.mark.usefixtures("transport")
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_readers_share_a_lock_that_writers_have_alone(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         log: list[str] = []
@@ -163,6 +164,7 @@ async def test_a_deadline_loses_no_item_of_a_queue(autojump_clock: MockClock) ->
         assert (await cluster.client.get("q/", prefix=True)).count == 0
 
 
+@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_a_registration_comes_back_after_its_lease_was_lost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

@@ -269,6 +269,7 @@ def check(steps: tuple[Run | str, ...], terminals: list[Terminal]) -> None:
 
 
 @pytest.mark.parametrize("name", GROUPS)
+@pytest.mark.slow(unless={"terminals": ("3.5.1", 1, False)})
 def test_the_same_is_printed(terminals: list[Terminal], name: str) -> None:
     check(GROUPS[name], terminals)
 

@@ -20,7 +20,7 @@ from tests.harness.calls import call, wait_leader
 from tests.harness.programs import GO_MODULES, program
 from tests.harness.servers import Server, ServerError, cluster_of, running
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("go")]
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("go"), pytest.mark.slow]
 SECONDS_MAX = 60
 LEADERS_DEATH = "TestWatchOverTheLeadersDeath"
 

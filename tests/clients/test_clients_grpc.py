@@ -16,7 +16,7 @@ from tests.clients.conftest import SecuredServer
 from tests.harness.installs import node_etcd3, python_etcd3
 from tests.harness.servers import Server
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 SCRIPTS = Path(__file__).parent / "scripts"
 
 

@@ -17,6 +17,9 @@ from tests.conformance.wires import GRPC, JSON, NEWEST, Wire
 from tests.harness.servers import etcd_binary
 from tests.harness.tiers import require
 
+QUICK_ON_EVERY_WIRE = ("kv", "txn", "lease")
+"""In the other modules, `make test` runs each test over its first wire only."""
+
 
 class PairKeeper:
     """Owns the module's server pair. After a divergence, starts a new pair and reruns the module's SETUP."""
@@ -55,6 +58,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "wire" in metafunc.fixturenames:
         marker = metafunc.definition.get_closest_marker("wires")
         wires = [wire for wire in (JSON, GRPC, NEWEST) if marker is None or wire.name in marker.args]
+        if metafunc.definition.path.stem.removeprefix("test_conformance_") not in QUICK_ON_EVERY_WIRE:
+            wires = [pytest.param(wire, marks=() if wire is wires[0] else pytest.mark.slow) for wire in wires]
         metafunc.parametrize("wire", wires, ids=lambda wire: wire.name, scope="module")
 
 

@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow(unless={"seed": 1})
 def test_random_sequence(keeper: PairKeeper, wire: Wire, seed: int) -> None:
     difference = differs(Generator(seed, wire).sequence(300), subject_kind(), wire)
     assert difference is None, f"seed {seed}, 300 operations\n{difference}"

@@ -11,7 +11,7 @@ from tests.conformance.cases import Call, Case, NextSecond, case, put
 from tests.conformance.v2_random import Generator
 from tests.conformance.v2_steps import V2, Gone, send_json, steps
 
-pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
+pytestmark = [pytest.mark.conformance, pytest.mark.wires("json"), pytest.mark.slow]
 
 SERVER_FLAGS = ("--enable-v2",)
 

@@ -69,7 +69,7 @@ def member() -> FakeMember:
 
 
 @pytest.fixture(params=["httptools", "h11"])
-def serve(request: pytest.FixtureRequest, member: FakeMember, autojump_clock: trio.testing.MockClock) -> Serve:
+def serve(request: pytest.FixtureRequest, member: FakeMember) -> Serve:
     @asynccontextmanager
     async def serve_member(more: object = None, **options: object) -> AsyncIterator[Server]:
         listener = MemoryListener()

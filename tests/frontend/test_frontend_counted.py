@@ -22,12 +22,12 @@ def count_of(member: FakeMember, name: str) -> Count:
     return Count(calls.started_count, {code: calls.handled_counts[code] for code in Code if calls.handled_counts[code]})
 
 
-async def test_unary_calls(serve, member: FakeMember) -> None:
+async def test_unary_calls(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for body in (b'{"key":"YQ=="}', b"{bad", b'{"key":"YQ=="}'):
             await client.request("POST", "/v3/kv/put", [], body)
-        await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"1n")], b'{"key":"YQ=="}')
+        await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"-1n")], b'{"key":"YQ=="}')
         await client.request("POST", "/v3/kv/compaction", [], b"{}")
         assert count_of(member, "Put") == (3, {Code.OK: 2, Code.DEADLINE_EXCEEDED: 1})
         assert count_of(member, "Compact") == (0, {}), "what is not built was not called"
@@ -45,7 +45,7 @@ async def test_unary_calls(serve, member: FakeMember) -> None:
         assert count_of(member, "Range") == (1, {})
 
 
-async def test_streams(serve, member: FakeMember) -> None:
+async def test_streams(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         async with server.client().stream("POST", "/v3/watch", body=b'{"create_request":{}}') as exchange:
             await exchange.receive_head()
@@ -64,7 +64,7 @@ async def test_streams(serve, member: FakeMember) -> None:
         assert count_of(member, "Watch") == (2, {Code.CANCELED: 2})
 
 
-async def test_bytes_are_those_of_messages_without_heads_and_errors(serve, member: FakeMember) -> None:
+async def test_bytes_are_those_of_messages_without_heads_and_errors(autojump_clock, serve, member: FakeMember) -> None:
     def bytes_of(name: str) -> tuple[int, int]:
         calls = member.rpc_calls(next(rpc for rpc in RPCS if rpc.name == name))
         return calls.received_bytes, calls.sent_bytes

@@ -23,7 +23,7 @@ async def read_all(stream: trio.abc.Stream) -> bytes:
     return data
 
 
-async def test_more_than_the_most_wait_their_turn(serve) -> None:
+async def test_more_than_the_most_wait_their_turn(autojump_clock, serve) -> None:
     async with serve(connections_max=2) as server:
         clients = [server.client() for _ in range(3)]
         for client in clients[:2]:

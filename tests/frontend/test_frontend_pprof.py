@@ -35,6 +35,7 @@ async def test_the_stacks_are_those_of_the_event_loop() -> None:
     assert sum(here) > sum(stacks.values()) / 2
 
 
+@pytest.mark.slow  # Go compiles pprof on first use
 async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
     go = require("go")
     async with trio.open_nursery() as nursery:
@@ -57,7 +58,7 @@ async def test_one_profile_at_a_time() -> None:
     await profiler.sample(0.01)
 
 
-async def test_the_pages(serve) -> None:
+async def test_the_pages(autojump_clock, serve) -> None:
     asked: list[float] = []
 
     async def sample(seconds: float) -> dict[tuple[CodeLocation, ...], int]:

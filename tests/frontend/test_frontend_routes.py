@@ -53,7 +53,7 @@ TEXT = b"text/plain; charset=utf-8"
     ],
 )
 async def test_paths_and_methods(
-    serve, method: str, target: str, status: int, body: bytes, fields: dict[bytes, bytes]
+    autojump_clock, serve, method: str, target: str, status: int, body: bytes, fields: dict[bytes, bytes]
 ) -> None:
     async with serve() as server:
         response = await server.client().request(method, target)
@@ -62,34 +62,34 @@ async def test_paths_and_methods(
 
 
 @pytest.mark.parametrize("target", ["/v3beta/kv/put", "/v3/kv%2Fput", "/v3/kv/%70ut", "/v3/kv/put?pretty=true"])
-async def test_other_spellings_of_a_path(serve, target: str) -> None:
+async def test_other_spellings_of_a_path(autojump_clock, serve, target: str) -> None:
     async with serve() as server:
         response = await server.client().request("POST", target, body=b'{"key":"YQ=="}')
     assert response.status == 200
 
 
-async def test_a_broken_percent_encoding_is_no_request(serve) -> None:
+async def test_a_broken_percent_encoding_is_no_request(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n")
     assert answer.endswith(b"\r\n\r\n400 Bad Request")
 
 
-async def test_head_gets_no_body(serve) -> None:
+async def test_head_gets_no_body(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(b"HEAD /version HTTP/1.1\r\nHost: a\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 405 ")
     assert answer.endswith(b"\r\n\r\n")
 
 
-async def test_version(serve) -> None:
+async def test_version(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/version")
     assert response.headers[b"content-type"] == b"application/json"
     assert json.loads(response.body) == {"etcdserver": "3.7.4", "etcdcluster": "3.5.0"}
 
 
-async def test_debug_vars(serve, member: FakeMember) -> None:
+async def test_debug_vars(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/debug/vars")
     assert response.body.startswith(b'{\n"cmdline": ["trioetcd","serve"],\n')
@@ -111,7 +111,7 @@ async def test_debug_vars(serve, member: FakeMember) -> None:
         ),
     ],
 )
-async def test_health(serve, member: FakeMember, query: str, body: bytes) -> None:
+async def test_health(autojump_clock, serve, member: FakeMember, query: str, body: bytes) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/health" + query)
     assert (response.status, response.body) == (200 if b"true" in body else 503, body)
@@ -141,7 +141,7 @@ async def test_health(serve, member: FakeMember, query: str, body: bytes) -> Non
         (FakeMember(learner=True), "/readyz/non_learner", 503, b"[-]non_learner failed: not supported for learner\n\n"),
     ],
 )
-async def test_checks(serve, member: FakeMember, target: str, status: int, body: bytes) -> None:
+async def test_checks(autojump_clock, serve, member: FakeMember, target: str, status: int, body: bytes) -> None:
     async with serve() as server:
         response = await server.client().request("GET", target)
     assert (response.status, response.body) == (status, body)

@@ -31,7 +31,7 @@ def session_of(member: FakeMember) -> FakeSession:
     return session
 
 
-async def test_a_watch_message_is_one_chunk(serve, member: FakeMember) -> None:
+async def test_a_watch_message_is_one_chunk(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
         await exchange.send(CREATE[:10])
         await exchange.send(CREATE[10:] + CREATE)
@@ -57,7 +57,7 @@ async def test_a_watch_message_is_one_chunk(serve, member: FakeMember) -> None:
         assert isinstance(event.json_with_prev, bytes)
 
 
-async def test_nothing_is_sent_before_the_first_message(serve) -> None:
+async def test_nothing_is_sent_before_the_first_message(autojump_clock, serve) -> None:
     async with serve() as server:
         assert await server.exchange(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}") == b""
 
@@ -73,7 +73,7 @@ async def test_the_end_of_the_requests_does_not_end_a_watch(
         assert json.loads(await exchange.receive_some())["result"]["canceled"] is True
 
 
-async def test_a_client_that_leaves_ends_its_watch_at_once(serve, member: FakeMember) -> None:
+async def test_a_client_that_leaves_ends_its_watch_at_once(autojump_clock, serve, member: FakeMember) -> None:
     for closing in ("before the answer", "after it"):
         member.services.watch.sessions.clear()
         async with serve() as server:
@@ -89,7 +89,7 @@ async def test_a_client_that_leaves_ends_its_watch_at_once(serve, member: FakeMe
             assert server.client_listener.status().connections == 0
 
 
-async def test_an_error_before_the_first_message_has_its_own_status(serve, member: FakeMember) -> None:
+async def test_an_error_before_the_first_message_has_its_own_status(autojump_clock, serve, member: FakeMember) -> None:
     member.services.watch.refusal = ApiError.of(ErrorKind.NO_LEADER)
     async with serve() as server:
         response = await server.client().request("POST", "/v3/watch", body=CREATE)
@@ -97,7 +97,7 @@ async def test_an_error_before_the_first_message_has_its_own_status(serve, membe
     assert json.loads(response.body) == NO_LEADER
 
 
-async def test_an_error_later_is_the_last_chunk(serve, member: FakeMember) -> None:
+async def test_an_error_later_is_the_last_chunk(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE) as exchange:
         assert (await exchange.receive_head())[0] == 200
         await exchange.receive_some()
@@ -110,7 +110,7 @@ async def test_an_error_later_is_the_last_chunk(serve, member: FakeMember) -> No
     ("path", "status", "code"),
     [("/v3/watch", 500, 2), ("/v3/lease/keepalive", 500, 2), ("/v3/maintenance/snapshot", 400, 3)],
 )
-async def test_a_first_request_that_is_no_json(serve, path: str, status: int, code: int) -> None:
+async def test_a_first_request_that_is_no_json(autojump_clock, serve, path: str, status: int, code: int) -> None:
     text = "invalid character 'b' looking for beginning of object key string"
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{bad")
@@ -118,7 +118,9 @@ async def test_a_first_request_that_is_no_json(serve, path: str, status: int, co
     assert json.loads(response.body) == {"error": text, "code": code, "message": text}
 
 
-async def test_a_later_request_that_is_no_json_ends_the_reading_alone(serve, member: FakeMember) -> None:
+async def test_a_later_request_that_is_no_json_ends_the_reading_alone(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE + b"{bad") as exchange:
         assert (await exchange.receive_head())[0] == 200
         assert await exchange.receive_some() == CREATED_LINE
@@ -126,7 +128,7 @@ async def test_a_later_request_that_is_no_json_ends_the_reading_alone(serve, mem
         assert b"canceled" in await exchange.receive_some()
 
 
-async def test_keep_alives_are_answered_one_by_one_until_their_end(serve) -> None:
+async def test_keep_alives_are_answered_one_by_one_until_their_end(autojump_clock, serve) -> None:
     async with serve() as server:
         client = server.client()
         async with client.stream("POST", "/v3/lease/keepalive") as exchange:
@@ -181,7 +183,7 @@ async def test_a_client_that_leaves_cancels_its_only_keep_alive(
         assert calls.handled_counts[Code.CANCELED] == 1
 
 
-async def test_one_request_with_many_answers(serve) -> None:
+async def test_one_request_with_many_answers(autojump_clock, serve) -> None:
     async with serve() as server:
         client = server.client()
         for body in (b"", b"{}", b"{} ignored"):
@@ -195,7 +197,7 @@ async def test_one_request_with_many_answers(serve) -> None:
             ]
 
 
-async def test_a_stream_that_is_not_built_is_refused_by_name(serve) -> None:
+async def test_a_stream_that_is_not_built_is_refused_by_name(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/election/observe", body=b"{}")
     assert response.status == 501
@@ -222,7 +224,9 @@ async def test_a_deadline_before_the_first_answer_is_told_as_by_a_unary_call(
     assert (response.status, json.loads(response.body)["code"]) == (504, 4)
 
 
-async def test_a_client_that_asks_and_does_not_read_is_read_from_no_more(serve, member: FakeMember) -> None:
+async def test_a_client_that_asks_and_does_not_read_is_read_from_no_more(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
         await exchange.send(CREATE)
         await exchange.receive_head()
@@ -238,7 +242,7 @@ async def test_a_client_that_asks_and_does_not_read_is_read_from_no_more(serve, 
         assert len(session.requests) == 4
 
 
-async def test_a_client_that_does_not_read_makes_its_watch_wait(serve, member: FakeMember) -> None:
+async def test_a_client_that_does_not_read_makes_its_watch_wait(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         stream = server.listener.connect(lockstep=True)
         await stream.send_all(

@@ -24,7 +24,7 @@ def without_framing(headers: Headers) -> Headers:
     return {name: value for name, value in headers.items() if name not in (b"date", b"content-length")}
 
 
-async def test_a_put_and_its_answer(serve, member: FakeMember) -> None:
+async def test_a_put_and_its_answer(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":"YQ==","value":"Yg=="}')
     assert response.status == 200
@@ -38,7 +38,7 @@ async def test_a_put_and_its_answer(serve, member: FakeMember) -> None:
     assert (context.token, context.require_leader) == (None, False)
 
 
-async def test_an_error_of_the_service(serve) -> None:
+async def test_an_error_of_the_service(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b"{}")
     assert response.status == 400
@@ -47,7 +47,7 @@ async def test_an_error_of_the_service(serve) -> None:
     assert without_framing(response.headers) == CORS | {b"content-type": b"application/json"}
 
 
-async def test_bad_json(serve) -> None:
+async def test_bad_json(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":')
     assert response.status == 400
@@ -62,7 +62,7 @@ async def test_bad_json(serve) -> None:
         ("/v3/lock/lock", "Lock", "v3lockpb.Lock"),
     ],
 )
-async def test_what_is_not_built_is_refused_by_name(serve, path: str, rpc: str, service: str) -> None:
+async def test_what_is_not_built_is_refused_by_name(autojump_clock, serve, path: str, rpc: str, service: str) -> None:
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{}")
     assert response.status == 501
@@ -70,7 +70,7 @@ async def test_what_is_not_built_is_refused_by_name(serve, path: str, rpc: str, 
     assert json.loads(response.body) == {"error": text, "code": 12, "message": text}
 
 
-async def test_token_and_leader_are_read_from_the_fields(serve, member: FakeMember) -> None:
+async def test_token_and_leader_are_read_from_the_fields(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for fields in (
@@ -139,7 +139,9 @@ ELEMENTS = b",".join([b'{"a":1}'] * 40_000)
         ("/v3/kv/txn", b'{"success":[%b]}' % ELEMENTS, 501),
     ],
 )
-async def test_others_are_served_while_a_large_body_is_decoded(serve, path: str, body: bytes, status: int) -> None:
+async def test_others_are_served_while_a_large_body_is_decoded(
+    autojump_clock, serve, path: str, body: bytes, status: int
+) -> None:
     answers: list[tuple[str, int]] = []
 
     async def ask(client: ClientConnection, path: str, body: bytes) -> None:
@@ -155,7 +157,7 @@ async def test_others_are_served_while_a_large_body_is_decoded(serve, path: str,
     assert answers[2:] == [("/v3/kv/put", 200)] * 5 + [(path, status)]
 
 
-async def test_bodies_beyond_the_limit(serve, member: FakeMember) -> None:
+async def test_bodies_beyond_the_limit(autojump_clock, serve, member: FakeMember) -> None:
     limit = OVERSIZED_BODY_BYTES_MAX
     text = f"grpc: received message larger than max ({limit + 1} vs. 2097152)"
     async with serve() as server:
@@ -176,7 +178,7 @@ async def test_bodies_beyond_the_limit(serve, member: FakeMember) -> None:
     assert json.loads(body) == {"error": text, "code": 8, "message": text}
 
 
-async def test_pipelined_calls_are_answered_in_order(serve) -> None:
+async def test_pipelined_calls_are_answered_in_order(autojump_clock, serve) -> None:
     request = b"POST /v3/kv/%b HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b"
     bodies = ((b"put", b'{"key":"YQ=="}'), (b"range", b'{"key":"Yg=="}'), (b"put", b"{}"))
     async with serve() as server:
@@ -185,7 +187,7 @@ async def test_pipelined_calls_are_answered_in_order(serve) -> None:
     assert answer.endswith(b'"message":"etcdserver: key is not provided"}')
 
 
-async def test_a_programming_error_is_not_hidden(serve, member: FakeMember) -> None:
+async def test_a_programming_error_is_not_hidden(autojump_clock, serve, member: FakeMember) -> None:
     async def break_down() -> None:
         raise ZeroDivisionError
 
@@ -196,7 +198,7 @@ async def test_a_programming_error_is_not_hidden(serve, member: FakeMember) -> N
             await trio.sleep_forever()
 
 
-async def test_other_codes_have_their_status(serve, member: FakeMember) -> None:
+async def test_other_codes_have_their_status(autojump_clock, serve, member: FakeMember) -> None:
     for error, status in ((ApiError.of(ErrorKind.NO_LEADER), 503), (ApiError(Code.INTERNAL, "x"), 500)):
 
         async def fail(error: ApiError = error) -> None:

@@ -21,6 +21,7 @@ def run_on(platform: str, folder: Path, *arguments: str | Path) -> subprocess.Co
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_the_server_runs_on_macos_and_flushes_the_drive_cache(tmp_path: Path) -> None:
     done = run_on("darwin", tmp_path, HERE / "smoke.py", "server")
     assert done.returncode == 0, done.stderr
@@ -28,6 +29,7 @@ def test_the_server_runs_on_macos_and_flushes_the_drive_cache(tmp_path: Path) ->
         assert re.search(rf"^F_FULLFSYNC .*{synced}$", done.stderr, re.MULTILINE), synced
 
 
+@pytest.mark.slow
 def test_clients_and_test_clusters_run_on_windows(tmp_path: Path) -> None:
     done = run_on("win32", tmp_path, HERE / "smoke.py", "client")
     assert done.returncode == 0, done.stderr

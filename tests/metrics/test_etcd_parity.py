@@ -74,6 +74,7 @@ def shapes(text: str) -> dict[str, tuple[str, set[str], set[float]]]:
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_names_types_labels_and_buckets_match_etcd(tmp_path: Path) -> None:
     found = []
     for kind in ("newest-etcd", "trioetcd"):
@@ -182,6 +183,7 @@ async def test_unusual_requests_are_counted(autojump_clock: MockClock) -> None:
     assert values == dict.fromkeys(AFTER_UNUSUAL_REQUESTS, 1)
 
 
+@pytest.mark.slow
 async def test_a_snapshot_transfer_is_visible_while_it_runs(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2, disk_seconds=0.1) as cluster:
         leader = await cluster.wait_leader()

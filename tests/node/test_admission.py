@@ -58,7 +58,7 @@ REFUSALS = ("user name is empty", "invalid auth token", "permission denied", END
 
 
 @pytest.fixture
-async def member(autojump_clock: MockClock) -> AsyncIterator[MemoryMember]:
+async def member() -> AsyncIterator[MemoryMember]:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         await ask(member, m.LeaseGrantRequest(TTL=1000, ID=999))
@@ -112,7 +112,7 @@ def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:
     assert [path for path, rule in RULES.items() if rule is Rule.OPEN] == ["/etcdserverpb.Auth/Authenticate"]
 
 
-async def test_nobody_is_refused_everything_but_to_log_in(member: MemoryMember) -> None:
+async def test_nobody_is_refused_everything_but_to_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, None) for rpc in RPCS}
     assert found.pop("Observe") == ENDED, "as in etcd"
@@ -121,7 +121,9 @@ async def test_nobody_is_refused_everything_but_to_log_in(member: MemoryMember) 
     assert member.digest() == before
 
 
-async def test_a_token_that_is_none_is_refused_everything_but_to_log_in(member: MemoryMember) -> None:
+async def test_a_token_that_is_none_is_refused_everything_but_to_log_in(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, "bogus.1") for rpc in RPCS}
     assert found.pop("Observe") == ENDED
@@ -129,7 +131,9 @@ async def test_a_token_that_is_none_is_refused_everything_but_to_log_in(member: 
     assert member.digest() == before
 
 
-async def test_a_user_without_rights_is_served_what_is_everybodys(member: MemoryMember) -> None:
+async def test_a_user_without_rights_is_served_what_is_everybodys(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     token = await log_in(member, "root", "rpw")
     await ask(member, m.AuthUserAddRequest(name="eve", password="e"), token)
     eve = await log_in(member, "eve", "e")
@@ -139,7 +143,7 @@ async def test_a_user_without_rights_is_served_what_is_everybodys(member: Memory
     assert {word for name, word in found.items() if name not in ANY_USER} == {"permission denied"}
 
 
-async def test_root_is_refused_nothing(member: MemoryMember) -> None:
+async def test_root_is_refused_nothing(autojump_clock: MockClock, member: MemoryMember) -> None:
     token = await log_in(member, "root", "rpw")
     last = {"AuthDisable", "MemberAdd", "MoveLeader"}  # these disable auth or change the leader
     rpcs = [rpc for rpc in RPCS if rpc.name not in last and rpc.name not in {"Observe", "Leader"}]
@@ -147,13 +151,15 @@ async def test_root_is_refused_nothing(member: MemoryMember) -> None:
     assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_users_see_themselves_and_their_roles(member: MemoryMember) -> None:
+async def test_users_see_themselves_and_their_roles(autojump_clock: MockClock, member: MemoryMember) -> None:
     alice = await log_in(member, "alice", "apw")
     assert (await ask(member, m.AuthUserGetRequest(name="alice"), alice)).roles == ["r"]
     assert len((await ask(member, m.AuthRoleGetRequest(role="r"), alice)).perm) == 1
 
 
-async def test_while_auth_is_off_nobody_is_asked_and_tokens_are_not_looked_at(member: MemoryMember) -> None:
+async def test_while_auth_is_off_nobody_is_asked_and_tokens_are_not_looked_at(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     await ask(member, m.AuthDisableRequest(), await log_in(member, "root", "rpw"))
     skipped = {"MemberAdd", "MoveLeader", "Observe", "Leader", "AuthEnable"}
     for token in (None, "bogus.1"):
@@ -161,7 +167,9 @@ async def test_while_auth_is_off_nobody_is_asked_and_tokens_are_not_looked_at(me
         assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_while_auth_is_off_nothing_waits_for_what_a_token_names(member: MemoryMember) -> None:
+async def test_while_auth_is_off_nothing_waits_for_what_a_token_names(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     """A client keeps its token when auth is turned off, or when the cluster is restored at an earlier entry."""
     await ask(member, m.AuthDisableRequest(), await log_in(member, "root", "rpw"))
     began = trio.current_time()
@@ -171,7 +179,7 @@ async def test_while_auth_is_off_nothing_waits_for_what_a_token_names(member: Me
     assert trio.current_time() - began < 1
 
 
-async def test_an_rpc_without_a_rule_is_nobodys(member: MemoryMember) -> None:
+async def test_an_rpc_without_a_rule_is_nobodys(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def served(request: object, context: CallContext) -> object:
         raise AssertionError("it must not come here")
 
@@ -186,7 +194,7 @@ async def test_an_rpc_without_a_rule_is_nobodys(member: MemoryMember) -> None:
         await method(m.RangeRequest(), CallContext())
 
 
-async def test_a_service_that_forgets_to_ask_does_not_answer(member: MemoryMember) -> None:
+async def test_a_service_that_forgets_to_ask_does_not_answer(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def forgetful(request: object, context: CallContext) -> m.RangeResponse:
         return m.RangeResponse(kvs=[m.KeyValue(key=b"secret", value=b"v")])
 
@@ -200,7 +208,7 @@ async def test_a_service_that_forgets_to_ask_does_not_answer(member: MemoryMembe
     assert await method(m.RangeRequest(key=b"a"), CallContext(token=alice))
 
 
-async def test_health_is_nobodys_business(member: MemoryMember) -> None:
+async def test_health_is_nobodys_business(autojump_clock: MockClock, member: MemoryMember) -> None:
     await member.view.probe_read(serializable=False)
     await member.view.probe_read(serializable=True)
 

@@ -21,7 +21,7 @@ KEYS = [b"k%02d" % number for number in range(30)]
 
 
 @pytest.fixture(params=[1, 3])
-async def client(request: pytest.FixtureRequest, autojump_clock: MockClock) -> AsyncIterator[Client]:
+async def client(request: pytest.FixtureRequest) -> AsyncIterator[Client]:
     async with MemoryCluster(request.param, slice_size=SliceSize(keys=4, records=3, deletions=2)) as cluster:
         for number, key in enumerate(KEYS):
             await cluster.client.put(key, b"%d" % (number % 7))
@@ -32,7 +32,7 @@ def keys_of(kvs: list[m.KeyValue]) -> list[bytes]:
     return [kv.key for kv in kvs]
 
 
-async def test_ranges(client: Client) -> None:
+async def test_ranges(autojump_clock: MockClock, client: Client) -> None:
     got = await client.get("k", prefix=True)
     assert keys_of(got.kvs) == KEYS
     assert got.count == len(KEYS)
@@ -48,7 +48,7 @@ async def test_ranges(client: Client) -> None:
         await client.get("k", prefix=True, revision=999)
 
 
-async def test_transactions_that_read(client: Client) -> None:
+async def test_transactions_that_read(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
         answer = await client.txn(compare=compare, success=[everything, get_op("k07"), everything], failure=[])
@@ -57,7 +57,7 @@ async def test_transactions_that_read(client: Client) -> None:
         assert [keys_of(one.kvs) if one else None for one in found] == [KEYS, [b"k07"], KEYS]
 
 
-async def test_what_writes_return(client: Client) -> None:
+async def test_what_writes_return(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     answer = await client.txn(success=[put_op("k99", "new"), everything, delete_op("k2", prefix=True), everything])
     before, deleted, after = (answer.responses[place] for place in (1, 2, 3))
@@ -74,7 +74,7 @@ async def test_what_writes_return(client: Client) -> None:
 
 
 async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
-    client: Client, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_READ_MAX", 29)
     by_value = get_op("k", prefix=True, sort_target=m.SortTarget.VALUE, sort_order=m.SortOrder.ASCEND)
@@ -86,7 +86,7 @@ async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
 
 
 async def test_a_transaction_that_writes_and_returns_too_much_is_refused(
-    client: Client, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_RETURNED_MAX", 29)
     for op in (get_op("k", prefix=True), delete_op("k", prefix=True, prev_kv=True)):
@@ -97,7 +97,9 @@ async def test_a_transaction_that_writes_and_returns_too_much_is_refused(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
-async def test_a_lease_with_many_keys(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lease_with_many_keys(
+    autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     lease = await client.lease_grant(60)
     for key in reversed(KEYS):
         await client.put(key, "leased", lease=lease.ID)

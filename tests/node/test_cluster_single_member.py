@@ -116,6 +116,7 @@ async def test_a_crash_loses_no_acknowledged_write(
 
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
+@pytest.mark.slow(unless={"mode": CrashMode.TORN})
 async def test_a_crash_before_any_operation_on_the_disk(autojump_clock: MockClock, mode: CrashMode) -> None:
     """Cut the power before the nth operation, for n = 1, 2, 3 and so on, including the operations of startup."""
     async with MemoryCluster(

@@ -214,6 +214,7 @@ class CrashInInstallation:
 
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.SUBSET])
+@pytest.mark.slow
 async def test_a_crash_at_any_step_of_an_installation(autojump_clock: MockClock, mode: CrashMode) -> None:
     async with one_far_behind() as (cluster, behind):
         crash = CrashInInstallation(behind, mode)

@@ -33,6 +33,7 @@ async def test_watchers_on_all_members_are_told_all_over_a_change_of_the_leader(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_client_watches_on_over_restarts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []

@@ -297,7 +297,7 @@ def start_cluster() -> partial[Cluster]:
 
 
 @pytest.fixture
-async def cluster(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> Cluster:
+async def cluster(nursery: trio.Nursery) -> Cluster:
     return Cluster(nursery)
 
 

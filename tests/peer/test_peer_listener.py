@@ -206,7 +206,7 @@ async def test_the_hash_of_another_clusters_member_is_none(autojump_clock, clust
     assert await HashFetcher(dialer=dialer, cluster_id=0xC1).fetch([cluster.url(1)], 41) == PeerHash(42, 61, 41)
 
 
-async def test_a_downgrade_is_told(cluster, one) -> None:
+async def test_a_downgrade_is_told(autojump_clock, cluster, one) -> None:
     response = await ask(cluster, "GET", "/downgrade/enabled")
     assert (response.status, response.body) == (200, b"true")
     assert response.headers[b"content-type"] == b"text/plain"

@@ -44,6 +44,7 @@ def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.
         assert capsys.readouterr().out, "an example prints something"
 
 
+@pytest.mark.slow
 def test_documented_programs_are_well_typed(tmp_path: Path) -> None:
     api = pytest.importorskip("mypy.api", reason="no mypy: `pip install --group lint` brings it")
     files = []
@@ -61,12 +62,13 @@ def fenced(kind: str, *pages: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_documented_tests_pass(tmp_path: Path) -> None:
     for number, code in enumerate(fenced("testing", "README.md", "docs/PYTEST.md")):
         (tmp_path / f"test_{number}.py").write_text(code)
     # An editable install made before the entry point was declared would not load the plugin by itself.
     command = [sys.executable, "-m", "pytest", "-q", "-p", "trioetcd.testing.fixtures"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -18,7 +18,7 @@ from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.test_backup import save
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 KEYS = 120
 LEASES = (7, 8, 9)

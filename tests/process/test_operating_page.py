@@ -13,7 +13,7 @@ from tests.process.client import WRITER_SECONDS_MAX, Refused, call, everything, 
 from tests.process.page import Page
 from tests.process.writer import Writer
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture

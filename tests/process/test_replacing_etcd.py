@@ -81,6 +81,7 @@ def test_etcd_does_not_touch_our_data_directory(kind: str, tmp_path: Path) -> No
     assert files(member.data_dir) == before
 
 
+@pytest.mark.slow
 def test_a_wal_that_etcd_truncated_is_recovered_as_the_error_says(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path / "with space")
     with running(member):
@@ -122,6 +123,7 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_a_token(tmp_path: Pa
         assert [(kv.key, kv.lease) for kv in keys_as_root(member)] == [(b"leased", 7)]
 
 
+@pytest.mark.slow
 def test_import_refuses_to_guess_what_depends_on_the_patch_release(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
@@ -138,6 +140,7 @@ def test_import_refuses_to_guess_what_depends_on_the_patch_release(tmp_path: Pat
         assert keys_as_root(member) == expected != []
 
 
+@pytest.mark.slow
 def test_import_and_export_use_the_most_recent_of_several_directories(tmp_path: Path) -> None:
     old, new = cluster_of("etcd", tmp_path / "old", count=3), lone_member("trioetcd", tmp_path)
     with running(*old):
@@ -211,6 +214,7 @@ def test_a_single_member_is_converted_and_etcd_still_runs_on_the_original(kind: 
 
 
 @each_etcd
+@pytest.mark.slow
 def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -> None:
     source = lone_member(kind, tmp_path / "source")
     with running(source):
@@ -226,6 +230,7 @@ def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -
 
 
 @each_etcd
+@pytest.mark.slow
 def test_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: Path) -> None:
     cluster = cluster_of(kind, tmp_path, count=2, extra=WAL_ONLY)
     with running(*cluster):
@@ -303,6 +308,7 @@ def assert_converted(config: MemberConfig) -> None:
 
 
 @pytest.mark.parametrize("separate_wal", [False, True])
+@pytest.mark.slow
 def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path: Path, separate_wal: bool) -> None:
     root = tmp_path / "root"
     config = MemberConfig(data_dir=root / "data", wal_dir=root / "wal" if separate_wal else None)

@@ -45,6 +45,7 @@ def read_until_it_ends(server: Server) -> int:
     return server.process.wait(EXIT_SECONDS_MAX)
 
 
+@pytest.mark.slow
 def test_the_end_by_a_short_table_is_explained_and_the_next_start_refuses_it(server: Server) -> None:
     try:
         server.spawn()

@@ -12,7 +12,7 @@ from tests.harness.calls import call, status, wait_for, wait_leader
 from tests.harness.servers import ServerError, cluster_of, http_connection, running
 from tests.harness.tiers import Unavailable, require
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 KEY = {"key": "aw=="}
 

@@ -110,6 +110,7 @@ def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
 # ---- restarting
 
 
+@pytest.mark.slow
 def test_everything_is_there_after_a_restart(filled: Server) -> None:
     with started(filled):
         revision, kvs = everything(filled)
@@ -119,6 +120,7 @@ def test_everything_is_there_after_a_restart(filled: Server) -> None:
     assert "already initialized as member before" in filled.log_path.read_text()
 
 
+@pytest.mark.slow
 def test_flags_of_the_first_start_do_not_matter_later(filled: Server) -> None:
     filled.command = [
         *filled.command,
@@ -156,6 +158,7 @@ def test_taken_peer_port(server: Server) -> None:
         assert_refused(server, str(server.peer_port))
 
 
+@pytest.mark.slow
 def test_a_directory_that_is_in_use(server: Server, tmp_path: Path) -> None:
     with started(server):
         second = lone_member("trioetcd", tmp_path / "second")
@@ -192,12 +195,14 @@ def damage(path: Path, share: float) -> None:
 
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6])
+@pytest.mark.slow
 def test_a_damaged_log(filled: Server, share: float) -> None:
     segment = last_segment(filled)
     damage(segment, share)
     assert_refused(filled, str(segment.name))
 
 
+@pytest.mark.slow
 def test_a_log_that_is_gone(filled: Server) -> None:
     shutil.rmtree(filled.data_dir / "member" / "wal")
     assert_refused(filled, str(filled.data_dir))
@@ -226,6 +231,7 @@ def test_a_damaged_database(filled: Server) -> None:
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST"])
+@pytest.mark.slow
 def test_a_database_that_lost_a_file(filled: Server, name: str) -> None:
     member = filled.data_dir / "member"
     for path in [path for path in member.rglob(f"{name}*") if path.is_file()]:

@@ -15,7 +15,7 @@ from tests.process.writer import Writer
 from trioetcd.client import EtcdError, Tls
 from trioetcd.client.blocking import Client, connect
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -311,6 +311,7 @@ def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_clients_of_a_proxy_do_not_become_the_user_of_its_certificate(tmp_path: Path) -> None:
     authority = Authority(trustme.CA(), tmp_path)
     port, nobody = free_ports(2)

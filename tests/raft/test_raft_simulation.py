@@ -53,6 +53,7 @@ def test_every_rule_holds_in_every_run() -> None:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+@pytest.mark.slow
 def test_a_planted_bug_is_found(bug: Bug) -> None:
     found = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
     assert found is not None, f"nobody notices that {bug.breaks}"
@@ -66,6 +67,7 @@ def test_a_seed_replays_exactly() -> None:
     assert run_seed(11).fingerprint != run_seed(12).fingerprint
 
 
+@pytest.mark.slow
 def test_a_failure_replays_exactly() -> None:
     bug = next(bug for bug in BUGS if bug.name == "skip-log-matching")
     first = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)

@@ -25,7 +25,7 @@ from tests.ui.browser import browsing, chromium
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
 
 
 @pytest.fixture

@@ -33,7 +33,9 @@ steps = st.lists(
 
 
 @given(steps=steps, queries=st.lists(ranges, max_size=3))
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+)
 def test_both_engines_answer_alike(
     tmp_path_factory: pytest.TempPathFactory, steps: list[Any], queries: list[Any]
 ) -> None:

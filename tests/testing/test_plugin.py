@@ -151,6 +151,7 @@ def test_not_async(virtual_etcd):
 
 
 @pytest.mark.process
+@pytest.mark.slow
 def test_failures_show_logs_and_a_seed_that_reproduces_them(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(PROJECT)
 

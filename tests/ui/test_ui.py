@@ -18,7 +18,7 @@ from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
 from tests.ui.browser import Page, browsing, chromium
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 HOSTILE = '<img src=x onerror="document.title=1">'
 
 

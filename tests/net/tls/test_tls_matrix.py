@@ -101,6 +101,7 @@ def check(role: str, verdicts: list[tuple[Case, str]], *, is_etcd: bool = False)
 
 
 @pytest.mark.parametrize(("role", "version"), [("client", "TLSv1_2"), ("client", "TLSv1_3"), ("peer", "TLSv1_3")])
+@pytest.mark.slow
 async def test_listeners(authority: Authority, tmp_path: Path, role: str, version: str) -> None:
     own = authority.issue("localhost")
     check(role, [(case, await listener_verdict(case, own, tmp_path, role, version)) for case in chain_cases()])
@@ -109,6 +110,7 @@ async def test_listeners(authority: Authority, tmp_path: Path, role: str, versio
 @pytest.mark.parametrize(
     ("dial", "version"), [(dialer_verdict, "TLSv1_2"), (dialer_verdict, "TLSv1_3"), (library_verdict, "TLSv1_3")]
 )
+@pytest.mark.slow(unless={"dial": library_verdict})
 async def test_clients(tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str) -> None:
     # Under TLS 1.2, an OpenSSL server cannot present an ECDSA certificate that lacks the digitalSignature usage.
     cases = [case for case in chain_cases() if version == "TLSv1_3" or "only, ECDSA" not in case.name]
@@ -210,6 +212,7 @@ async def test_a_weak_own_key_is_refused_at_startup(tmp_path: Path) -> None:
 
 
 @pytest.mark.conformance
+@pytest.mark.slow
 def test_the_table_matches_etcd_listeners(authority: Authority, tmp_path: Path) -> None:
     own, bundle = authority.issue("localhost", "127.0.0.1"), tmp_path / "bundle.pem"
     bundle.write_text("".join(one.pem for case in chain_cases() for one in case.trusted))
@@ -239,6 +242,7 @@ def test_the_table_matches_etcd_listeners(authority: Authority, tmp_path: Path) 
 
 
 @pytest.mark.conformance
+@pytest.mark.slow
 def test_the_table_matches_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """etcdctl takes the host name from the file name of a Unix socket, so no name needs to resolve."""
     etcdctl = program("etcdctl")

@@ -29,7 +29,8 @@ async def grant(member, ttl):
 
 
 @pytest.mark.parametrize("slow", ["all", "leader", "follower"])
-@pytest.mark.parametrize("fsync_seconds", [pytest.param(0.001, marks=pytest.mark.slow), 0.003, 0.01, 0.1])
+@pytest.mark.parametrize("fsync_seconds", [0.001, 0.003, 0.01, 0.1])
+@pytest.mark.slow(unless={"fsync_seconds": 0.1})
 async def test_steady_writes_starve_nothing(autojump_clock, fsync_seconds, slow):
     latency_max = 8 * fsync_seconds + 0.02
 

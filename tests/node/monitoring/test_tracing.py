@@ -30,7 +30,7 @@ PUT = EndedCall(next(rpc for rpc in RPCS if rpc.name == "Put"), m.PutRequest(), 
 
 
 @pytest.fixture
-def batches(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> list[list[Span]]:
+def batches(monkeypatch: pytest.MonkeyPatch) -> list[list[Span]]:
     """The requests received by a collector that takes 20 ms for each."""
     received = []
 
@@ -74,7 +74,9 @@ async def over_websocket(stream: trio.abc.Stream) -> None:
 
 
 @pytest.mark.parametrize("keep_alive", [over_grpc, over_json, over_json_once, over_websocket])
-async def test_a_stream_joins_the_trace_of_its_client(batches: list[list[Span]], keep_alive) -> None:
+async def test_a_stream_joins_the_trace_of_its_client(
+    autojump_clock: MockClock, batches: list[list[Span]], keep_alive
+) -> None:
     async with MemoryCluster(1, tracing=TracingConfig("127.0.0.1:1", "etcd", "", samples_per_million=0)) as cluster:
         async with await cluster.network.host("client").dial(cluster.members[0].client_url) as stream:
             await keep_alive(stream)
@@ -97,7 +99,9 @@ async def record(bursts: list[int], log: Log) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_healthy_collector_receives_every_span_in_batches(batches: list[list[Span]], tmp_path: Path) -> None:
+async def test_a_healthy_collector_receives_every_span_in_batches(
+    autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path
+) -> None:
     log = Log(tmp_path / "log")
     await record([50] * 400, log)
     assert sum(map(len, batches)) == 20_000 > SPANS_MAX
@@ -105,7 +109,7 @@ async def test_a_healthy_collector_receives_every_span_in_batches(batches: list[
     assert log.path.read_text() == ""
 
 
-async def test_dropped_spans_are_logged(batches: list[list[Span]], tmp_path: Path) -> None:
+async def test_dropped_spans_are_logged(autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path) -> None:
     log = Log(tmp_path / "log")
     await record([SPANS_MAX + 3], log)
     assert sum(map(len, batches)) == SPANS_MAX

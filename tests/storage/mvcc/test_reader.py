@@ -92,6 +92,7 @@ def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
 
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow(unless={"seed": 0})
 def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(go_sort, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(sort_runs, "FOLLOWED_MAX", followed_max)

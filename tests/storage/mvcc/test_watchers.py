@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -414,6 +415,7 @@ class Reader:
 
 @settings(max_examples=300, deadline=None)
 @given(steps)
+@pytest.mark.slow
 def test_every_promise_holds_under_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
     world = World()
     readers = [Reader(world) for _ in range(3)]
