@@ -98,7 +98,7 @@ async def test_a_watch_begins_with_a_token_from_before_a_change_of_users(
                     assert event.kv.value == b"3"
 
 
-async def test_a_lock_of_a_user(autojump_clock: MockClock) -> None:
+async def test_a_lock_needs_permission_on_its_prefix(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         async with client.lock("a/lock", ttl=5) as lock:
             await trio.sleep(2 * TOKEN_SECONDS)

@@ -184,7 +184,7 @@ def replace_cluster(etcd: MemoryServer) -> None:
 
 
 @for_each_client
-async def test_a_mirror_follows_a_cluster_that_went_back(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_mirror_follows_a_revision_rollback(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         for _ in range(5):
             await client.put("k/old", "1")
@@ -199,7 +199,7 @@ async def test_a_mirror_follows_a_cluster_that_went_back(flavor: Flavor, etcd: M
 
 
 @for_each_client
-async def test_a_watch_reports_a_cluster_that_went_back(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_watch_reports_a_revision_rollback(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         for _ in range(5):
             await client.put("k/old", "1")

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("transport")
 HEADER = m.ResponseHeader(revision=7)
 
 
-async def test_calls_carry_what_was_asked() -> None:
+async def test_requests_carry_their_arguments() -> None:
     seen: list[object] = []
     pair = m.KeyValue(key=b"k", value=b"v")
     answers = {
@@ -88,7 +88,7 @@ async def test_calls_carry_what_was_asked() -> None:
         (ErrorKind.REQUEST_TOO_MANY_REQUESTS, etcd.EtcdError),
     ],
 )
-async def test_refusals_become_exceptions_of_one_tree(kind: ErrorKind, error: type[etcd.EtcdError]) -> None:
+async def test_server_errors_map_to_etcd_error_subclasses(kind: ErrorKind, error: type[etcd.EtcdError]) -> None:
     async def handle(call: Call) -> None:
         await call.refuse(ApiError.of(kind))
 
@@ -105,7 +105,7 @@ def test_a_learners_refusal_is_unavailable_with_the_codes_of_all_releases() -> N
         assert type(error_of(code, text)) is etcd.Unavailable
 
 
-async def test_members_that_are_away_are_passed_over_and_the_one_that_answers_is_kept(
+async def test_down_members_are_skipped_and_the_working_one_is_reused(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -120,7 +120,7 @@ async def test_members_that_are_away_are_passed_over_and_the_one_that_answers_is
         assert trio.current_time() < 3
 
 
-async def test_nobody_there_is_told_with_every_reason(autojump_clock: trio.testing.MockClock) -> None:
+async def test_unavailable_lists_each_endpoints_failure(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         raise AssertionError("nobody is there")
 
@@ -131,7 +131,7 @@ async def test_nobody_there_is_told_with_every_reason(autojump_clock: trio.testi
             await client.put("k", "v")
 
 
-async def test_a_read_goes_on_elsewhere_when_its_connection_breaks_and_a_write_does_not() -> None:
+async def test_a_broken_connection_retries_reads_but_not_writes() -> None:
     members: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -153,7 +153,7 @@ async def test_a_read_goes_on_elsewhere_when_its_connection_breaks_and_a_write_d
         assert members == ["one", "two"]
 
 
-async def test_a_read_goes_on_elsewhere_when_a_member_has_no_leader_and_a_write_does_not() -> None:
+async def test_a_no_leader_error_retries_reads_but_not_writes() -> None:
     members: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -191,7 +191,7 @@ async def test_a_token_is_fetched_once_and_again_when_it_is_refused() -> None:
     assert tokens == [b"token0", b"token1"]
 
 
-async def test_an_exception_of_the_block_comes_out_as_it_is() -> None:
+async def test_an_exception_in_the_block_propagates_unchanged() -> None:
     with pytest.raises(KeyError):
         async with etcd.connect(["http://one:2379"]):
             raise KeyError
@@ -204,7 +204,7 @@ async def test_a_closed_client_does_not_connect_again() -> None:
         await client.get("k")
 
 
-def test_every_operand_makes_its_guard() -> None:
+def test_comparison_operators_build_guards() -> None:
     assert (etcd.create_revision_of("k") < 3) == m.Compare(result=2, target=1, key=b"k", create_revision=3)
     assert (etcd.mod_revision_of(b"k") != 3) == m.Compare(result=3, target=2, key=b"k", mod_revision=3)
 

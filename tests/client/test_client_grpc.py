@@ -27,7 +27,7 @@ def grpc(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fake_cluster, "TRANSPORT", "grpc")
 
 
-async def test_many_calls_share_a_connection_and_a_cancelled_one_gives_up_its_own(autojump_clock: MockClock) -> None:
+async def test_calls_share_a_connection_and_are_cancelled_independently(autojump_clock: MockClock) -> None:
     departed: list[bytes] = []
 
     async def handle(call: GrpcCall) -> None:
@@ -57,7 +57,7 @@ async def test_many_calls_share_a_connection_and_a_cancelled_one_gives_up_its_ow
         assert cluster.dials == ["one"]
 
 
-async def test_a_call_that_a_server_turns_away_goes_on_elsewhere_also_a_write() -> None:
+async def test_a_refused_stream_is_retried_elsewhere_even_for_a_write() -> None:
     members: list[str] = []
 
     async def handle(call: GrpcCall) -> None:
@@ -72,7 +72,7 @@ async def test_a_call_that_a_server_turns_away_goes_on_elsewhere_also_a_write() 
     assert members == ["one", "two"]
 
 
-async def test_a_watch_that_nobody_reads_is_bounded_and_holds_up_no_other(autojump_clock: MockClock) -> None:
+async def test_an_unread_watch_is_bounded_and_blocks_no_other(autojump_clock: MockClock) -> None:
     values = [b"%d" % number * 30_000 for number in range(100, 200)]
     async with MemoryCluster(1) as cluster, grpc_client(cluster) as client:
         async with client.watch("k") as slow, client.watch("k") as quick, client.watch("other") as other:
@@ -119,7 +119,7 @@ async def test_watches_come_and_go_in_one_stream(autojump_clock: MockClock) -> N
         assert cluster.members[0].parts.machine.watch_hub.status()[:2] == (1, 1)
 
 
-async def test_a_server_that_falls_silent_is_left(autojump_clock: MockClock) -> None:
+async def test_a_server_that_goes_silent_is_dropped(autojump_clock: MockClock) -> None:
     async def handle(call: GrpcCall) -> None:
         if call.member == "one":
             call._server.is_mute = True
@@ -132,7 +132,7 @@ async def test_a_server_that_falls_silent_is_left(autojump_clock: MockClock) -> 
         assert cluster.dials == ["one", "two"]
 
 
-async def test_a_server_that_never_says_a_word_is_left(autojump_clock: MockClock) -> None:
+async def test_a_server_that_never_responds_is_dropped(autojump_clock: MockClock) -> None:
     async def handle(call: GrpcCall) -> None:
         await call.answer(m.RangeResponse(count=7))
 
@@ -145,7 +145,7 @@ async def test_a_server_that_never_says_a_word_is_left(autojump_clock: MockClock
         assert cluster.closed == 1
 
 
-async def test_a_call_that_waits_for_room_goes_on_when_others_are_given_up(
+async def test_a_queued_call_proceeds_when_others_are_cancelled(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fake_grpc, "ServerConnection", partial(ServerConnection, streams_max=4))
@@ -171,7 +171,7 @@ async def test_a_call_that_waits_for_room_goes_on_when_others_are_given_up(
     assert answered == pytest.approx([1] * 9)
 
 
-async def test_a_server_that_takes_no_calls_at_all_is_left(
+async def test_a_server_that_accepts_no_calls_is_dropped(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits = [0, 1]
@@ -189,7 +189,7 @@ async def test_a_server_that_takes_no_calls_at_all_is_left(
 
 
 @pytest.mark.parametrize("code", [ErrorCode.INTERNAL_ERROR, ErrorCode.REFUSED_STREAM])
-async def test_a_connection_whose_calls_are_cut_short_is_not_opened_again(code: ErrorCode) -> None:
+async def test_reset_streams_do_not_cause_a_reconnect(code: ErrorCode) -> None:
     async def handle(call: GrpcCall) -> None:
         call._server.http.reset(call._stream, code)
         await call._server.flush()
@@ -201,7 +201,7 @@ async def test_a_connection_whose_calls_are_cut_short_is_not_opened_again(code: 
         assert cluster.dials == ["one", "two", "three"]
 
 
-async def test_a_server_without_grpc_is_asked_in_json_from_then_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_client_falls_back_to_json_without_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fake_cluster, "TRANSPORT", "json")
 
     async def handle(call: fake_cluster.Call) -> None:
@@ -216,7 +216,7 @@ async def test_a_server_without_grpc_is_asked_in_json_from_then_on(monkeypatch: 
             await client.put("k", "v")
 
 
-async def test_what_a_proxy_says_in_the_place_of_grpc() -> None:
+async def test_a_proxys_http_status_maps_to_an_error() -> None:
     async def handle(call: GrpcCall) -> None:
         await call.respond(int(status), b"sorry")
 
@@ -229,7 +229,7 @@ async def test_what_a_proxy_says_in_the_place_of_grpc() -> None:
 @pytest.mark.parametrize(
     ("status", "code"), [(b"0", Code.UNKNOWN), (b"14", Code.UNAVAILABLE), (b"9" * 5000, Code.UNKNOWN)]
 )
-async def test_an_end_without_an_answer_is_an_error(status: bytes, code: Code) -> None:
+async def test_a_call_without_a_response_is_an_error(status: bytes, code: Code) -> None:
     async def handle(call: GrpcCall) -> None:
         call._server.http.start(call._stream, HEAD)
         call._server.http.end(call._stream, encode_block([(b"grpc-status", status)]))
@@ -245,7 +245,7 @@ def grpc_client(cluster: MemoryCluster) -> AbstractAsyncContextManager[etcd.Clie
     return open_client(cluster.network, [cluster.members[0].client_url], Random(1), transport="grpc")
 
 
-async def test_requests_and_answers_beyond_every_window(autojump_clock: MockClock) -> None:
+async def test_messages_may_exceed_flow_control_windows(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, max_request_bytes=4_000_000) as cluster, grpc_client(cluster) as client:
         value = bytes(range(256)) * 5_000
         async with trio.open_nursery() as nursery:

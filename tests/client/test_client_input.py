@@ -12,7 +12,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("value", [None, 5, ["a"], 1.5])
-async def test_what_is_no_key_or_value_is_refused_and_writes_nothing(autojump_clock: MockClock, value: object) -> None:
+async def test_an_invalid_key_or_value_is_rejected_before_writing(autojump_clock: MockClock, value: object) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         await client.put("k", "kept")
@@ -25,7 +25,7 @@ async def test_what_is_no_key_or_value_is_refused_and_writes_nothing(autojump_cl
         assert (await client.get("k")).kvs[0].value == b"kept"
 
 
-async def test_a_lease_is_given_as_it_came(autojump_clock: MockClock) -> None:
+async def test_lease_objects_are_accepted_as_ids(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         async with client.lease(10) as lease:
@@ -42,7 +42,7 @@ async def test_a_lease_is_given_as_it_came(autojump_clock: MockClock) -> None:
             await client.put("a", "1", lease="here")
 
 
-def test_guards_compare_like_with_like() -> None:
+def test_guard_operands_are_type_checked() -> None:
     with pytest.raises(TypeError, match="expected a lease or its ID, not '1'"):
         etcd.lease_of("a") == "1"  # noqa: B015 # the comparison builds the guard
     for guard in (etcd.version_of, etcd.mod_revision_of, etcd.create_revision_of):
@@ -52,7 +52,7 @@ def test_guards_compare_like_with_like() -> None:
         etcd.value_of("a") == 1  # noqa: B015
 
 
-async def test_a_number_is_no_text_and_no_fraction(autojump_clock: MockClock) -> None:
+async def test_integer_arguments_reject_str_and_float(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         with pytest.raises(TypeError, match="expected an int for limit, not '3'"):
@@ -64,7 +64,7 @@ async def test_a_number_is_no_text_and_no_fraction(autojump_clock: MockClock) ->
         assert (await client.get("a", revision=None)).count == 0
 
 
-async def test_parts_of_a_request_are_what_makes_them(autojump_clock: MockClock) -> None:
+async def test_enums_guards_and_ops_are_type_checked(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         with pytest.raises(TypeError, match=r"expected one of SortOrder.NONE, .*SortOrder.DESCEND, not 'DESCEND'"):
@@ -78,7 +78,7 @@ async def test_parts_of_a_request_are_what_makes_them(autojump_clock: MockClock)
             await client.txn(success=[("a", "b")])
 
 
-async def test_guards_have_all_orders(autojump_clock: MockClock) -> None:
+async def test_guards_support_all_comparisons(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         async with client.lease(10) as lease:
@@ -90,7 +90,7 @@ async def test_guards_have_all_orders(autojump_clock: MockClock) -> None:
                 assert not (await client.txn(compare=[guard])).succeeded
 
 
-async def test_how_to_connect_is_checked_at_once() -> None:
+async def test_connect_validates_its_options() -> None:
     with pytest.raises(ValueError, match="transport must be one of auto, grpc, json, not 'http'"):
         async with etcd.connect(["host"], transport="http"):
             pass
@@ -100,13 +100,13 @@ async def test_how_to_connect_is_checked_at_once() -> None:
 
 
 @pytest.mark.parametrize("endpoint", ["http://host:port", "host:99999", "http://[::1"])
-async def test_an_endpoint_that_is_none_is_named(endpoint: str) -> None:
+async def test_an_invalid_endpoint_is_rejected(endpoint: str) -> None:
     with pytest.raises(ValueError, match=r"is not an endpoint: .*expected http://HOST:PORT"):
         async with etcd.connect([endpoint]):
             pass
 
 
-async def test_an_event_tells_what_happened(autojump_clock: MockClock) -> None:
+async def test_an_event_has_type_key_and_value(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, cluster.client.watch("k") as watch:
         await cluster.client.put("k", "v")
         await cluster.client.delete("k")
@@ -115,7 +115,7 @@ async def test_an_event_tells_what_happened(autojump_clock: MockClock) -> None:
     assert (deleted.type is etcd.EventType.DELETE, deleted.is_delete, deleted.key) == (True, True, b"k")
 
 
-def test_another_loop_is_told_of_its_client() -> None:
+def test_use_under_asyncio_points_to_the_aio_client() -> None:
     async def main() -> None:
         async with etcd.connect(["host"]):
             pass

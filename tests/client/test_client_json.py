@@ -13,7 +13,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 
 
-async def test_an_answer_that_is_not_etcds_is_said_to_be_so() -> None:
+async def test_a_non_etcd_response_is_reported() -> None:
     async def handle(call: Call) -> None:
         await call.respond(404, b"Not Found\n")  # a proxy's response, not etcd's
 
@@ -36,7 +36,7 @@ async def test_a_cancelled_call_closes_its_connection(autojump_clock: trio.testi
         assert cluster.dials == ["one", "one"]
 
 
-async def test_a_server_that_takes_connections_and_says_nothing_is_passed_over(
+async def test_a_server_that_accepts_but_never_responds_is_skipped(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -49,7 +49,7 @@ async def test_a_server_that_takes_connections_and_says_nothing_is_passed_over(
         assert cluster.dials == ["one", "two"]
 
 
-async def test_a_server_that_falls_silent_is_left_and_one_that_is_slow_is_not(
+async def test_a_silent_server_is_dropped_but_a_slow_one_is_not(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -97,7 +97,7 @@ async def test_a_connection_that_has_been_idle_for_long_is_not_used_again(
         assert cluster.dials == ["one", "one"]
 
 
-async def test_calls_beyond_the_bound_wait() -> None:
+async def test_calls_over_the_limit_wait() -> None:
     busy = most = 0
 
     async def handle(call: Call) -> None:
@@ -179,7 +179,7 @@ async def test_a_cancelled_wait_loses_no_event_and_no_connection(autojump_clock:
     assert cluster.dials == ["one"]
 
 
-async def test_a_slow_reader_holds_the_server_back() -> None:
+async def test_a_slow_reader_applies_backpressure() -> None:
     told = 0
 
     async def handle(call: Call) -> None:
@@ -215,7 +215,7 @@ async def test_the_end_of_the_block_closes_the_connection_and_lets_exceptions_th
         await run(cluster, client)
 
 
-async def test_a_line_that_is_no_watch_response_is_said_to_be_so() -> None:
+async def test_an_invalid_watch_response_is_reported() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))

@@ -65,7 +65,7 @@ async def test_a_block_is_cancelled_when_its_lease_is_gone(autojump_clock: MockC
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_block_ends_before_its_lease_may_when_nobody_answers(autojump_clock: MockClock) -> None:
+async def test_a_partitioned_block_exits_before_its_lease_expires(autojump_clock: MockClock) -> None:
     async def block(cluster: MemoryCluster) -> None:
         async with cluster.client.lease(9) as lease:
             await cluster.client.put("k", "v", lease=lease.id)
@@ -90,7 +90,7 @@ def keys_at(cluster: MemoryCluster) -> list[m.KeyValue]:
     return list(store.range(m.RangeRequest(key=b"\0", range_end=b"\0")).kvs)
 
 
-async def test_errors_of_a_block_come_out_as_they_are(autojump_clock: MockClock) -> None:
+async def test_block_errors_propagate_unchanged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         with pytest.raises(ValueError, match="of the block"):
             async with cluster.client.lease(5):
@@ -131,7 +131,7 @@ async def test_a_grant_that_is_cancelled_before_its_answer_is_revoked(autojump_c
         assert trio.current_time() == pytest.approx(1, abs=0.1)
 
 
-async def test_a_grant_whose_answer_was_lost_is_the_same_lease_when_it_is_repeated(autojump_clock: MockClock) -> None:
+async def test_a_retried_grant_yields_the_same_lease(autojump_clock: MockClock) -> None:
     granted: list[int] = []
 
     async def handle(call: Call) -> None:
@@ -152,7 +152,7 @@ async def test_a_grant_whose_answer_was_lost_is_the_same_lease_when_it_is_repeat
         assert lease.ttl_seconds == 600
 
 
-async def test_the_time_of_a_lease_begins_when_somebody_grants_it(autojump_clock: MockClock, transport: str) -> None:
+async def test_the_ttl_starts_when_the_lease_is_granted(autojump_clock: MockClock, transport: str) -> None:
     """The grant is retried for longer than the lease's TTL while the member is down."""
     async with (
         MemoryCluster(1) as cluster,
@@ -209,7 +209,7 @@ async def test_a_client_that_is_cancelled_as_a_whole_still_revokes_its_leases(
         assert (await cluster.client.leases()).leases == []
 
 
-async def test_leases_without_a_block_and_members(autojump_clock: MockClock) -> None:
+async def test_low_level_lease_calls_and_member_list(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         granted = await client.lease_grant(20, lease_id=7)

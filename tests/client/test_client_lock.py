@@ -32,7 +32,7 @@ async def note_leaders(client: etcd.Client, told: list[bytes]) -> None:
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_one_at_a_time_in_the_order_of_coming(autojump_clock: MockClock) -> None:
+async def test_a_lock_is_exclusive_and_fifo(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         turns: list[int] = []
         revisions: list[int] = []
@@ -58,7 +58,7 @@ async def test_one_at_a_time_in_the_order_of_coming(autojump_clock: MockClock) -
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_waiting_goes_on_over_leaders_and_members_that_fail(autojump_clock: MockClock) -> None:
+async def test_a_waiter_survives_leader_and_member_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         held = trio.Event()
         async with cluster.client.lock("l", ttl=10):
@@ -80,7 +80,7 @@ async def test_waiting_goes_on_over_leaders_and_members_that_fail(autojump_clock
             await held.wait()
 
 
-async def test_who_gives_up_leaves_the_line(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, cluster.client.lock("l"):
         with trio.move_on_after(3) as scope:
             async with cluster.client.lock("l"):
@@ -103,7 +103,7 @@ async def test_a_lock_that_is_lost_ends_its_block(autojump_clock: MockClock) -> 
         assert (await cluster.client.get("late")).count == 0
 
 
-async def test_a_turn_without_a_key_is_none(autojump_clock: MockClock) -> None:
+async def test_a_waiter_whose_key_is_deleted_fails(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         refused = trio.Event()
 
@@ -123,7 +123,7 @@ async def test_a_turn_without_a_key_is_none(autojump_clock: MockClock) -> None:
         await refused.wait()
 
 
-async def test_it_is_the_lock_that_the_server_knows(autojump_clock: MockClock) -> None:
+async def test_client_and_server_locks_exclude_each_other(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         answers: list[m.LockResponse] = []
 
@@ -170,7 +170,7 @@ async def test_an_election(autojump_clock: MockClock) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_leadership_that_is_lost(autojump_clock: MockClock) -> None:
+async def test_lost_leadership_raises_lease_lost(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.election("e").campaign("a") as leadership:
             await client.delete(leadership.key)
@@ -183,7 +183,7 @@ async def test_a_leadership_that_is_lost(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_observing_goes_on_over_members_that_fail_and_compactions(autojump_clock: MockClock) -> None:
+async def test_observe_survives_member_failures_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
 
@@ -208,7 +208,7 @@ async def test_observing_goes_on_over_members_that_fail_and_compactions(autojump
         nursery.cancel_scope.cancel()
 
 
-async def test_an_attempt_to_enter_that_arrives_late_takes_nothing_back(autojump_clock: MockClock) -> None:
+async def test_a_late_duplicate_campaign_overwrites_nothing(autojump_clock: MockClock) -> None:
     """The first attempt is applied but gets no response. A duplicate of it arrives after the retry."""
     sent: list[m.TxnRequest] = []
 
@@ -234,7 +234,7 @@ async def test_an_attempt_to_enter_that_arrives_late_takes_nothing_back(autojump
     assert [op.request_put for op in sent[0].failure] == [None]
 
 
-async def test_keys_that_no_candidate_made_take_no_turn(autojump_clock: MockClock) -> None:
+async def test_unrelated_keys_under_the_prefix_are_ignored(autojump_clock: MockClock) -> None:
     """Applications write keys under their lock's prefix, with or without a lease."""
     async with MemoryCluster(1) as cluster:
         client = cluster.client

@@ -105,7 +105,7 @@ async def test_ten_thousand_events(autojump_clock: MockClock) -> None:
             faults.cancel_scope.cancel()
 
 
-async def test_history_that_is_gone_is_said_and_not_skipped(autojump_clock: MockClock) -> None:
+async def test_compacted_history_is_reported_not_skipped(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         async with client.watch("k/", prefix=True) as watch:

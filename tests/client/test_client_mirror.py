@@ -47,7 +47,7 @@ async def test_conditional_writes_say_whether_they_happened(autojump_clock: Mock
         assert await client.get_value("k") == b"3"
 
 
-async def test_events_come_by_revision(autojump_clock: MockClock) -> None:
+async def test_events_are_grouped_by_revision(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, cluster.client.watch("k", prefix=True) as watch:
         await cluster.client.txn(success=[etcd.put_op("k1", "1"), etcd.put_op("k2", "1")])
         await cluster.client.delete("k", prefix=True)
@@ -56,7 +56,7 @@ async def test_events_come_by_revision(autojump_clock: MockClock) -> None:
         assert [event.is_delete for event in await anext(revisions)] == [True, True]
 
 
-async def test_a_mirror_follows_over_failures_and_compactions(autojump_clock: MockClock) -> None:
+async def test_a_mirror_survives_failures_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         await client.put("c/a", "1")
@@ -90,7 +90,7 @@ async def test_a_mirror_follows_over_failures_and_compactions(autojump_clock: Mo
             assert dict(mirror) == {b"c/b": b"2", b"c/c": b"3"}
 
 
-async def test_a_mirror_follows_over_a_compaction_during_its_first_read(autojump_clock: MockClock) -> None:
+async def test_a_mirror_survives_a_compaction_during_its_first_read(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         await client.txn(success=[etcd.put_op(f"c/{number}", "1") for number in range(3)])
@@ -112,7 +112,7 @@ async def test_a_mirror_follows_over_a_compaction_during_its_first_read(autojump
             assert dict(mirror) == {b"c/0": b"2", b"c/1": b"1", b"c/2": b"1"}
 
 
-async def test_what_a_block_raises_comes_out_of_a_mirror_as_it_is(autojump_clock: MockClock) -> None:
+async def test_a_mirror_propagates_block_errors_unchanged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         with pytest.raises(KeyError):
             async with cluster.client.mirror("c/", prefix=True) as mirror:
@@ -123,7 +123,7 @@ async def test_what_a_block_raises_comes_out_of_a_mirror_as_it_is(autojump_clock
         assert scope.cancelled_caught
 
 
-async def test_a_change_in_the_turn_of_the_call_is_not_missed(autojump_clock: MockClock) -> None:
+async def test_wait_changed_sees_a_concurrent_change(autojump_clock: MockClock) -> None:
     """`wait_changed()` must not hang if the key arrives just after the caller checked `key not in mirror`."""
     for _ in range(30):  # Trio runs ready tasks in random order
         mirror = Mirror()

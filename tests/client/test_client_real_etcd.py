@@ -69,9 +69,7 @@ async def test_calls(members: list[Server], client_of: Connect) -> None:
         await client.delete("calls/", prefix=True)
 
 
-async def test_a_watch_sees_what_is_written_once_its_block_has_begun_and_history(
-    members: list[Server], client_of: Connect
-) -> None:
+async def test_a_watch_sees_new_writes_and_history(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client:
         async with client.watch("watch/", prefix=True, prev_kv=True) as watch:
             await client.put("watch/a", "1")
@@ -125,7 +123,7 @@ async def test_a_lock_has_one_holder_at_a_time_and_an_election_a_leader(
         assert await election.leader() is None
 
 
-async def test_a_snapshot_comes_whole(members: list[Server], client_of: Connect) -> None:
+async def test_a_snapshot_arrives_intact(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client, client.snapshot() as pieces:
         with trio.fail_after(60):
             data = b"".join([piece async for piece in pieces])
@@ -133,9 +131,7 @@ async def test_a_snapshot_comes_whole(members: list[Server], client_of: Connect)
 
 
 @pytest.mark.slow
-async def test_calls_and_watches_go_on_when_the_member_they_talk_to_is_killed(
-    members: list[Server], client_of: Connect
-) -> None:
+async def test_calls_and_watches_survive_a_killed_member(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client, client.watch("failover/", prefix=True) as watch:
         await client.put("failover/1")
         members[0].kill()  # the client's first choice

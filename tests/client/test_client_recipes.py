@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("transport")
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_readers_share_a_lock_that_writers_have_alone(autojump_clock: MockClock) -> None:
+async def test_readers_share_a_lock_and_writers_are_exclusive(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         log: list[str] = []
 
@@ -44,7 +44,7 @@ async def test_readers_share_a_lock_that_writers_have_alone(autojump_clock: Mock
         assert log[10:] == ["+w2", "-w2"]
 
 
-async def test_a_barrier_holds_back_who_waits(autojump_clock: MockClock) -> None:
+async def test_a_barrier_blocks_waiters(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         barrier = cluster.client.barrier("b")
         await barrier.wait()
@@ -87,7 +87,7 @@ async def test_a_queue_gives_each_item_once_in_order(autojump_clock: MockClock) 
         assert sorted(got, key=int) == [b"%d" % number for number in range(20)]
 
 
-async def test_an_item_that_was_not_worked_off_is_left_for_others(autojump_clock: MockClock) -> None:
+async def test_an_unfinished_item_stays_in_the_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         queue = cluster.client.queue("q")
         await queue.put("first")
@@ -131,7 +131,7 @@ class Interposed:
         return await self._client.txn(**options)
 
 
-async def test_an_item_that_somebody_works_on_is_not_taken_out(autojump_clock: MockClock) -> None:
+async def test_an_item_in_progress_is_not_dequeued(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         client = cluster.client
         queue = client.queue("q")
@@ -187,7 +187,7 @@ async def test_a_registration_comes_back_after_its_lease_was_lost(autojump_clock
         assert await client.get_value("s/1") is None
 
 
-async def test_an_update_that_fails_leaves_the_registration(autojump_clock: MockClock) -> None:
+async def test_a_failed_update_keeps_the_registration(autojump_clock: MockClock) -> None:
     puts: list[tuple[bytes, int]] = []
     revoked: list[int] = []
 
@@ -231,7 +231,7 @@ async def test_a_registration_outlives_a_cluster_without_space(autojump_clock: M
             assert await client.get_value("s") == b"here"
 
 
-async def test_functions_are_run_again_until_nothing_came_between(autojump_clock: MockClock) -> None:
+async def test_transact_retries_on_conflict(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         for number in range(3):

@@ -51,7 +51,7 @@ async def test_calls_and_watches_wait_for_a_cluster_that_restarts(autojump_clock
         assert sorted(done) == ["get", "put", "watch from 8"]
 
 
-async def test_the_callers_deadline_ends_the_attempts_and_so_does_the_clients(autojump_clock: MockClock) -> None:
+async def test_caller_and_client_deadlines_both_stop_retries(autojump_clock: MockClock) -> None:
     async with cluster_of(answer, retry_seconds=10) as (client, cluster):
         cluster.down.update(ALL)
         with pytest.raises(trio.TooSlowError), trio.fail_after(2):
@@ -115,7 +115,7 @@ async def test_one_login_serves_all_calls_that_need_it(autojump_clock: MockClock
             guard.valid = b""
 
 
-async def test_a_login_that_is_given_up_is_taken_over(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_login_is_taken_over(autojump_clock: MockClock) -> None:
     guard, done = Guard(), []
 
     async def put(seconds: float) -> None:
@@ -131,7 +131,7 @@ async def test_a_login_that_is_given_up_is_taken_over(autojump_clock: MockClock)
     assert (done, guard.logins) == ([5, 5, 5], 2)
 
 
-async def test_a_login_that_is_refused_is_so_for_all_who_wait_for_it(autojump_clock: MockClock) -> None:
+async def test_a_rejected_login_fails_all_its_waiters(autojump_clock: MockClock) -> None:
     guard, refused = Guard(), []
     guard.refusal = ErrorKind.AUTH_FAILED
 

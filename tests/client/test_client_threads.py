@@ -29,7 +29,7 @@ def client(etcd: MemoryServer) -> Iterator[blocking.Client]:
         client.delete("", prefix=True)
 
 
-def test_calls_and_streams_without_a_loop(client: blocking.Client) -> None:
+def test_blocking_calls_and_streams(client: blocking.Client) -> None:
     client.put("k/1", "a")
     assert client.get_value("k/1") == b"a"
     assert [pair.key for pair in client.scan("k/", prefix=True)] == [b"k/1"]
@@ -49,7 +49,7 @@ def test_calls_and_streams_without_a_loop(client: blocking.Client) -> None:
     assert client.namespace("k/").get_value("1") == b"b"
 
 
-def test_what_is_made_of_calls_without_a_loop(client: blocking.Client) -> None:
+def test_blocking_recipes(client: blocking.Client) -> None:
     with client.lock("l") as lock, client.read_lock("rw"), client.register("s", "1") as registration:
         assert client.txn(compare=[lock.guard], success=[core.put_op("done", "1")]).succeeded
         registration.update("2")
@@ -127,7 +127,7 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> Callable[[], AbstractContext
     return block
 
 
-def test_an_item_that_comes_with_an_interrupt_is_the_next_one(
+def test_an_item_received_during_an_interrupt_is_kept(
     thread: TrioThread, interrupted: Callable[[], AbstractContextManager[None]]
 ) -> None:
     async def count() -> AsyncIterator[str]:
@@ -140,7 +140,7 @@ def test_an_item_that_comes_with_an_interrupt_is_the_next_one(
     assert [*items] == ["came", "next"]
 
 
-def test_an_item_that_was_taken_out_of_a_queue_comes_before_the_interrupt(
+def test_a_dequeued_item_is_returned_before_the_interrupt_is_raised(
     client: blocking.Client, interrupted: Callable[[], AbstractContextManager[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queue = client.queue("q")
@@ -159,7 +159,7 @@ def test_an_item_that_was_taken_out_of_a_queue_comes_before_the_interrupt(
         pass
 
 
-def test_a_block_that_begins_with_the_deadline_is_left(thread: TrioThread) -> None:
+def test_a_block_entered_at_the_deadline_is_exited(thread: TrioThread) -> None:
     left = threading.Event()
 
     @asynccontextmanager
@@ -174,7 +174,7 @@ def test_a_block_that_begins_with_the_deadline_is_left(thread: TrioThread) -> No
     assert left.is_set()
 
 
-def test_a_result_that_comes_with_a_cancellation_is_returned_before_it(thread: TrioThread) -> None:
+def test_a_result_that_races_a_cancellation_is_returned_first(thread: TrioThread) -> None:
     runner = aio.Runner(thread)
     got: list[str] = []
 
@@ -201,7 +201,7 @@ def test_a_result_that_comes_with_a_cancellation_is_returned_before_it(thread: T
     assert got == ["came"] * 3
 
 
-def test_errors_come_out_as_they_are(client: blocking.Client) -> None:
+def test_errors_propagate_unchanged(client: blocking.Client) -> None:
     with pytest.raises(core.LeaseNotFound):
         client.put("k", "v", lease=1)
     with pytest.raises(KeyError), client.lease(10):
@@ -220,7 +220,7 @@ def lose_lease(client: blocking.Client) -> None:
             client.status()
 
 
-def test_a_closed_client_says_so(etcd: MemoryServer) -> None:
+def test_a_closed_client_raises(etcd: MemoryServer) -> None:
     client = blocking.connect(etcd.endpoints)
     failures: list[str] = []
 

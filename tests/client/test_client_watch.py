@@ -36,7 +36,7 @@ async def revisions_of(watch: etcd.Watch, count: int) -> list[int]:
     return seen
 
 
-async def test_a_watch_asks_for_what_its_caller_wants_and_tells_events_in_order() -> None:
+async def test_a_watch_sends_its_options_and_yields_events_in_order() -> None:
     async def handle(call: Call) -> None:
         assert call.headers[b"grpc-metadata-hasleader"] == b"true"
         assert await call.begin() == m.WatchCreateRequest(
@@ -72,7 +72,7 @@ def breaks_after(responses: list[list[m.WatchResponse]], asked: list[int]) -> Ca
     return handle
 
 
-async def test_a_watch_goes_on_behind_the_last_event_it_told(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_resumes_after_its_last_event(autojump_clock: trio.testing.MockClock) -> None:
     asked: list[int] = []
     responses = [[created(5)], [created(6), batch(6, 8)], [created(9), batch(9)], [created(9)], [created(9), batch(12)]]
     async with cluster_of(breaks_after(responses, asked)) as (client, cluster), client.watch("k") as watch:  # type: ignore[arg-type] # a handler
@@ -81,7 +81,7 @@ async def test_a_watch_goes_on_behind_the_last_event_it_told(autojump_clock: tri
     assert cluster.dials == ["one", "two", "three", "one", "two"]
 
 
-async def test_a_progress_notification_moves_the_place_to_go_on_from(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_progress_notification_advances_the_resume_revision(autojump_clock: trio.testing.MockClock) -> None:
     asked: list[int] = []
     progress = m.WatchResponse(header=m.ResponseHeader(revision=40))
     responses = [[created(5), batch(6), progress], [created(60), batch(50)]]
@@ -90,7 +90,7 @@ async def test_a_progress_notification_moves_the_place_to_go_on_from(autojump_cl
     assert asked == [0, 41]
 
 
-async def test_events_that_a_server_repeats_are_told_once(autojump_clock: trio.testing.MockClock) -> None:
+async def test_repeated_events_are_delivered_once(autojump_clock: trio.testing.MockClock) -> None:
     responses = [[created(5), batch(6, 7)], [created(7), batch(7, 8)]]
     async with cluster_of(breaks_after(responses, [])) as (client, _), client.watch("k") as watch:  # type: ignore[arg-type] # a handler
         assert await revisions_of(watch, 3) == [6, 7, 8]
@@ -112,7 +112,7 @@ async def test_a_watch_waits_until_a_member_is_back(autojump_clock: trio.testing
         assert 30 <= trio.current_time() < 33
 
 
-async def test_a_member_that_loses_the_leader_is_left(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_leaves_a_leaderless_member(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         if call.path == "/v3/kv/range":  # the second member lags, and the cluster has not gone back
             await call.answer(m.RangeResponse(header=m.ResponseHeader(revision=6)))
@@ -131,7 +131,7 @@ async def test_a_member_that_loses_the_leader_is_left(autojump_clock: trio.testi
         assert await revisions_of(watch, 2) == [6, 8]
 
 
-async def test_compacted_history_is_said_with_its_revision() -> None:
+async def test_a_compaction_error_has_its_revision() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(20))
@@ -176,7 +176,7 @@ async def test_a_watch_that_no_member_can_create_is_unavailable() -> None:
                 pass
 
 
-async def test_a_watch_authenticates_and_does_so_anew_when_its_token_is_refused() -> None:
+async def test_a_watch_reauthenticates_when_its_token_is_rejected() -> None:
     tokens: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -198,7 +198,7 @@ async def test_a_watch_authenticates_and_does_so_anew_when_its_token_is_refused(
 
 
 @pytest.mark.parametrize("is_running", [True, False])
-async def test_a_watch_without_credentials_tells_that_its_token_is_refused(
+async def test_a_watch_without_credentials_reports_a_rejected_token(
     autojump_clock: trio.testing.MockClock, is_running: bool
 ) -> None:
     reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
@@ -217,7 +217,7 @@ async def test_a_watch_without_credentials_tells_that_its_token_is_refused(
                 await anext(watch)
 
 
-async def test_a_stream_that_ends_in_order_is_gone_on_with_too(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_resumes_after_a_clean_end_of_stream(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -231,7 +231,7 @@ async def test_a_stream_that_ends_in_order_is_gone_on_with_too(autojump_clock: t
         assert await revisions_of(watch, 1) == [2]
 
 
-async def test_a_cancellation_for_a_reason_of_no_table_is_an_error_with_that_reason() -> None:
+async def test_an_unknown_cancel_reason_is_raised_verbatim() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -244,7 +244,7 @@ async def test_a_cancellation_for_a_reason_of_no_table_is_an_error_with_that_rea
         assert repr(refusal.value) == "EtcdError(CANCELED, 'the moon is full')"
 
 
-async def test_a_watch_whose_every_connection_breaks_at_once_is_unavailable() -> None:
+async def test_a_watch_that_always_breaks_immediately_is_unavailable() -> None:
     async def handle(call: Call) -> None:
         await call.hang_up()
 
@@ -254,7 +254,7 @@ async def test_a_watch_whose_every_connection_breaks_at_once_is_unavailable() ->
                 pass
 
 
-async def test_members_that_break_every_watch_are_not_asked_without_a_pause(
+async def test_a_repeatedly_broken_watch_backs_off(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:

@@ -112,7 +112,7 @@ def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:
     assert [path for path, rule in RULES.items() if rule is Rule.OPEN] == ["/etcdserverpb.Auth/Authenticate"]
 
 
-async def test_nobody_is_refused_everything_but_to_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_anonymous_callers_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, None) for rpc in RPCS}
     assert found.pop("Observe") == ENDED, "as in etcd"
@@ -121,9 +121,7 @@ async def test_nobody_is_refused_everything_but_to_log_in(autojump_clock: MockCl
     assert member.digest() == before
 
 
-async def test_a_token_that_is_none_is_refused_everything_but_to_log_in(
-    autojump_clock: MockClock, member: MemoryMember
-) -> None:
+async def test_an_invalid_token_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, "bogus.1") for rpc in RPCS}
     assert found.pop("Observe") == ENDED
@@ -131,7 +129,7 @@ async def test_a_token_that_is_none_is_refused_everything_but_to_log_in(
     assert member.digest() == before
 
 
-async def test_a_user_without_rights_is_served_what_is_everybodys(
+async def test_a_user_without_roles_gets_only_unprivileged_rpcs(
     autojump_clock: MockClock, member: MemoryMember
 ) -> None:
     token = await log_in(member, "root", "rpw")
@@ -157,9 +155,7 @@ async def test_users_see_themselves_and_their_roles(autojump_clock: MockClock, m
     assert len((await ask(member, m.AuthRoleGetRequest(role="r"), alice)).perm) == 1
 
 
-async def test_while_auth_is_off_nobody_is_asked_and_tokens_are_not_looked_at(
-    autojump_clock: MockClock, member: MemoryMember
-) -> None:
+async def test_tokens_are_ignored_while_auth_is_off(autojump_clock: MockClock, member: MemoryMember) -> None:
     await ask(member, m.AuthDisableRequest(), await log_in(member, "root", "rpw"))
     skipped = {"MemberAdd", "MoveLeader", "Observe", "Leader", "AuthEnable"}
     for token in (None, "bogus.1"):
@@ -167,9 +163,7 @@ async def test_while_auth_is_off_nobody_is_asked_and_tokens_are_not_looked_at(
         assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_while_auth_is_off_nothing_waits_for_what_a_token_names(
-    autojump_clock: MockClock, member: MemoryMember
-) -> None:
+async def test_a_tokens_index_is_not_awaited_while_auth_is_off(autojump_clock: MockClock, member: MemoryMember) -> None:
     """A client keeps its token when auth is turned off, or when the cluster is restored at an earlier entry."""
     await ask(member, m.AuthDisableRequest(), await log_in(member, "root", "rpw"))
     began = trio.current_time()
@@ -179,7 +173,7 @@ async def test_while_auth_is_off_nothing_waits_for_what_a_token_names(
     assert trio.current_time() - began < 1
 
 
-async def test_an_rpc_without_a_rule_is_nobodys(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_an_rpc_without_a_rule_is_denied(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def served(request: object, context: CallContext) -> object:
         raise AssertionError("it must not come here")
 
@@ -194,7 +188,7 @@ async def test_an_rpc_without_a_rule_is_nobodys(autojump_clock: MockClock, membe
         await method(m.RangeRequest(), CallContext())
 
 
-async def test_a_service_that_forgets_to_ask_does_not_answer(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_access_is_checked_even_if_a_service_forgets_to(autojump_clock: MockClock, member: MemoryMember) -> None:
     async def forgetful(request: object, context: CallContext) -> m.RangeResponse:
         return m.RangeResponse(kvs=[m.KeyValue(key=b"secret", value=b"v")])
 
@@ -208,12 +202,12 @@ async def test_a_service_that_forgets_to_ask_does_not_answer(autojump_clock: Moc
     assert await method(m.RangeRequest(key=b"a"), CallContext(token=alice))
 
 
-async def test_health_is_nobodys_business(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_health_probes_need_no_user(autojump_clock: MockClock, member: MemoryMember) -> None:
     await member.view.probe_read(serializable=False)
     await member.view.probe_read(serializable=True)
 
 
-async def test_a_learner_serves_what_needs_no_quorum(autojump_clock: MockClock) -> None:
+async def test_a_learner_serves_only_local_requests(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         learner = await cluster.add_member(is_learner=True)
         await ask(learner, m.RangeRequest(key=b"a", serializable=True))

@@ -86,7 +86,7 @@ async def test_candidates_follow_each_other_while_leaders_fail(autojump_clock: M
         nursery.cancel_scope.cancel()
 
 
-async def test_who_observes_misses_no_leader_however_short_its_time(autojump_clock: MockClock) -> None:
+async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClock) -> None:
     """The deletions are one batch: all have been applied before the observer's task runs again."""
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
@@ -111,7 +111,7 @@ async def test_who_observes_misses_no_leader_however_short_its_time(autojump_clo
         nursery.cancel_scope.cancel()
 
 
-async def test_an_observation_goes_on_over_a_compaction(autojump_clock: MockClock) -> None:
+async def test_an_observation_survives_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
         observer = Observer(member)
@@ -128,7 +128,7 @@ async def test_an_observation_goes_on_over_a_compaction(autojump_clock: MockCloc
         nursery.cancel_scope.cancel()
 
 
-async def test_nobody_is_elected_without_a_key(autojump_clock: MockClock) -> None:
+async def test_a_candidate_without_a_key_cannot_win(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         member = cluster.members[0]
@@ -151,7 +151,7 @@ async def test_nobody_is_elected_without_a_key(autojump_clock: MockClock) -> Non
             await member.services.election.leader(m.LeaderRequest(name=b"e"), ANYONE)
 
 
-async def test_who_asks_for_a_leader_of_the_cluster_is_told_when_there_is_none(autojump_clock: MockClock) -> None:
+async def test_require_leader_fails_without_a_raft_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         member = cluster.members[0]

@@ -48,7 +48,7 @@ async def test_ranges(autojump_clock: MockClock, client: Client) -> None:
         await client.get("k", prefix=True, revision=999)
 
 
-async def test_transactions_that_read(autojump_clock: MockClock, client: Client) -> None:
+async def test_read_only_transactions(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
         answer = await client.txn(compare=compare, success=[everything, get_op("k07"), everything], failure=[])
@@ -57,7 +57,7 @@ async def test_transactions_that_read(autojump_clock: MockClock, client: Client)
         assert [keys_of(one.kvs) if one else None for one in found] == [KEYS, [b"k07"], KEYS]
 
 
-async def test_what_writes_return(autojump_clock: MockClock, client: Client) -> None:
+async def test_large_write_responses(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     answer = await client.txn(success=[put_op("k99", "new"), everything, delete_op("k2", prefix=True), everything])
     before, deleted, after = (answer.responses[place] for place in (1, 2, 3))
@@ -113,7 +113,7 @@ async def test_a_lease_with_many_keys(
     assert (await client.get("k", prefix=True)).count == 0
 
 
-async def test_nothing_waits_for_the_engine_behind_a_large_deletion(autojump_clock: MockClock) -> None:
+async def test_a_large_deletion_does_not_block_on_the_engine(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, slice_size=SliceSize(deletions=2)) as cluster:
         leader = await cluster.wait_leader()
         client = leader.client
@@ -144,7 +144,7 @@ async def test_nothing_waits_for_the_engine_behind_a_large_deletion(autojump_clo
 
 
 @pytest.mark.parametrize("asked", ["snapshot", "hash", "hash after a compaction"])
-async def test_what_reads_the_engine_has_all_that_was_acknowledged(autojump_clock: MockClock, asked: str) -> None:
+async def test_snapshots_and_hashes_include_acknowledged_writes(autojump_clock: MockClock, asked: str) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, deletions=2)) as cluster:
         (member,) = cluster.members
         for key in KEYS:

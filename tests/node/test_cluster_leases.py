@@ -62,7 +62,7 @@ async def message_of(call: Callable[[], Awaitable[object]]) -> str:
     return caught.value.message
 
 
-async def test_every_member_keeps_alive_and_tells_and_the_lease_ends_in_time(autojump_clock: MockClock) -> None:
+async def test_every_member_serves_leases_and_they_expire_on_time(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 10)
@@ -88,7 +88,7 @@ async def test_every_member_keeps_alive_and_tells_and_the_lease_ends_in_time(aut
         assert leader.parts.lessor.status().expired == 1
 
 
-async def test_a_change_of_the_leader_gives_the_whole_time_again(autojump_clock: MockClock) -> None:
+async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 10)
@@ -102,7 +102,7 @@ async def test_a_change_of_the_leader_gives_the_whole_time_again(autojump_clock:
         assert 10 <= since < 10 + ELECTION_SECONDS + SLACK_SECONDS
 
 
-async def test_leases_that_are_recorded_end_however_often_leaders_change(autojump_clock: MockClock) -> None:
+async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock: MockClock) -> None:
     """Without checkpoints, the first lease would never expire, because each leader would reset its TTL."""
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
@@ -124,7 +124,7 @@ async def test_leases_that_are_recorded_end_however_often_leaders_change(autojum
         assert not is_gone_somewhere(cluster, 8)
 
 
-async def test_a_keep_alive_takes_back_what_was_recorded(autojump_clock: MockClock) -> None:
+async def test_a_keep_alive_clears_the_checkpoint(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 30)
@@ -139,7 +139,7 @@ async def test_a_keep_alive_takes_back_what_was_recorded(autojump_clock: MockClo
         assert trio.current_time() - kept_at >= 30
 
 
-async def test_a_leader_that_hangs_at_its_disk_ends_no_lease_that_another_kept_alive(autojump_clock: MockClock) -> None:
+async def test_a_stalled_leader_does_not_expire_a_lease_renewed_elsewhere(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 5)
@@ -162,7 +162,7 @@ async def test_a_leader_that_hangs_at_its_disk_ends_no_lease_that_another_kept_a
         assert await has_key(new, b"a")
 
 
-async def test_what_a_deposed_leader_says_of_time_is_not_applied(autojump_clock: MockClock) -> None:
+async def test_a_deposed_leaders_lease_entries_are_rejected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 60)
@@ -208,7 +208,7 @@ async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock)
         assert await keep_alive(asked, 7) == 60  # the old leader does not respond, but the next one does
 
 
-async def test_without_a_quorum_nothing_ends(autojump_clock: MockClock) -> None:
+async def test_no_lease_expires_without_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await grant(leader, 7, 5)
@@ -224,7 +224,7 @@ async def test_without_a_quorum_nothing_ends(autojump_clock: MockClock) -> None:
         assert await has_key(new, b"a")
 
 
-async def test_one_that_has_expired_is_not_kept_alive_any_more(autojump_clock: MockClock) -> None:
+async def test_an_expired_lease_cannot_be_renewed(autojump_clock: MockClock) -> None:
     """Between expiry and revocation, a keep-alive waits and then reports that the lease is gone."""
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members
@@ -238,7 +238,7 @@ async def test_one_that_has_expired_is_not_kept_alive_any_more(autojump_clock: M
         assert 7 not in leader.parts.machine.leases
 
 
-async def test_thousands_end_at_a_bounded_rate_and_puts_go_on(autojump_clock: MockClock) -> None:
+async def test_mass_expiry_is_rate_limited_and_puts_continue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members
         async with trio.open_nursery() as nursery:

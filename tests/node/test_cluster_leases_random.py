@@ -191,5 +191,5 @@ def check_ends(events: Sequence[m.Event]) -> None:
 
 @pytest.mark.parametrize("seed", [0, 5, 8, 11])
 @pytest.mark.slow(unless={"seed": 8})
-def test_what_a_lease_promises_holds_whatever_fails(seed: int) -> None:
+def test_lease_guarantees_hold_under_random_faults(seed: int) -> None:
     simulate(run_tenants, seed, (None, 1.0)[seed % 2], seed=seed)

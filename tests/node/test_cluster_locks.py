@@ -73,7 +73,7 @@ class Turns:
             self.told.append(lease)
 
 
-async def test_turns_come_in_order_while_leaders_fail(autojump_clock: MockClock) -> None:
+async def test_locks_stay_fifo_while_leaders_fail(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         first = await cluster.wait_leader()
         stays, *others = cluster.others(first)
@@ -120,7 +120,7 @@ async def test_the_end_of_the_holders_lease_passes_the_lock_on(autojump_clock: M
         assert trio.current_time() - granted_at >= 18
 
 
-async def test_a_lock_is_not_told_to_be_held_once_its_lease_is_gone(autojump_clock: MockClock) -> None:
+async def test_a_waiter_with_an_expired_lease_never_gets_the_lock(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -138,7 +138,7 @@ async def test_a_lock_is_not_told_to_be_held_once_its_lease_is_gone(autojump_clo
             await lock(member, 2)
 
 
-async def test_a_key_that_was_made_anew_is_another_one(autojump_clock: MockClock) -> None:
+async def test_a_recreated_key_is_a_new_waiter(autojump_clock: MockClock) -> None:
     """The waiter had the first key's position. The second key is queued after those created in between."""
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -158,7 +158,7 @@ async def test_a_key_that_was_made_anew_is_another_one(autojump_clock: MockClock
 
 
 @pytest.mark.parametrize("after_seconds", [0.1, 2.0])
-async def test_a_client_that_hangs_up_leaves_the_line(autojump_clock: MockClock, after_seconds: float) -> None:
+async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock, after_seconds: float) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -179,7 +179,7 @@ async def test_a_client_that_hangs_up_leaves_the_line(autojump_clock: MockClock,
         await turns.expect(1, 3)
 
 
-async def test_who_leaves_while_there_is_no_majority_is_kept_for_a_moment_only(autojump_clock: MockClock) -> None:
+async def test_leaving_the_queue_without_a_quorum_is_time_limited(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)
@@ -200,7 +200,7 @@ async def test_who_leaves_while_there_is_no_majority_is_kept_for_a_moment_only(a
         assert line_at(member) == []
 
 
-async def test_a_stop_takes_those_who_wait_out_of_the_line(autojump_clock: MockClock) -> None:
+async def test_a_stop_removes_waiters_from_the_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)

@@ -105,7 +105,7 @@ async def test_a_new_leader_reads_what_its_predecessor_acknowledged(autojump_clo
             assert await read(leader, b"key") == b"%d" % number
 
 
-async def test_a_minority_serves_serializable_reads_and_those_that_need_no_leader(autojump_clock: MockClock) -> None:
+async def test_a_minority_serves_only_serializable_reads_and_status(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
         await cluster.wait_converged()
@@ -133,7 +133,7 @@ async def test_a_write_without_a_leader_ends_with_the_deadline(autojump_clock: M
         assert trio.current_time() - began == pytest.approx(REQUEST_SECONDS, abs=0.2)
 
 
-async def test_a_write_that_was_lost_with_its_leader_says_so(autojump_clock: MockClock) -> None:
+async def test_a_write_lost_with_its_leader_reports_the_cause(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         others = others_than(cluster, old)
@@ -152,7 +152,7 @@ async def test_a_write_that_was_lost_with_its_leader_says_so(autojump_clock: Moc
         assert await read(old, b"key") is None
 
 
-async def test_a_write_that_was_lost_on_the_way_says_so(autojump_clock: MockClock) -> None:
+async def test_a_write_lost_in_transit_reports_the_cause(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         number = others_than(cluster, leader)[0]

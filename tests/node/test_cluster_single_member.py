@@ -70,7 +70,7 @@ async def test_a_restart_keeps_everything(autojump_clock: MockClock) -> None:
         assert member.digest() == before
 
 
-async def test_a_full_disk_ends_the_member_and_takes_nothing_that_was_acknowledged(autojump_clock: MockClock) -> None:
+async def test_a_full_disk_stops_the_member_and_loses_no_acknowledged_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, wal_segment_bytes=20_000) as cluster:
         (member,) = cluster.members
         member.may_fail = True

@@ -75,7 +75,7 @@ async def test_a_member_far_behind_is_caught_up_by_a_snapshot(autojump_clock: Mo
         await cluster.wait_converged()
 
 
-async def test_a_restart_behind_a_snapshot_brings_no_overwritten_entry_back(autojump_clock: MockClock) -> None:
+async def test_a_restart_after_a_snapshot_restores_no_overwritten_entry(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await Faults(cluster, Random(0)).end_behind_snapshot(leader)
@@ -115,7 +115,7 @@ async def test_even_a_fast_disk_is_synced_only_in_threads(
         assert in_loop == []
 
 
-async def test_a_member_whose_snapshot_waits_to_be_installed_takes_part(
+async def test_a_member_participates_while_its_snapshot_is_pending(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     async with one_far_behind() as (cluster, behind):
@@ -289,7 +289,7 @@ async def test_a_killed_member_with_an_old_log_is_caught_up(autojump_clock: Mock
         await cluster.wait_converged()
 
 
-async def test_received_states_that_were_not_installed_are_gone_after_a_start(autojump_clock: MockClock) -> None:
+async def test_uninstalled_snapshots_are_removed_at_startup(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
             cluster.heal()
@@ -307,7 +307,7 @@ async def test_received_states_that_were_not_installed_are_gone_after_a_start(au
         assert [name for name in names if name.startswith("db")] == ["db"]
 
 
-async def test_a_received_state_that_the_log_overtook_goes_with_the_next_snapshot(autojump_clock: MockClock) -> None:
+async def test_an_obsolete_received_snapshot_is_removed_with_the_next(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         await put_many(cluster, 3)
         member = await follower_of(cluster)

@@ -45,7 +45,7 @@ async def test_a_killed_leader_is_replaced_and_comes_back(
         assert cluster.leader() is new
 
 
-async def test_an_orderly_stop_hands_leadership_over(autojump_clock: MockClock) -> None:
+async def test_a_graceful_stop_transfers_leadership(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
         old = await cluster.wait_leader()
@@ -71,7 +71,7 @@ async def test_all_members_crash_at_once(autojump_clock: MockClock) -> None:
         await cluster.wait_converged()
 
 
-async def test_a_disk_that_stalls_holds_up_its_member_alone(autojump_clock: MockClock) -> None:
+async def test_a_stalled_disk_blocks_only_its_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -84,7 +84,7 @@ async def test_a_disk_that_stalls_holds_up_its_member_alone(autojump_clock: Mock
         assert cluster.leader() is leader
 
 
-async def test_a_sync_that_fails_ends_the_member_and_no_write_is_lost(autojump_clock: MockClock) -> None:
+async def test_a_failed_sync_stops_the_member_and_loses_no_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("before", "1")
@@ -103,7 +103,7 @@ async def test_a_sync_that_fails_ends_the_member_and_no_write_is_lost(autojump_c
         assert keys >= {b"before", b"after"}
 
 
-async def test_a_member_whose_disk_lost_what_it_had_synced_ends(autojump_clock: MockClock) -> None:
+async def test_a_member_that_lost_synced_data_exits(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         victim = cluster.others(leader)[0]

@@ -67,7 +67,7 @@ async def test_all_members_have_the_same_tree(autojump_clock: MockClock) -> None
         assert set(followers) == {f"{member.id:x}" for member in cluster.members if member is not leader}
 
 
-async def test_keys_expire_once_their_time_is_over(autojump_clock: MockClock) -> None:
+async def test_keys_expire_after_their_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True) as cluster, trio.open_nursery() as nursery:
         first, *_, last = cluster.members
         await ask(cluster, first, "PUT", "keys/t", "value=x&ttl=5")
@@ -105,7 +105,7 @@ async def test_a_snapshot_ends_waits(autojump_clock: MockClock) -> None:
         assert (await ask(cluster, behind, "GET", "keys/a"))["node"]["value"] == "19"
 
 
-async def test_a_stop_does_not_wait_for_those_who_wait(autojump_clock: MockClock) -> None:
+async def test_a_stop_is_not_delayed_by_waiters(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_v2=True) as cluster:
         (member,) = cluster.members
         async with (

@@ -12,7 +12,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.watch_recorder import WatchRecorder, what_was_told_wrong
 
 
-async def test_watchers_on_all_members_are_told_all_over_a_change_of_the_leader(autojump_clock: MockClock) -> None:
+async def test_watchers_on_all_members_miss_nothing_across_a_leader_change(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         old = await cluster.wait_leader()
         followers = cluster.others(old)
@@ -34,7 +34,7 @@ async def test_watchers_on_all_members_are_told_all_over_a_change_of_the_leader(
 
 
 @pytest.mark.slow
-async def test_a_client_watches_on_over_restarts(autojump_clock: MockClock) -> None:
+async def test_a_watch_survives_restarts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
         total = 40

@@ -12,7 +12,7 @@ from trioetcd.node.protocols import PeerStatus, TransportStatus
 from trioetcd.raft.types import NO_NODE, StateType
 
 
-async def test_leadership_counts_changes_and_wakes_those_who_wait_for_one() -> None:
+async def test_leader_changes_are_counted_and_wake_waiters() -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)
     changed = leadership.changed
     assert not leadership.update(lead=NO_NODE, state=StateType.CANDIDATE, term=2)

@@ -82,7 +82,7 @@ def world() -> World:
     return world
 
 
-def test_a_lease_is_due_when_its_time_is_over_and_again_while_it_is_there(world: World) -> None:
+def test_an_expired_lease_is_reported_until_it_is_revoked(world: World) -> None:
     world.grant(1, 10)
     world.now += 9.9
     assert world.expired() == []
@@ -96,7 +96,7 @@ def test_a_lease_is_due_when_its_time_is_over_and_again_while_it_is_there(world:
     assert world.expired() == []
 
 
-def test_keeping_alive_moves_the_end(world: World) -> None:
+def test_a_keep_alive_extends_expiry(world: World) -> None:
     world.grant(1, 10)
     for _ in range(5):
         world.now += 9
@@ -108,7 +108,7 @@ def test_keeping_alive_moves_the_end(world: World) -> None:
     assert world.expired() == [1]
 
 
-def test_one_look_takes_no_more_than_it_may(world: World) -> None:
+def test_expirations_per_poll_are_limited(world: World) -> None:
     for number in range(1, 6):
         world.grant(number, 10)
     world.now += 10
@@ -117,7 +117,7 @@ def test_one_look_takes_no_more_than_it_may(world: World) -> None:
     assert {lease for look in looks for lease in look} == {1, 2, 3, 4, 5}
 
 
-def test_only_the_leader_has_times(world: World) -> None:
+def test_only_the_leader_runs_timers(world: World) -> None:
     world.grant(1, 10)
     world.lead(OTHER)
     world.now += 100
@@ -127,7 +127,7 @@ def test_only_the_leader_has_times(world: World) -> None:
     assert world.expired() == []
 
 
-def test_a_new_leader_gives_every_lease_its_time_again_and_an_election_more(world: World) -> None:
+def test_a_new_leader_resets_ttls_and_adds_an_election_timeout(world: World) -> None:
     world.lead(OTHER)
     world.grant(1, 10)
     world.now += 1000
@@ -140,7 +140,7 @@ def test_a_new_leader_gives_every_lease_its_time_again_and_an_election_more(worl
     assert world.expired() == [1]
 
 
-def test_leading_again_in_another_term_is_a_new_beginning(world: World) -> None:
+def test_reelection_in_a_new_term_resets_ttls(world: World) -> None:
     world.grant(1, 10)
     world.now += 9
     world.lead()  # no other leader was seen in between
@@ -149,7 +149,7 @@ def test_leading_again_in_another_term_is_a_new_beginning(world: World) -> None:
     assert world.remaining(1) == 2
 
 
-def test_a_thousand_leases_and_more_do_not_end_at_once_after_a_promotion(world: World) -> None:
+def test_mass_expiry_is_spread_out_after_a_promotion(world: World) -> None:
     world.lead(OTHER)
     for number in range(1, 3001):
         world.grant(number, 10)
@@ -165,7 +165,7 @@ def test_a_thousand_leases_and_more_do_not_end_at_once_after_a_promotion(world: 
     assert 2600 < due < 2650
 
 
-def test_leases_are_listed_by_their_end_where_that_is_known(world: World) -> None:
+def test_the_leader_lists_leases_by_expiry(world: World) -> None:
     for lease_id, ttl in ((1, 60), (2, 5), (-7, 50), (4, 5)):
         world.grant(lease_id, ttl)
     assert world.lessor.lease_ids() == [2, 4, -7, 1]
@@ -177,9 +177,7 @@ def test_leases_are_listed_by_their_end_where_that_is_known(world: World) -> Non
     assert world.lessor.lease_ids() == [1, 2, -7, 4]
 
 
-async def test_who_waits_for_the_end_is_told_of_it_and_of_the_end_of_leadership(
-    world: World, autojump_clock: MockClock
-) -> None:
+async def test_waiters_wake_on_revocation_and_on_leadership_loss(world: World, autojump_clock: MockClock) -> None:
     world.grant(1, 10)
     world.grant(2, 10)
     told: list[int] = []
@@ -201,7 +199,7 @@ async def test_who_waits_for_the_end_is_told_of_it_and_of_the_end_of_leadership(
     assert told == [1, 2]
 
 
-def test_what_is_left_is_recorded_and_the_next_leader_goes_on_from_there() -> None:
+def test_the_next_leader_resumes_from_the_checkpointed_ttl() -> None:
     world = World(checkpoints=True)
     world.lead()
     world.grant(1, 1000)
@@ -220,7 +218,7 @@ def test_what_is_left_is_recorded_and_the_next_leader_goes_on_from_there() -> No
     assert world.expired() == [1]
 
 
-def test_a_lease_that_is_kept_alive_goes_on_being_recorded() -> None:
+def test_a_renewed_lease_is_still_checkpointed() -> None:
     world = World(checkpoints=True)
     world.lead()
     world.grant(1, 1000)

@@ -42,7 +42,7 @@ async def parts_of(member: MemoryMember, request: m.RangeRequest) -> list[m.Rang
         {"sort_target": m.SortTarget.VALUE},
     ],
 )
-async def test_the_parts_of_a_range_are_the_range(autojump_clock: MockClock, options: dict[str, Any]) -> None:
+async def test_streamed_parts_add_up_to_the_range(autojump_clock: MockClock, options: dict[str, Any]) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, records=3)) as cluster:
         member = cluster.members[0]
         for number in range(20):
@@ -57,7 +57,7 @@ async def test_the_parts_of_a_range_are_the_range(autojump_clock: MockClock, opt
         assert proto_codec.decode(m.RangeResponse, merged) == expected
 
 
-async def test_parts_have_no_order_of_their_own_and_no_filters(autojump_clock: MockClock) -> None:
+async def test_range_streams_reject_sorting_and_filters(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = cluster.members[0]
         for options, text in (
@@ -70,7 +70,7 @@ async def test_parts_have_no_order_of_their_own_and_no_filters(autojump_clock: M
             assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_a_status_tells_what_later_releases_do(autojump_clock: MockClock) -> None:
+async def test_status_has_the_fields_of_later_releases(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = cluster.members[0]
         await cluster.wait_for(lambda: member.view.version().etcdcluster == "3.7.0", "a version of the cluster")

@@ -12,7 +12,7 @@ from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.production.tcp import TcpDialer, TcpNetwork
 
 
-async def test_what_is_listened_at_can_be_dialled() -> None:
+async def test_a_listener_accepts_connections() -> None:
     network = TcpNetwork()
     (listener,) = await network.listen(parse_urls("http://127.0.0.1:0"))
     assert isinstance(listener, trio.SocketListener)
@@ -23,7 +23,7 @@ async def test_what_is_listened_at_can_be_dialled() -> None:
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
-async def test_every_address_is_that_of_both_families(wildcard: str) -> None:
+async def test_a_wildcard_listens_on_ipv4_and_ipv6(wildcard: str) -> None:
     (listener,) = await TcpNetwork().listen(parse_urls(f"http://{wildcard}:0"))
     assert isinstance(listener, trio.SocketListener)
     port = listener.socket.getsockname()[1]
@@ -36,7 +36,7 @@ async def test_every_address_is_that_of_both_families(wildcard: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "0.0.0.0"])
-async def test_a_port_is_shared_by_those_who_say_so(host: str) -> None:
+async def test_port_sharing_is_opt_in(host: str) -> None:
     network = TcpNetwork(shares_ports=True)
     (first,) = await network.listen(parse_urls(f"http://{host}:0"))
     assert isinstance(first, trio.SocketListener)
@@ -48,7 +48,7 @@ async def test_a_port_is_shared_by_those_who_say_so(host: str) -> None:
             await TcpNetwork().listen(urls)
 
 
-async def test_a_place_named_twice_is_listened_at_once() -> None:
+async def test_a_duplicate_address_is_bound_once() -> None:
     network = TcpNetwork()
     (first,) = await network.listen(parse_urls("http://0.0.0.0:0"))
     assert isinstance(first, trio.SocketListener)
@@ -63,7 +63,7 @@ async def test_a_place_named_twice_is_listened_at_once() -> None:
         await listener.aclose()
 
 
-async def test_a_path_is_listened_at_and_removed(tmp_path: Path) -> None:
+async def test_a_unix_socket_is_bound_and_removed(tmp_path: Path) -> None:
     path = tmp_path / "etcd.sock"
     url = parse_url(f"unix://{path}")
     with socket.socket(socket.AF_UNIX) as killed:  # leaves its socket file behind

@@ -58,7 +58,7 @@ async def test_a_parked_task_gets_the_value(nursery: trio.Nursery) -> None:
     assert not parked.is_waiting
 
 
-async def test_a_parked_task_is_told_of_a_failure(nursery: trio.Nursery) -> None:
+async def test_a_parked_task_gets_the_error(nursery: trio.Nursery) -> None:
     parked = Parked()
 
     async def wait() -> None:
@@ -71,7 +71,7 @@ async def test_a_parked_task_is_told_of_a_failure(nursery: trio.Nursery) -> None
     parked.fail(ValueError("too late"))
 
 
-async def test_what_comes_after_cancellation_is_nobodys() -> None:
+async def test_a_wake_after_cancellation_is_ignored() -> None:
     parked = Parked()
     with trio.move_on_after(0):
         await parked.wait()

@@ -120,7 +120,7 @@ async def ask_in_two_steps(member: MemoryMember, request: object, token: str | N
     return steps_of(member, request).finish(request, CallContext(token), value)
 
 
-async def test_the_calls_that_have_two_steps_are_those_that_clients_make_most(autojump_clock: MockClock) -> None:
+async def test_only_the_most_common_calls_have_two_steps(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         services = cluster.members[0].services
         assert [rpc.name for rpc in RPCS if services.two_steps(rpc) is not None] == [
@@ -134,7 +134,7 @@ async def test_the_calls_that_have_two_steps_are_those_that_clients_make_most(au
 
 
 @pytest.mark.parametrize(("size", "who"), [(1, "leader"), (3, "leader"), (3, "follower")])
-async def test_both_ways_give_the_same(autojump_clock: MockClock, size: int, who: str) -> None:
+async def test_both_forms_return_the_same(autojump_clock: MockClock, size: int, who: str) -> None:
     found = []
     for way in (ask, ask_in_two_steps):
         async with MemoryCluster(size) as cluster:
@@ -153,7 +153,7 @@ async def test_both_ways_give_the_same(autojump_clock: MockClock, size: int, who
     assert not refused[0]
 
 
-async def test_only_what_needs_others_waits(autojump_clock: MockClock) -> None:
+async def test_only_writes_and_quorum_reads_wait(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         waits = [begin(cluster.members[0], request, Heard()) for request in (RANGE, LOCAL_RANGE, READ_TXN)]
         assert waits == [False, False, False]
@@ -164,7 +164,7 @@ async def test_only_what_needs_others_waits(autojump_clock: MockClock) -> None:
         assert [begin(member, request, Heard()) for request in (LOCAL_RANGE, LOCAL_READ_TXN)] == [False, False]
 
 
-async def test_what_is_refused_at_once_was_not_begun(autojump_clock: MockClock) -> None:
+async def test_an_invalid_request_is_not_started(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, max_request_bytes=1000) as cluster:
         (member,) = cluster.members
         large = m.PutRequest(key=b"a", value=b"v" * 2000)
@@ -180,7 +180,7 @@ async def test_what_is_refused_at_once_was_not_begun(autojump_clock: MockClock) 
 
 
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
-async def test_both_ways_permit_the_same(autojump_clock: MockClock, who: str) -> None:
+async def test_both_forms_authorize_alike(autojump_clock: MockClock, who: str) -> None:
     found = []
     for way in (ask, ask_in_two_steps):
         async with MemoryCluster(1, bcrypt_cost=4) as cluster:
@@ -201,7 +201,7 @@ async def test_both_ways_permit_the_same(autojump_clock: MockClock, who: str) ->
     assert [isinstance(answer, str) for answer in found[0][-3:]] == 3 * [who != "root"]
 
 
-async def test_nothing_is_begun_with_a_token_that_is_not_applied_yet(autojump_clock: MockClock) -> None:
+async def test_no_call_starts_with_an_unapplied_token(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -239,7 +239,7 @@ async def test_auth_that_is_switched_on_before_a_write_is_applied(
         assert heard.errors == [ApiError.of(ErrorKind.USER_EMPTY)]
 
 
-async def test_writes_are_not_begun_while_there_may_be_no_room(autojump_clock: MockClock) -> None:
+async def test_writes_are_not_started_near_the_quota(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=10_000_000) as cluster:
         (member,) = cluster.members
         member.parts.quota.is_nearly_full = True
@@ -255,7 +255,7 @@ async def test_writes_are_not_begun_while_there_may_be_no_room(autojump_clock: M
 # -- late errors, and abandoned calls
 
 
-async def test_a_member_that_is_cut_off_fails_what_it_began(autojump_clock: MockClock) -> None:
+async def test_an_isolated_member_fails_its_started_calls(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         member = await cluster.wait_leader()
         cluster.isolate(member)
@@ -269,7 +269,7 @@ async def test_a_member_that_is_cut_off_fails_what_it_began(autojump_clock: Mock
         assert member.parts.proposals.status().failed == 1
 
 
-async def test_what_was_abandoned_before_it_was_proposed_is_not_written(autojump_clock: MockClock) -> None:
+async def test_a_write_abandoned_before_its_proposal_is_dropped(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         heard = Heard()
@@ -282,7 +282,7 @@ async def test_what_was_abandoned_before_it_was_proposed_is_not_written(autojump
         assert member.parts.proposals.status().failed == 1
 
 
-async def test_what_was_abandoned_later_is_written_and_told_to_nobody(autojump_clock: MockClock) -> None:
+async def test_a_write_abandoned_later_is_applied_without_a_response(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, disk_seconds=0.1) as cluster:
         (member,) = cluster.members
         await trio.sleep(5)  # until the member's own first writes are done
@@ -300,7 +300,7 @@ async def test_what_was_abandoned_later_is_written_and_told_to_nobody(autojump_c
 # -- both steps in a coroutine
 
 
-async def test_the_whole_waits_only_when_the_first_step_says_so() -> None:
+async def test_run_steps_waits_only_if_the_first_step_asks_to() -> None:
     def answer(*given: object) -> tuple[object, ...]:
         return given
 
@@ -321,7 +321,7 @@ async def test_the_whole_waits_only_when_the_first_step_says_so() -> None:
         assert await run_steps(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
 
 
-async def test_a_whole_that_is_cancelled_waits_no_more() -> None:
+async def test_cancelling_run_steps_stops_the_wait() -> None:
     waiters: list[Waiter] = []
 
     def keep(_: str, __: CallContext, waiter: Waiter) -> bool:

@@ -15,7 +15,7 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_both_ways_are_one_sequence(autojump_clock: MockClock, seed: int) -> None:
+async def test_inline_and_task_sends_stay_in_order(autojump_clock: MockClock, seed: int) -> None:
     random = Random(f"{seed} inline watch")
     told: list[int] = []
     ways = {"inline": 0, "task": 0}

@@ -42,7 +42,7 @@ messages = st.builds(
 
 @relaxed
 @given(st.lists(messages, max_size=4))
-def test_what_was_encoded_is_decoded(batch: list[Message]) -> None:
+def test_frames_round_trip(batch: list[Message]) -> None:
     assert decode_frame(encode_frame(batch)) == batch
 
 
@@ -60,7 +60,7 @@ def test_a_damaged_frame_is_refused_or_still_well_formed(batch: list[Message], d
 
 @relaxed
 @given(st.binary(max_size=200))
-def test_any_bytes_are_refused_by_name_or_read(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_damaged_frame(data: bytes) -> None:
     with contextlib.suppress(DamagedFrame):
         decode_frame(data)
 

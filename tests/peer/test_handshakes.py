@@ -63,7 +63,7 @@ async def talk(answer) -> tuple[list[bytes], Exception | None]:
     return got, ends[0]
 
 
-async def test_an_answer_and_its_frames_are_read_wherever_they_are_cut() -> None:
+async def test_a_response_and_its_frames_may_be_split_anywhere() -> None:
     sent = b"".join(map(on_the_wire, FRAMES))
     for cut in range(1, 180):
         got, _ = await talk(
@@ -75,14 +75,14 @@ async def test_an_answer_and_its_frames_are_read_wherever_they_are_cut() -> None
 
 
 @pytest.mark.parametrize("status_line", [b"HTTP/1.1 101", b"HTTP/1.1 101 ", b"HTTP/1.1 101 \xe4", b"HTTP/1.0 101 Yes"])
-async def test_the_frames_in_one_piece_with_an_unusual_answer_are_not_lost(status_line) -> None:
+async def test_frames_sent_with_an_unusual_response_are_not_lost(status_line) -> None:
     got, _ = await talk(
         lambda request: [upgraded(request, status_line=status_line) + b"".join(map(on_the_wire, FRAMES))]
     )
     assert got == FRAMES
 
 
-async def test_an_answer_whose_end_is_not_seen_here_is_none() -> None:
+async def test_a_response_with_bare_line_feeds_is_rejected() -> None:
     """h11 accepts bare line feeds, and would consume the frames that follow them."""
     got, failure = await talk(lambda request: [upgraded(request, end=b"\n") + on_the_wire(b"frame")])
     assert got == []
@@ -95,7 +95,7 @@ async def test_an_interim_answer_is_a_refusal() -> None:
     assert isinstance(failure, PeerRefused)
 
 
-async def test_a_refusal_without_end_is_cut_off() -> None:
+async def test_an_endless_refusal_is_cut_off() -> None:
     """The input uses bounded memory and time, however fast it arrives."""
     sent = [0]
 

@@ -62,7 +62,7 @@ async def test_a_handshake_that_fails_is_tried_again(autojump_clock, cluster, nu
     assert one.handler.told_removed_by == []
 
 
-async def test_a_server_that_never_answers_is_given_up(autojump_clock, cluster) -> None:
+async def test_a_server_that_never_responds_times_out(autojump_clock, cluster) -> None:
     cluster.network.host("m2").listen(cluster.url(2))
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(6)
@@ -164,7 +164,7 @@ async def test_a_stream_that_breaks_anywhere_is_dialled_again(autojump_clock, cl
     ("size", "piece_bytes"),
     [*product([0, 1, 125, 126, 127], [1, 7, 65_536]), *product([65_535, 65_536, 300_000], [4_099, 65_536])],
 )
-async def test_frames_of_any_size_arrive_whole_in_any_pieces(size, piece_bytes) -> None:
+async def test_frames_of_any_size_survive_fragmentation(size, piece_bytes) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     guard = {"receive_seconds": 5, "send_seconds": 5}
     reader = FrameStream(GuardedStream(ours, **guard), side=CLIENT, response_headers={}, received=b"")
@@ -241,7 +241,7 @@ async def test_frames_that_come_with_the_handshake_are_not_lost(autojump_clock, 
     assert all(received.count(message) == 2 for message in good), "one each stream"
 
 
-async def test_a_reader_that_talks_back_loses_its_stream(autojump_clock, cluster) -> None:
+async def test_a_reader_that_sends_frames_is_disconnected(autojump_clock, cluster) -> None:
     one = await cluster.add(1, peers=[1, 2])
     headers = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
 
@@ -254,7 +254,7 @@ async def test_a_reader_that_talks_back_loses_its_stream(autojump_clock, cluster
         await run_client_stream(stream, host="m1", target="/raft/stream/append/2", headers=headers, use=use)
 
 
-async def test_a_newer_stream_takes_the_place_of_the_older(autojump_clock, cluster, make) -> None:
+async def test_a_newer_stream_replaces_the_older(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     headers = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
     two.scope.cancel()

@@ -108,7 +108,7 @@ async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch
         "http://\udcff:1",
     ],
 )
-async def test_urls_that_no_resolver_takes(url: str) -> None:
+async def test_unresolvable_urls(url: str) -> None:
     """Adding or updating a member accepts any URL, and every member dials it after every start."""
     with pytest.raises(OSError, match="cannot be dialed"):
         await TcpDialer().dial(url)

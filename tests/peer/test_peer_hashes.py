@@ -8,7 +8,7 @@ from trioetcd.node.protocols import PeerHash
 from trioetcd.peer.hashes import decode_hash
 
 
-def test_an_answer() -> None:
+def test_a_valid_response() -> None:
     body = b'{"header":{"revision":61},"hash":3432716368,"compact_revision":41}'
     assert decode_hash(body) == PeerHash(hash=3432716368, revision=61, compact_revision=41)
 
@@ -23,5 +23,5 @@ def test_an_answer() -> None:
         b'{"header":{"revision":"6"},"hash":1,"compact_revision":2}',
     ],
 )
-def test_what_is_none(body: bytes) -> None:
+def test_invalid_responses(body: bytes) -> None:
     assert decode_hash(body) is None

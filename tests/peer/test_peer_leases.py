@@ -36,7 +36,7 @@ async def test_a_keep_alive_reaches_the_leader(pair, autojump_clock):
     assert await forwarder.keep_alive(2, 8) == 0
 
 
-async def test_keep_alives_that_come_meanwhile_go_together(pair, autojump_clock):
+async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
     forwarder, two = pair
     told = []
 
@@ -51,7 +51,7 @@ async def test_keep_alives_that_come_meanwhile_go_together(pair, autojump_clock)
     assert len(two.handler.asked_together) <= 4
 
 
-async def test_who_does_not_wait_any_more_holds_up_nobody(pair, autojump_clock):
+async def test_a_cancelled_call_does_not_block_the_next(pair, autojump_clock):
     forwarder, _ = pair
     with trio.move_on_after(0) as scope:
         await forwarder.keep_alive(2, 7)
@@ -64,7 +64,7 @@ async def test_a_batch_is_an_array_of_numbers(pair, cluster, autojump_clock, bod
     assert (await post(cluster, "/leases/batch", body)).status == 400
 
 
-async def test_so_does_a_question_after_the_time_to_live(pair, autojump_clock):
+async def test_time_to_live_reaches_the_leader(pair, autojump_clock):
     forwarder, _ = pair
     assert await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7)) == m.LeaseTimeToLiveResponse(
         ID=7, TTL=0, grantedTTL=60
@@ -73,7 +73,7 @@ async def test_so_does_a_question_after_the_time_to_live(pair, autojump_clock):
     assert await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=8)) == m.LeaseTimeToLiveResponse(ID=8, TTL=-1)
 
 
-async def test_one_that_does_not_lead_says_so(pair, autojump_clock):
+async def test_a_non_leader_rejects_the_call(pair, autojump_clock):
     forwarder, two = pair
     two.handler.leads = False
     with pytest.raises(ForwardFailed, match="status 400: another member leads"):
@@ -82,7 +82,7 @@ async def test_one_that_does_not_lead_says_so(pair, autojump_clock):
         await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7))
 
 
-async def test_one_that_is_not_there_is_not_waited_for(pair, cluster, autojump_clock):
+async def test_an_unknown_or_down_peer_fails_the_call(pair, cluster, autojump_clock):
     forwarder, two = pair
     with pytest.raises(ForwardFailed, match="not a known peer"):
         await forwarder.keep_alive(3, 7)
@@ -92,14 +92,14 @@ async def test_one_that_is_not_there_is_not_waited_for(pair, cluster, autojump_c
         await forwarder.keep_alive(2, 7)
 
 
-async def test_one_that_falls_silent_is_given_up(pair, cluster, autojump_clock):
+async def test_a_silent_leader_times_out(pair, cluster, autojump_clock):
     forwarder, _ = pair
     cluster.network.partition("m1", "m2")
     with trio.fail_after(20), pytest.raises(ForwardFailed):
         await forwarder.keep_alive(2, 7)
 
 
-async def test_the_paths_speak_as_those_of_etcd(pair, cluster, autojump_clock):
+async def test_the_lease_endpoints_match_etcd(pair, cluster, autojump_clock):
     request = proto_codec.encode(m.LeaseKeepAliveRequest(ID=7))
     answer = await post(cluster, "/leases", request)
     assert (answer.status, answer.headers[b"content-type"]) == (200, b"application/protobuf")

@@ -82,7 +82,7 @@ async def test_streams_are_refused_with_the_reason(autojump_clock, cluster, one,
 
 
 @pytest.mark.parametrize("path", ["/raft/stream/append/3", "/raft/stream/append/zz"])
-async def test_a_stream_for_another_than_the_sender_is_refused(autojump_clock, cluster, one, path) -> None:
+async def test_a_stream_path_must_name_its_sender(autojump_clock, cluster, one, path) -> None:
     response = await ask_stream(cluster, {}, path)
     assert (response.status, response.body) == (404, b"invalid from\n")
 
@@ -165,9 +165,7 @@ async def test_bodies_of_snapshots_are_checked(autojump_clock, cluster, one, mak
     assert one.handler.received == []
 
 
-async def test_a_large_snapshot_that_is_refused_at_once_still_gets_its_answer(
-    autojump_clock, cluster, one, make
-) -> None:
+async def test_a_large_snapshot_rejected_early_still_gets_a_response(autojump_clock, cluster, one, make) -> None:
     two = await cluster.add(2, peers=[1, 2], cluster_id=0xC2)
     two.handler.state = [bytes(100_000)] * 100
     two.transport.send([make.snap(to=1, from_=2)])
@@ -199,21 +197,21 @@ async def test_hash_kv(autojump_clock, cluster, one) -> None:
         assert (refused.status, refused.body) == (400, b"error unmarshalling request\n")
 
 
-async def test_the_hash_of_another_clusters_member_is_none(autojump_clock, cluster, one) -> None:
+async def test_another_clusters_hash_is_ignored(autojump_clock, cluster, one) -> None:
     """Otherwise a cluster that is being replaced at the same addresses would appear corrupt."""
     dialer = cluster.network.host("m2")
     assert await HashFetcher(dialer=dialer, cluster_id=0xC2).fetch([cluster.url(1)], 41) is None
     assert await HashFetcher(dialer=dialer, cluster_id=0xC1).fetch([cluster.url(1)], 41) == PeerHash(42, 61, 41)
 
 
-async def test_a_downgrade_is_told(autojump_clock, cluster, one) -> None:
+async def test_downgrade_status_is_served(autojump_clock, cluster, one) -> None:
     response = await ask(cluster, "GET", "/downgrade/enabled")
     assert (response.status, response.body) == (200, b"true")
     assert response.headers[b"content-type"] == b"text/plain"
     assert (await ask(cluster, "POST", "/downgrade/enabled", body=b"")).status == 405
 
 
-async def test_what_is_not_http_is_refused_and_harms_nobody(autojump_clock, cluster, one) -> None:
+async def test_non_http_input_is_rejected_harmlessly(autojump_clock, cluster, one) -> None:
     stream = await cluster.network.host("stranger").dial(cluster.url(1))
     await stream.send_all(b"\x16\x03\x01 not http\r\n\r\n")
     assert await stream.receive_some() == b"", "as the multiplexer in front of etcd's server does"
@@ -238,7 +236,7 @@ async def test_two_clusters_never_talk(autojump_clock, cluster, one, make) -> No
     assert "`trioetcd join`" in refused
 
 
-async def test_a_removed_member_is_told_by_streams_and_by_the_pipeline(autojump_clock, cluster, one, make) -> None:
+async def test_streams_and_the_pipeline_notify_a_removed_member(autojump_clock, cluster, one, make) -> None:
     nine = await cluster.add(9, peers=[1, 9])
     await trio.sleep(0.05)
     assert nine.handler.told_removed_by == [1, 1]
@@ -310,7 +308,7 @@ async def test_a_listener_that_is_broken_ends_the_member(autojump_clock, one) ->
         await listening(one, Listener(OSError(errno.EBADF, "gone"))).run()
 
 
-async def test_a_connection_that_broke_before_it_is_served_ends_alone(one) -> None:
+async def test_an_already_broken_connection_does_not_stop_the_listener(one) -> None:
     ours, theirs = trio.socket.socketpair()
     broken = trio.SocketStream(ours)
     reader, writer = os.pipe()

@@ -36,20 +36,20 @@ async def post(cluster, rest, *, method="POST", fields=()):
     return response
 
 
-async def test_the_leader_promotes_and_tells_the_members(pair, autojump_clock):
+async def test_the_leader_promotes_and_returns_the_members(pair, autojump_clock):
     forwarder, _ = pair
     assert await forwarder.promote(2, 2**64 - 1) == (Member(2**64 - 1, "promoted", ("http://m:2380",)),)
 
 
 @pytest.mark.parametrize("number", REFUSALS)
-async def test_a_refusal_arrives_as_it_was(pair, autojump_clock, number):
+async def test_a_refusal_is_relayed_unchanged(pair, autojump_clock, number):
     forwarder, _ = pair
     with pytest.raises(ApiError) as refused:
         await forwarder.promote(2, number)
     assert refused.value == REFUSALS[number]
 
 
-async def test_who_does_not_lead_or_is_not_there_is_no_answer(pair, autojump_clock):
+async def test_forwarding_to_a_non_leader_or_down_peer_fails(pair, autojump_clock):
     forwarder, two = pair
     two.handler.leads = False
     with pytest.raises(ForwardFailed, match="status 500"):
@@ -75,12 +75,12 @@ async def test_who_does_not_lead_or_is_not_there_is_no_answer(pair, autojump_clo
         ("9" * 30, 404, b"member 999999999999999999999999999999 not found in cluster\n"),
     ],
 )
-async def test_the_words_are_those_of_etcd(pair, cluster, autojump_clock, rest, status, body):
+async def test_error_responses_match_etcd(pair, cluster, autojump_clock, rest, status, body):
     response = await post(cluster, rest)
     assert (response.status, response.body) == (status, body)
 
 
-async def test_what_is_no_such_request(pair, cluster, autojump_clock):
+async def test_invalid_requests_are_rejected(pair, cluster, autojump_clock):
     assert (await post(cluster, "")).status == 404
     assert (await post(cluster, "7", method="GET")).status == 405
     assert (await post(cluster, "7", fields=[(b"X-Etcd-Cluster-ID", b"dead")])).status == 412

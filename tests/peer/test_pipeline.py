@@ -39,7 +39,7 @@ async def test_a_full_pipeline_drops_and_reports(autojump_clock, cluster, make) 
     assert counters.dropped_messages == WORKERS + 5
 
 
-async def test_what_cannot_be_posted_is_reported_and_logged_once(autojump_clock, cluster, make) -> None:
+async def test_failed_posts_are_reported_and_logged_once(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     for _ in range(5):
         one.transport.send([make.beat(1)])
@@ -50,7 +50,7 @@ async def test_what_cannot_be_posted_is_reported_and_logged_once(autojump_clock,
     assert counters.sent_failures == 5
 
 
-async def test_a_peer_that_takes_the_connection_and_is_silent_is_given_up(autojump_clock, cluster, make) -> None:
+async def test_a_peer_that_accepts_but_never_responds_times_out(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     cluster.network.host("m2").listen(cluster.url(2))
     one.transport.send([make.beat(1)])

@@ -19,7 +19,7 @@ from trioetcd.peer.status import ROUND_TRIP_BOUNDS_SECONDS, RoundTrips
         ("2023-11-14T23:13:20.25+01:00", 1_700_000_000.25),
     ],
 )
-def test_times_of_go_are_read(text: str, seconds: float) -> None:
+def test_go_timestamps_are_parsed(text: str, seconds: float) -> None:
     assert parse_time(text) == pytest.approx(seconds, abs=1e-6)
     assert parse_time(format_time(seconds)) == pytest.approx(seconds, abs=1e-6)
 
@@ -42,7 +42,7 @@ async def test_round_trip_and_clock_difference_are_known(autojump_clock, cluster
     assert sum(one.transport.counters()[0].round_trips.counts) == before + 10
 
 
-async def test_a_clock_that_differs_is_logged_once_each_way(autojump_clock, cluster) -> None:
+async def test_clock_drift_and_recovery_are_each_logged_once(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     two.clock_offset[0] = 3.0
     await trio.sleep(60)
@@ -56,7 +56,7 @@ async def test_a_clock_that_differs_is_logged_once_each_way(autojump_clock, clus
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"Now":5}', b'{"Now":"2023-11-14T22:13:20"}', b"[" * 4000])
-async def test_an_answer_that_is_none_is_a_failure_of_the_peer(body: bytes) -> None:
+async def test_an_invalid_response_is_a_peer_failure(body: bytes) -> None:
     class Connection:
         async def request(self, *_: object, **__: object) -> SimpleNamespace:
             return SimpleNamespace(status=200, body=body)
@@ -66,7 +66,7 @@ async def test_an_answer_that_is_none_is_a_failure_of_the_peer(body: bytes) -> N
         await prober._probe(Connection())
 
 
-async def test_a_peer_that_is_away_has_no_round_trip(autojump_clock, cluster) -> None:
+async def test_a_down_peer_has_no_round_trip_time(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     await trio.sleep(5)
     two.scope.cancel()

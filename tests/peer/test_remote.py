@@ -24,7 +24,7 @@ MEMBERS = (
         b"[]",  # a member that has not received the log yet
     ],
 )
-async def test_who_tells_no_members_is_passed_over(autojump_clock, cluster, nursery, other: bytes) -> None:
+async def test_a_peer_without_a_member_list_is_skipped(autojump_clock, cluster, nursery, other: bytes) -> None:
     for number, body in ((1, other), (2, encode_members(MEMBERS))):
         listener = cluster.network.host(f"m{number}").listen(cluster.url(number))
         nursery.start_soon(trio.serve_listeners, _answer(body), [listener])
@@ -35,7 +35,7 @@ async def test_who_tells_no_members_is_passed_over(autojump_clock, cluster, nurs
     assert (asked.cluster_id, asked.version) == (0xC1, None)
 
 
-async def test_nobody_answers(autojump_clock, cluster) -> None:
+async def test_no_peer_responds(autojump_clock, cluster) -> None:
     began = trio.current_time()
     cluster.network.host("m1").listen(cluster.url(1))  # accepts connections but never responds
     urls = [cluster.url(1), cluster.url(2)]
@@ -43,14 +43,14 @@ async def test_nobody_answers(autojump_clock, cluster) -> None:
     assert trio.current_time() - began == JOIN_SECONDS
 
 
-async def test_a_member_tells_its_cluster(autojump_clock, cluster) -> None:
+async def test_a_member_reports_its_cluster(autojump_clock, cluster) -> None:
     node = await cluster.add(1, peers=[1])
     node.handler.listed = MEMBERS
     asked = await fetch_cluster(cluster.network.host("new"), [node.url], each_seconds=JOIN_SECONDS)
     assert asked == (0xC1, MEMBERS, "3.5.1")
 
 
-def test_members_as_json_are_those_of_etcd() -> None:
+def test_the_members_json_matches_etcd() -> None:
     assert encode_members(MEMBERS) == (
         b'[{"id":7,"peerURLs":["http://m7:2380"],"name":"m7","clientURLs":["http://m7:2379"]},'
         b'{"id":18446744073709551615,"peerURLs":["http://m8:2380","http://m8:2381"],"name":"","clientURLs":[],'

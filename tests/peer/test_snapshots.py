@@ -65,7 +65,7 @@ async def test_a_snapshot_to_a_peer_that_vanishes_is_reported(autojump_clock, cl
     assert two.handler.received == []
 
 
-async def test_only_one_more_waits_for_a_peer(autojump_clock, cluster, make) -> None:
+async def test_only_one_snapshot_is_queued_per_peer(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     one.transport.send([make.snap()] * 3)
     assert one.handler.snapshots == [(2, False)] * 2

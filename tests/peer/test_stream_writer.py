@@ -44,7 +44,7 @@ class Reader:
         await run_client_stream(guarded, host="m1", target="/raft/stream/append/2", headers=HEADERS, use=use)
 
 
-async def test_what_follows_a_rest_waits_for_it_and_keeps_its_order(autojump_clock, cluster, make) -> None:
+async def test_messages_queue_in_order_after_a_partial_write(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     sent = [large(1), make.app(2), make.app(3), large(4), make.app(5)]
@@ -59,9 +59,7 @@ async def test_what_follows_a_rest_waits_for_it_and_keeps_its_order(autojump_clo
     assert two.handler.received[len(sent) :] == [make.app(6)], "it goes on as before"
 
 
-async def test_a_message_that_comes_while_a_sign_of_life_is_being_sent_follows_it(
-    autojump_clock, cluster, make
-) -> None:
+async def test_a_message_queued_during_a_heartbeat_follows_it(autojump_clock, cluster, make) -> None:
     """The socket accepted part of a heartbeat, and the task is waiting to send the rest."""
     one, two = await cluster.pair()
     writer = one.transport.peer(2)._writers
@@ -93,7 +91,7 @@ async def test_a_stream_that_broke_is_reported_once_and_not_within_the_round_tha
     assert counters.sent_failures == 1
 
 
-async def test_a_stream_that_is_replaced_loses_its_rest_and_says_so_once(autojump_clock, cluster, make) -> None:
+async def test_a_replaced_stream_drops_its_backlog_and_reports_once(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     one.transport.send([large(1), make.app(2)])
@@ -119,7 +117,7 @@ async def link(cluster):
     return one.transport.peer(2).link
 
 
-async def test_what_waits_for_the_upgrade_leaves_with_it(autojump_clock, link, nursery, make) -> None:
+async def test_queued_messages_are_sent_after_the_upgrade(autojump_clock, link, nursery, make) -> None:
     writer, reader = StreamWriter(link=link), Reader()
     ours, theirs = trio.testing.memory_stream_pair()
     assert writer.mailbox.put(make.app(1))
@@ -135,7 +133,7 @@ async def test_what_waits_for_the_upgrade_leaves_with_it(autojump_clock, link, n
     assert reader.frames == 1
 
 
-async def test_a_stream_that_must_wait_keeps_all_in_order(autojump_clock, link, nursery, make) -> None:
+async def test_a_blocking_stream_keeps_message_order(autojump_clock, link, nursery, make) -> None:
     """As with TLS, nothing is sent in the event loop iteration that produced it."""
     writer, reader = StreamWriter(link=link), Reader()
     ours, theirs = trio.testing.lockstep_stream_pair()  # each send waits for the receiver

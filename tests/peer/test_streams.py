@@ -41,7 +41,7 @@ async def test_peers_without_the_right_certificates_are_dialled_once_a_second(au
     assert len(dials) <= streams_and_prober
 
 
-async def test_appends_and_the_rest_take_streams_of_their_own(autojump_clock, cluster, make) -> None:
+async def test_appends_have_their_own_stream(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     dials = cluster.network.dials
     one.transport.send([make.app(1), make.beat(1), make.app(2)])
@@ -50,7 +50,7 @@ async def test_appends_and_the_rest_take_streams_of_their_own(autojump_clock, cl
     assert cluster.network.dials == dials  # no pipeline was needed
 
 
-async def test_what_tells_of_a_commit_alone_leaves_with_the_next_entries(autojump_clock, cluster, make) -> None:
+async def test_a_commit_notice_is_sent_with_the_next_entries(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.transport.send([make.commit(1)])
     one.transport.send([make.commit(2)])
@@ -60,7 +60,7 @@ async def test_what_tells_of_a_commit_alone_leaves_with_the_next_entries(autojum
     assert await two.handler.wait_received(1) == [make.app(2)], "it says what they said"
 
 
-async def test_what_tells_of_a_commit_alone_leaves_within_two_milliseconds(autojump_clock, cluster, make) -> None:
+async def test_a_commit_notice_is_sent_within_two_milliseconds(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     begin = trio.current_time()
     one.transport.send([make.commit(1)])
@@ -106,7 +106,7 @@ async def test_a_silent_peer_becomes_inactive_once_and_active_again(autojump_clo
         assert len(cluster.messages(member, "became active")) == 2
 
 
-async def test_a_peer_that_is_not_there_is_logged_once_with_the_reason(autojump_clock, cluster) -> None:
+async def test_an_unreachable_peer_is_logged_once_with_the_reason(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2])
     await trio.sleep(60)
     entries = [e for e in cluster.capture.entries if "could not be established" in e["event"]]
@@ -145,7 +145,7 @@ async def test_messages_for_others_are_not_stepped(autojump_clock, cluster, make
     assert len(cluster.messages(2, "dropped a message from a peer")) == 2
 
 
-async def test_peers_are_added_moved_and_dropped_while_it_runs(autojump_clock, cluster, make) -> None:
+async def test_peers_are_added_moved_and_removed_at_runtime(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.handler.members.add(3)
     one.transport.reconcile([PeerInfo(2, (two.url,)), PeerInfo(3, (cluster.url(3),))], [])
@@ -164,7 +164,7 @@ async def test_peers_are_added_moved_and_dropped_while_it_runs(autojump_clock, c
     assert one.is_active(3)  # the second of its URLs
 
 
-async def test_stopping_a_member_never_hangs_and_the_other_goes_on(autojump_clock, cluster, make) -> None:
+async def test_stopping_a_member_never_hangs_or_stops_its_peer(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     one.transport.send([make.app(1)])
@@ -179,7 +179,7 @@ async def test_stopping_a_member_never_hangs_and_the_other_goes_on(autojump_cloc
     assert entry["reason"] == "the other side closed the connection"
 
 
-async def test_what_was_queued_on_a_stream_that_falls_is_reported(autojump_clock, cluster, make) -> None:
+async def test_messages_queued_on_a_broken_stream_are_reported(autojump_clock, cluster, make) -> None:
     one, _ = await cluster.pair()
     cluster.network.drop_connections("m1", "m2")
     one.transport.send([make.app(1), make.beat(2)])
@@ -188,7 +188,7 @@ async def test_what_was_queued_on_a_stream_that_falls_is_reported(autojump_clock
     assert set(one.handler.unreachable) == {2}
 
 
-async def test_messages_to_nobody_are_dropped_and_logged_once(autojump_clock, cluster, make) -> None:
+async def test_messages_to_unknown_peers_are_dropped_and_logged_once(autojump_clock, cluster, make) -> None:
     one, _ = await cluster.pair()
     one.transport.send([make.app(1, to=5)] * 10)
     assert len(cluster.messages(1, "unknown peer")) == 1
@@ -208,7 +208,7 @@ async def test_counters_are_kept(autojump_clock, cluster, make) -> None:
     assert one.transport.counters()[0].disconnections == 1
 
 
-async def test_a_peer_that_takes_nothing_is_given_up(autojump_clock, cluster) -> None:
+async def test_a_peer_that_reads_nothing_times_out(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     entry = Entry(1, 1, data=bytes(1_000_000))
@@ -247,7 +247,7 @@ async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster)
     assert not one.handler.gone
 
 
-async def test_a_peer_that_one_of_two_addresses_refuses_is_not_gone(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_gone_if_only_one_address_refuses(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     one.transport.reconcile([PeerInfo(2, (two.url, "http://m2:9999"))], ())
@@ -257,7 +257,7 @@ async def test_a_peer_that_one_of_two_addresses_refuses_is_not_gone(autojump_clo
     assert not one.handler.gone
 
 
-async def test_a_peer_is_not_gone_while_a_stream_from_it_stands(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_gone_while_its_stream_is_open(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
@@ -269,7 +269,7 @@ async def test_a_peer_is_not_gone_while_a_stream_from_it_stands(autojump_clock, 
     assert not one.handler.gone
 
 
-async def test_each_commit_has_its_own_two_milliseconds(autojump_clock, cluster, make) -> None:
+async def test_each_commit_restarts_the_notice_delay(autojump_clock, cluster, make) -> None:
     """While entries arrive faster than that, no separate commit notice is sent."""
     one, two = await cluster.pair()
     for index in range(1, 20):
@@ -282,7 +282,7 @@ async def test_each_commit_has_its_own_two_milliseconds(autojump_clock, cluster,
     assert await two.handler.wait_received(20) == [*(make.app(index) for index in range(1, 20)), make.commit(19)]
 
 
-async def test_commits_for_several_peers_leave_each_at_its_time(autojump_clock, cluster, make) -> None:
+async def test_commit_notices_are_timed_per_peer(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2, 3])
     others = [await cluster.add(number, peers=[1, number]) for number in (2, 3)]
     await trio.sleep(1)
@@ -300,7 +300,7 @@ async def test_commits_for_several_peers_leave_each_at_its_time(autojump_clock, 
     assert arrived_after == pytest.approx({2: DELAY_SECONDS, 3: DELAY_SECONDS}, rel=0.01)
 
 
-async def test_a_commit_takes_no_company_of_other_peers(autojump_clock, cluster, make) -> None:
+async def test_other_peers_traffic_does_not_flush_a_commit_notice(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2, 3])
     two, three = [await cluster.add(number, peers=[1, number]) for number in (2, 3)]
     await trio.sleep(1)
@@ -310,7 +310,7 @@ async def test_a_commit_takes_no_company_of_other_peers(autojump_clock, cluster,
     assert not two.handler.received
 
 
-async def test_heartbeats_that_may_wait_leave_as_one(autojump_clock, cluster, make) -> None:
+async def test_non_urgent_heartbeats_are_coalesced(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     beats = [replace(make.beat(index), context=b"%d" % index, may_wait=True) for index in (1, 2, 3)]
     for beat in beats:
@@ -337,7 +337,7 @@ async def test_a_commit_for_a_peer_without_a_stream_is_posted_at_once(autojump_c
     assert requests[-1].startswith(b"POST /raft ")
 
 
-async def test_a_peer_is_not_gone_while_one_of_its_two_streams_stands(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_gone_while_one_of_its_streams_is_open(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
@@ -350,7 +350,7 @@ async def test_a_peer_is_not_gone_while_one_of_its_two_streams_stands(autojump_c
     assert one.handler.gone
 
 
-async def test_a_commit_of_an_earlier_term_makes_no_room_for_entries_of_a_later(autojump_clock, cluster, make) -> None:
+async def test_a_commit_notice_is_not_replaced_by_entries_of_a_later_term(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     later = replace(make.app(2), term=2)
     one.transport.send([make.commit(1), later])

@@ -85,7 +85,7 @@ def run(kind: str, directory: Path) -> list[Any]:
             process.wait(SECONDS_MAX)
 
 
-def test_both_do_the_same_with_one_file(tmp_path: Path) -> None:
+def test_both_servers_treat_one_config_file_alike(tmp_path: Path) -> None:
     require("go")
     ours, theirs = (run(kind, tmp_path / kind) for kind in ("trioetcd", "newest-etcd"))
     assert ours == theirs

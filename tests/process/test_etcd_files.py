@@ -107,7 +107,7 @@ def new_member(member: Server) -> list[str]:
     ]
 
 
-def test_a_data_directory_is_imported_with_what_only_its_log_has(etcd: Server, tmp_path: Path) -> None:
+def test_import_includes_writes_that_are_only_in_the_wal(etcd: Server, tmp_path: Path) -> None:
     member = imported(etcd.data_dir, tmp_path)
     with running(member, etcd):
         assert state_of(member) == state_of(etcd)

@@ -51,7 +51,7 @@ def members(server: Server) -> dict[str, bool]:
     return {one.get("name", ""): not one.get("isLearner", False) for one in listed}
 
 
-def test_one_that_cannot_start_is_no_member(tmp_path: Path) -> None:
+def test_a_joiner_that_cannot_start_is_not_added(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
     second.command = [*second.command, f"--listen-client-urls=http://127.0.0.1:{first.client_port}"]
@@ -61,7 +61,7 @@ def test_one_that_cannot_start_is_no_member(tmp_path: Path) -> None:
         assert members(first) == {"m1": True}
 
 
-def test_one_that_was_added_as_a_voter_brings_the_quorum_back(tmp_path: Path) -> None:
+def test_an_added_voter_restores_quorum_by_joining(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
     with running(first):

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
-def test_a_cluster_until_it_is_interrupted(tmp_path: Path, stop: signal.Signals) -> None:
+def test_a_cluster_runs_until_interrupted(tmp_path: Path, stop: signal.Signals) -> None:
     folder = tmp_path / "a cluster"
     command = [
         "env",
@@ -76,7 +76,7 @@ def test_clusters_that_start_at_once_choose_different_ports(tmp_path: Path) -> N
         (["1", "--name=a"], "--name differs between members"),
     ],
 )
-def test_folders_and_flags_that_do_not_fit(tmp_path: Path, arguments: list[str], reason: str) -> None:
+def test_mismatched_folders_and_flags_are_rejected(tmp_path: Path, arguments: list[str], reason: str) -> None:
     (tmp_path / "m1.yaml").write_text("name: m1")
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path), *arguments])
     assert (result.exit_code, reason in result.output) == (1, True), result.output

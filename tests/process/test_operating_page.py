@@ -116,7 +116,7 @@ def replace(page: Page, name: str) -> None:
     assert replacing.wait() == 0
 
 
-def test_a_lost_quorum_comes_back_with_the_members_or_without(page: Page, first: Server) -> None:
+def test_quorum_is_restored_with_or_without_the_lost_members(page: Page, first: Server) -> None:
     *serving, talk = page.blocks("Three members")
     for command in serving:
         page.start(command)

@@ -46,7 +46,7 @@ def read_until_it_ends(server: Server) -> int:
 
 
 @pytest.mark.slow
-def test_the_end_by_a_short_table_is_explained_and_the_next_start_refuses_it(server: Server) -> None:
+def test_a_truncated_table_is_reported_at_exit_and_at_the_next_start(server: Server) -> None:
     try:
         server.spawn()
         server.wait_ready()

@@ -64,7 +64,7 @@ def started(server: Server) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_it_in_order(server: Server, number: signal.Signals) -> None:
+def test_a_signal_stops_it_gracefully(server: Server, number: signal.Signals) -> None:
     with started(server):
         put(server, "a", "1")
         assert server.process is not None
@@ -82,7 +82,7 @@ def test_a_signal_stops_it_while_clients_are_connected(server: Server) -> None:
         assert server.process.wait(EXIT_SECONDS_MAX) == 0
 
 
-def test_a_second_signal_ends_it_at_once(server: Server) -> None:
+def test_a_second_signal_exits_immediately(server: Server) -> None:
     """A graceful shutdown gives requests in flight five seconds. Here, one is waiting for a lock."""
     with started(server):
         lease = call(server, "/v3/lease/grant", {"TTL": 60})["ID"]
@@ -111,7 +111,7 @@ def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
 
 
 @pytest.mark.slow
-def test_everything_is_there_after_a_restart(filled: Server) -> None:
+def test_data_survives_a_restart(filled: Server) -> None:
     with started(filled):
         revision, kvs = everything(filled)
         assert len(kvs) == FILL
@@ -131,7 +131,7 @@ def test_flags_of_the_first_start_do_not_matter_later(filled: Server) -> None:
         assert len(everything(filled)[1]) == FILL
 
 
-def test_everything_is_there_after_a_kill(server: Server) -> None:
+def test_data_survives_a_kill(server: Server) -> None:
     with started(server):
         for number in range(FILL):
             put(server, f"key{number}", "v")
@@ -255,7 +255,7 @@ def check_not_as_if_empty(server: Server) -> None:
         server.stop()
 
 
-def test_it_says_what_it_is_about_to_do(server: Server) -> None:
+def test_the_startup_log_has_etcds_lines(server: Server) -> None:
     """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):
         call(server, "/v3/maintenance/status", {})

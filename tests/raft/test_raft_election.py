@@ -32,7 +32,7 @@ def vote(*, frm: int, term: int, index: int = 1, log_term: int = 1, kind: Messag
     return Message(kind, to=1, from_=frm, term=term, index=index, log_term=log_term)
 
 
-def test_timeouts_lie_between_one_and_two_election_ticks_and_are_drawn_from_the_given_chance() -> None:
+def test_timeouts_are_random_between_one_and_two_election_timeouts() -> None:
     stops: list[int] = []
 
     class Recorder(Zero):
@@ -78,14 +78,14 @@ def test_own_vote_counts_when_it_is_saved() -> None:
     assert member.storage.initial_state()[0] == HardState(1, 1, 1)
 
 
-def test_one_vote_a_term_and_again_to_the_same_candidate() -> None:
+def test_one_vote_per_term_is_repeated_to_the_same_candidate() -> None:
     member = TestMember(1, THREE)
     answers = member.step(vote(frm=2, term=1), vote(frm=3, term=1), vote(frm=2, term=1))
     assert [(m.to, m.reject) for m in answers] == [(2, False), (3, True), (2, False)]
 
 
 @pytest.mark.parametrize(("index", "log_term", "granted"), [(1, 1, True), (0, 1, False), (9, 0, False), (0, 2, True)])
-def test_votes_go_to_logs_that_are_as_complete(index: int, log_term: int, granted: bool) -> None:
+def test_votes_require_an_up_to_date_log(index: int, log_term: int, granted: bool) -> None:
     member = TestMember(1, THREE)
     (answer,) = member.step(vote(frm=2, term=1, index=index, log_term=log_term))
     assert answer.reject is not granted
@@ -127,7 +127,7 @@ def test_pre_vote_changes_neither_term_nor_vote() -> None:
     assert group.elect(1).core.term == 1
 
 
-def test_pre_vote_with_a_rejection_of_a_later_term_follows_into_it() -> None:
+def test_pre_vote_rejection_from_a_later_term_advances_the_term() -> None:
     member = TestMember(1, THREE, pre_vote=True)
     member.node.campaign()
     member.work()
@@ -242,14 +242,14 @@ def test_member_with_unapplied_configuration_changes_does_not_campaign() -> None
     assert member.core.state is StateType.CANDIDATE
 
 
-def test_leader_ignores_the_wish_to_campaign() -> None:
+def test_leader_ignores_campaign() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.campaign()
     assert (leader.core.term, leader.core.state) == (1, StateType.LEADER)
 
 
-def test_transitions_that_cannot_be_are_refused_with_the_numbers() -> None:
+def test_invalid_transitions_raise_with_member_and_term() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     with pytest.raises(RaftInvariantError, match="member 1 in term 1: invalid transition from LEADER to CANDIDATE"):
@@ -282,7 +282,7 @@ def test_transfer_campaigns_without_pre_vote() -> None:
     assert group[2].core.state is StateType.LEADER
 
 
-def test_transfer_is_ignored_for_learners_strangers_and_the_leader_itself() -> None:
+def test_transfer_is_ignored_for_learners_non_members_and_the_leader() -> None:
     group = TestGroup((1, 2, 3), learners=(4,))
     leader = group.elect(1)
     for target in (4, 9, 1):

@@ -35,7 +35,7 @@ def stored(*terms: int, first: int = 3) -> MemoryStorage:
 # -- MemoryStorage: the model of a LogStorage ---------------------------------------------------------------------
 
 
-def test_storage_goes_on_behind_the_snapshot_that_a_restart_found() -> None:
+def test_storage_resumes_after_a_recovered_snapshot() -> None:
     found = Snapshot(SnapshotMetadata(ConfState((1, 2, 3)), 10, 2))
     storage = MemoryStorage(hard_state=HardState(3, 1, 12), snapshot=found, entries=entries(3, 3, 3, first=11))
     assert storage.initial_state() == (HardState(3, 1, 12), ConfState((1, 2, 3)))
@@ -43,7 +43,7 @@ def test_storage_goes_on_behind_the_snapshot_that_a_restart_found() -> None:
     assert [storage.term(index) for index in (10, 11, 13)] == [2, 3, 3]
 
 
-def test_storage_tells_what_it_has_and_what_it_has_not() -> None:
+def test_storage_reports_compacted_and_unavailable_entries() -> None:
     storage = stored(1, 2, 3)
     assert (storage.first_index(), storage.last_index()) == (3, 5)
     assert [storage.term(index) for index in (2, 3, 4, 5)] == [1, 1, 2, 3]
@@ -59,7 +59,7 @@ def test_storage_tells_what_it_has_and_what_it_has_not() -> None:
         storage.entries(3, 7, NO_LIMIT)
 
 
-def test_storage_appends_over_what_it_has_and_skips_what_is_compacted() -> None:
+def test_storage_append_overwrites_and_skips_compacted_entries() -> None:
     storage = stored(1, 1, 1)
     storage.append([])
     storage.append(entries(9, first=2))
@@ -92,7 +92,7 @@ def test_storage_compacts_and_makes_snapshots() -> None:
 # -- RaftLog ------------------------------------------------------------------------------------------------------
 
 
-def test_terms_over_storage_and_what_is_unsaved() -> None:
+def test_terms_span_stable_and_unstable_entries() -> None:
     log = RaftLog(storage=stored(1, 2))
     log.append(entries(3, first=5))
     assert [log.term_or_zero(index) for index in (1, 2, 3, 4, 5, 6)] == [0, 1, 1, 2, 3, 0]
@@ -105,7 +105,7 @@ def test_terms_over_storage_and_what_is_unsaved() -> None:
         log.term(6)
 
 
-def test_a_snapshot_on_its_way_stands_for_all_before_it() -> None:
+def test_a_pending_snapshot_hides_earlier_entries() -> None:
     log = RaftLog(storage=stored(1, 2))
     log.restore(Snapshot(SnapshotMetadata(index=9, term=3)))
     log.append(entries(4, first=10))
@@ -156,17 +156,17 @@ def test_conflicts(given: list[Entry], conflict: int) -> None:
     ("index", "term", "found"),
     [(6, 5, (6, 4)), (6, 3, (5, 2)), (6, 1, (3, 1)), (6, 0, (1, 0)), (9, 9, (9, 0)), (0, 9, (0, 0))],
 )
-def test_search_goes_back_by_terms(index: int, term: int, found: tuple[int, int]) -> None:
+def test_conflict_search_goes_back_by_term(index: int, term: int, found: tuple[int, int]) -> None:
     assert RaftLog(storage=stored(1, 2, 2, 4)).find_conflict_by_term(index, term) == found
 
 
-def test_search_ends_at_the_beginning() -> None:
+def test_conflict_search_stops_at_the_start() -> None:
     storage = MemoryStorage()
     storage.append(entries(5, 6, first=1))
     assert RaftLog(storage=storage).find_conflict_by_term(2, 3) == (0, 0)
 
 
-def test_commit_only_in_the_own_term_and_never_back() -> None:
+def test_commit_needs_the_current_term_and_never_decreases() -> None:
     log = RaftLog(storage=stored(1, 1, 2))
     assert not log.maybe_commit(4, 2)
     assert log.maybe_commit(5, 2)
@@ -186,7 +186,7 @@ def test_applied_never_passes_committed_nor_falls() -> None:
             log.applied_to(index)
 
 
-def test_committed_entries_come_in_pages_within_what_may_be_applied_at_one_time() -> None:
+def test_committed_entries_are_paged_by_the_apply_limit() -> None:
     log = RaftLog(storage=stored(1, 1, 1, 1), max_applying_size_bytes=13)
     log.commit_to(6)
     first = log.next_committed(allow_unstable=True)
@@ -198,7 +198,7 @@ def test_committed_entries_come_in_pages_within_what_may_be_applied_at_one_time(
     assert [e.index for e in log.next_committed(allow_unstable=True)] == [5, 6]
 
 
-def test_entries_that_are_not_saved_here_are_applied_only_if_allowed() -> None:
+def test_unstable_entries_are_applied_only_if_allowed() -> None:
     log = RaftLog(storage=stored(1))
     log.append(entries(1, first=4))
     log.commit_to(4)
@@ -206,7 +206,7 @@ def test_entries_that_are_not_saved_here_are_applied_only_if_allowed() -> None:
     assert [e.index for e in log.next_committed(allow_unstable=True)] == [3, 4]
 
 
-def test_snapshot_on_its_way_comes_before_entries() -> None:
+def test_pending_snapshot_comes_before_entries() -> None:
     log = RaftLog(storage=stored(1))
     log.commit_to(3)
     snapshot = Snapshot(SnapshotMetadata(ConfState((1,)), 9, 4))
@@ -242,7 +242,7 @@ def test_stored_page_that_is_cut_is_not_continued_with_unsaved_entries() -> None
 # -- Unstable -----------------------------------------------------------------------------------------------------
 
 
-def test_what_is_handed_out_is_not_handed_out_again() -> None:
+def test_entries_are_handed_out_once() -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, first=5))
     assert unstable.has_next
@@ -258,7 +258,7 @@ def test_what_is_handed_out_is_not_handed_out_again() -> None:
 
 
 @pytest.mark.parametrize(("index", "term", "left"), [(5, 1, 2), (7, 2, 0), (7, 1, 3), (4, 1, 3), (8, 2, 3)])
-def test_report_counts_for_exactly_the_entry_that_is_there(index: int, term: int, left: int) -> None:
+def test_stable_to_needs_a_matching_index_and_term(index: int, term: int, left: int) -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, 2, first=5))
     unstable.stable_to(index, term)
@@ -267,7 +267,7 @@ def test_report_counts_for_exactly_the_entry_that_is_there(index: int, term: int
     assert unstable.in_progress == unstable.offset
 
 
-def test_snapshot_is_dropped_by_its_own_report_only() -> None:
+def test_stable_snapshot_to_needs_a_matching_index() -> None:
     unstable = Unstable(offset=5)
     unstable.restore(Snapshot(SnapshotMetadata(index=9, term=3)))
     assert (unstable.offset, unstable.last_entry) == (10, None)
@@ -282,7 +282,7 @@ def test_snapshot_is_dropped_by_its_own_report_only() -> None:
     assert unstable.snapshot is None
 
 
-def test_gaps_and_slices_out_of_range_are_found_out() -> None:
+def test_gaps_and_out_of_range_slices_are_detected() -> None:
     unstable = Unstable(offset=5)
     with pytest.raises(RaftInvariantError, match="entry 7 leaves a gap after 4"):
         unstable.truncate_and_append(entries(1, first=7))
@@ -293,7 +293,7 @@ def test_gaps_and_slices_out_of_range_are_found_out() -> None:
 # -- sizes ----------------------------------------------------------------------------------------------------------
 
 
-def test_sizes_are_those_of_the_encoding() -> None:
+def test_sizes_match_the_encoding() -> None:
     assert [varint_size(value) for value in (0, 127, 128, 2**63)] == [1, 1, 2, 10]
     assert entry_size(Entry(1, 300)) == 4 + 1 + 2
     assert entry_size(Entry(1, 1, data=b"x" * 200)) == 6 + 1 + 2 + 200

@@ -70,7 +70,7 @@ def test_second_change_waits_until_the_first_is_applied() -> None:
     assert leader.applied[-1] == Entry(1, 4)
 
 
-def test_new_leader_takes_no_change_until_what_it_found_is_applied() -> None:
+def test_new_leader_accepts_no_change_until_its_log_is_applied() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.lost = lambda message: message.type is MessageType.APP_RESP
@@ -126,7 +126,7 @@ def test_demoted_voter_counts_until_the_joint_configuration_is_left() -> None:
     assert leader.node.status().config.conf_state() == ConfState(voters=(1, 2), learners=(3,))
 
 
-def test_leaving_automatically_waits_for_a_transfer_to_end() -> None:
+def test_auto_leave_waits_for_a_transfer_to_end() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(v2((LEARNER, 3), transition=ConfChangeTransition.JOINT_IMPLICIT))
@@ -142,7 +142,7 @@ def test_leaving_automatically_waits_for_a_transfer_to_end() -> None:
     assert not leader.node.status().config.is_joint
 
 
-def test_leader_that_is_removed_goes_on_unless_told_to_step_down() -> None:
+def test_removed_leader_stays_unless_configured_to_step_down() -> None:
     for step_down, state in ((False, StateType.LEADER), (True, StateType.FOLLOWER)):
         group = TestGroup((1, 2, 3), step_down_on_removal=step_down)
         leader = group.elect(1)
@@ -157,7 +157,7 @@ def test_leader_that_is_removed_goes_on_unless_told_to_step_down() -> None:
                 leader.node.propose(b"x")
 
 
-def test_removing_a_member_can_commit_what_waited_for_it() -> None:
+def test_removing_a_member_can_commit_pending_entries() -> None:
     group = TestGroup((1, 2, 3, 4))
     leader = group.elect(1)
     group.cut_off(3, 4)
@@ -168,7 +168,7 @@ def test_removing_a_member_can_commit_what_waited_for_it() -> None:
     assert leader.core.log.committed == waiting
 
 
-def test_transfer_to_a_member_that_is_removed_ends() -> None:
+def test_transfer_to_a_removed_member_is_aborted() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(ConfChange(REMOVE, 3))
@@ -178,7 +178,7 @@ def test_transfer_to_a_member_that_is_removed_ends() -> None:
     assert leader.node.basic_status().lead_transferee == 0
 
 
-def test_transfer_to_a_member_that_stays_goes_on() -> None:
+def test_transfer_to_a_remaining_member_continues() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.transfer_leader(2)
@@ -186,13 +186,13 @@ def test_transfer_to_a_member_that_stays_goes_on() -> None:
     assert leader.node.basic_status().lead_transferee == 2
 
 
-def test_change_that_does_not_follow_stops_the_member_when_it_is_applied() -> None:
+def test_applying_an_invalid_change_stops_the_member() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     with pytest.raises(RaftInvariantError, match=r"does not follow from voters=\(1\): removed all voters"):
         member.node.apply_conf_change(ConfChange(REMOVE, 1))
 
 
-def test_change_that_is_applied_after_a_snapshot_came_is_part_of_it() -> None:
+def test_change_covered_by_a_pending_snapshot_is_skipped() -> None:
     member = TestMember(2, ConfState((1, 2, 3)))
     ahead = ConfState((1, 2), learners=(3,))
     snapshot = Snapshot(SnapshotMetadata(ahead, 9, 1))
@@ -219,7 +219,7 @@ def test_restart_in_a_joint_configuration() -> None:
     assert {p.next for p in progress.values()} == {7}
 
 
-def test_stored_configuration_that_cannot_be_is_found_out() -> None:
+def test_invalid_stored_configuration_is_detected() -> None:
     with pytest.raises(RaftInvariantError, match="was restored as"):
         restore(tracker=tracker(), conf_state=ConfState(voters=(1, 2), learners=(2,)), last_index=1)
 
@@ -227,7 +227,7 @@ def test_stored_configuration_that_cannot_be_is_found_out() -> None:
 # -- the changer's own guards ---------------------------------------------------------------------------------------
 
 
-def test_configuration_reads_as_in_the_field() -> None:
+def test_configuration_prints_as_in_etcd() -> None:
     configuration = Configuration(
         incoming=frozenset({3, 1}),
         outgoing=frozenset({2}),
@@ -248,7 +248,7 @@ def test_configuration_reads_as_in_the_field() -> None:
         (Configuration(incoming=frozenset({1}), auto_leave=True), {1}, set(), "only a joint configuration"),
     ],
 )
-def test_unsound_configurations_are_found_out(
+def test_invalid_configurations_are_detected(
     configuration: Configuration, members: set[int], marked: set[int], reason: str
 ) -> None:
     window = Inflights(messages_max=1, bytes_max=0)
@@ -257,7 +257,7 @@ def test_unsound_configurations_are_found_out(
         check_invariants(configuration, progress)
 
 
-def test_changes_of_no_member_and_updates_do_nothing() -> None:
+def test_zero_id_changes_and_updates_do_nothing() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     same = v2((ADD, 0))
@@ -296,12 +296,12 @@ def test_refused_change_changes_nothing() -> None:
         (ConfChangeV2(context=b"c"), "08001a0163"),
     ],
 )
-def test_bytes_are_those_of_the_field(change: ConfChange | ConfChangeV2, data: str) -> None:
+def test_encoding_matches_etcd(change: ConfChange | ConfChangeV2, data: str) -> None:
     assert encode_conf_change(change).hex() == data
     assert decode_conf_change_entry(conf_change_entry(change)) == change
 
 
-def test_no_bytes_are_an_empty_change_and_unknown_fields_are_skipped() -> None:
+def test_empty_bytes_are_an_empty_change_and_unknown_fields_are_skipped() -> None:
     assert decode_conf_change_v2(b"") == ConfChangeV2()
     unknown = bytes.fromhex("280131" + "00" * 8 + "3d" + "00" * 4 + "420161")
     assert decode_conf_change(bytes.fromhex("10011807") + unknown) == ConfChange(REMOVE, 7)
@@ -323,6 +323,6 @@ def test_damaged_bytes_are_refused(data: str, reason: str) -> None:
         decode_conf_change(bytes.fromhex(data))
 
 
-def test_entry_that_is_no_change_is_refused() -> None:
+def test_entry_of_another_type_is_refused() -> None:
     with pytest.raises(ConfChangeMalformed, match="entry 1/2"):
         decode_conf_change_entry(Entry(1, 2))

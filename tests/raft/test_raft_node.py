@@ -60,7 +60,7 @@ def test_settings_that_contradict_each_other_are_refused(settings: dict[str, Any
         Config(storage=MemoryStorage(), random=Zero(), **{**sound, **settings})
 
 
-def test_refusals_and_broken_invariants_are_apart() -> None:
+def test_invariant_errors_are_not_raft_errors() -> None:
     assert not issubclass(RaftInvariantError, RaftError)
     assert issubclass(ConfigInvalid, RaftError)
 
@@ -75,7 +75,7 @@ def test_local_messages_are_not_taken_from_others(kind: MessageType) -> None:
         member.node.step(Message(kind, to=1, from_=2))
 
 
-def test_answers_of_strangers_are_not_taken() -> None:
+def test_responses_from_non_members_are_rejected() -> None:
     member = TestMember(1, THREE)
     with pytest.raises(StepPeerNotFound, match="APP_RESP came from 9"):
         member.node.step(Message(MessageType.APP_RESP, to=1, from_=9, term=1))
@@ -148,7 +148,7 @@ def test_election_timeout_can_be_fixed() -> None:
     assert member.node.has_ready()
 
 
-def test_status_is_frozen_and_tells_progress_of_a_leader_only() -> None:
+def test_status_is_frozen_and_has_progress_only_on_a_leader() -> None:
     group = TestGroup((1, 2), learners=(3,))
     leader = group.elect(1)
     status = leader.node.status()
@@ -176,7 +176,7 @@ def test_status_is_frozen_and_tells_progress_of_a_leader_only() -> None:
         (Message(MessageType.HEARTBEAT, to=1), "HEARTBEAT is addressed to its sender 1"),
     ],
 )
-def test_messages_that_would_lie_are_not_sent(message: Message, reason: str) -> None:
+def test_invalid_messages_are_not_sent(message: Message, reason: str) -> None:
     with pytest.raises(RaftInvariantError, match=reason):
         TestMember(1, THREE).core.send(message)
 
@@ -254,7 +254,7 @@ def test_window_is_full_by_messages_or_by_bytes() -> None:
     assert window.full
 
 
-def test_rejections_while_sending_ahead_go_back_to_what_matches() -> None:
+def test_rejection_while_replicating_resets_next_to_match() -> None:
     p = progress()
     p.maybe_update(4)
     p.become_replicate()
@@ -292,7 +292,7 @@ def test_commit_index_is_sent_only_if_it_can_help() -> None:
     assert not p.can_bump_commit(9)
 
 
-def test_progress_reads_as_in_the_field() -> None:
+def test_progress_prints_as_in_etcd() -> None:
     p = progress(is_learner=True)
     p.become_replicate()
     p.sent_entries(1, 1)

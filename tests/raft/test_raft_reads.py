@@ -24,7 +24,7 @@ def test_safe_read_takes_a_round_of_heartbeats() -> None:
     assert len(leader.reads) == 1
 
 
-def test_who_confirmed_the_last_read_is_asked_at_once_and_others_without_hurry() -> None:
+def test_only_the_last_reads_confirmers_get_urgent_heartbeats() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
 
@@ -50,7 +50,7 @@ def test_who_confirmed_the_last_read_is_asked_at_once_and_others_without_hurry()
     assert not any(message.may_wait for message in leader.work()), "a beat is for everybody"
 
 
-def test_confirmation_of_a_later_read_is_that_of_earlier_ones_too() -> None:
+def test_confirming_a_read_confirms_earlier_reads() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     for context in (b"a", b"b", b"c"):
@@ -96,7 +96,7 @@ def test_read_waits_for_the_first_commit_of_the_term() -> None:
     assert leader.reads == [ReadState(3, b"early")]
 
 
-def test_lone_voter_answers_at_once() -> None:
+def test_sole_voter_responds_immediately() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     member.work()
@@ -104,7 +104,7 @@ def test_lone_voter_answers_at_once() -> None:
     assert member.ready().read_states == [ReadState(2, b"r")]
 
 
-def test_lone_voter_that_lost_its_commit_index_in_a_crash_does_not_answer_with_the_old_one() -> None:
+def test_sole_voter_does_not_serve_a_stale_commit_index_after_a_crash() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     member.work()
@@ -155,7 +155,7 @@ def test_answer_without_its_context_is_ignored() -> None:
     assert not member.reads
 
 
-def test_deposed_leader_answers_nothing_that_waited() -> None:
+def test_deposed_leader_drops_pending_reads() -> None:
     group = TestGroup((1, 2, 3))
     group.elect(2)
     group.lost = lambda message: message.type is MessageType.APP

@@ -206,7 +206,7 @@ def test_forwarded_proposal_can_be_dropped_by_the_leader() -> None:
         leader.node.step(Message(MessageType.PROP, to=1, from_=3))
 
 
-def test_transfer_that_takes_an_election_timeout_is_given_up() -> None:
+def test_transfer_is_aborted_after_an_election_timeout() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(2)
@@ -217,7 +217,7 @@ def test_transfer_that_takes_an_election_timeout_is_given_up() -> None:
     leader.node.propose(b"x")
 
 
-def test_follower_that_lags_gets_what_it_lacks_before_leadership() -> None:
+def test_lagging_transferee_catches_up_first() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(2)
@@ -291,7 +291,7 @@ def test_failed_snapshot_is_sent_again() -> None:
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
 
 
-def test_reports_about_strangers_and_other_states_change_nothing() -> None:
+def test_reports_for_non_members_or_other_states_are_ignored() -> None:
     leader = lagging()
     leader.node.report_snapshot(3, ok=True)
     leader.node.report_snapshot(9, ok=True)
@@ -322,14 +322,14 @@ def test_snapshot_that_is_not_ready_is_asked_for_again(monkeypatch: pytest.Monke
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
 
 
-def test_storage_that_compacted_without_a_snapshot_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_without_a_snapshot_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = lagging()
     monkeypatch.setattr(leader.storage, "snapshot", Snapshot)
     with pytest.raises(RaftInvariantError, match="member 3 needs entry 3, the log begins at 8"):
         leader.node.step(HEARTBEAT_ANSWER)
 
 
-def test_answer_to_a_snapshot_older_than_the_log_leaves_it_waiting() -> None:
+def test_stale_response_keeps_a_follower_in_snapshot_state() -> None:
     leader = lagging()
     leader.step(HEARTBEAT_ANSWER)
     leader.step(Message(MessageType.APP_RESP, to=1, from_=3, term=1, index=4))
@@ -350,7 +350,7 @@ def test_snapshot_is_ignored_if_old_or_not_for_this_member() -> None:
     assert member.core.log.unstable.snapshot is None
 
 
-def test_snapshot_of_entries_that_are_there_only_commits_them() -> None:
+def test_snapshot_of_existing_entries_only_commits_them() -> None:
     member = TestMember(2, THREE)
     entries = (Entry(1, 2), Entry(1, 3))
     member.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=entries))
@@ -368,7 +368,7 @@ def test_snapshot_reaches_a_candidate_of_the_same_term() -> None:
     assert (member.core.state, member.core.lead, member.core.log.committed) == (StateType.FOLLOWER, 1, 9)
 
 
-def test_append_that_is_no_sequence_stops_the_member() -> None:
+def test_non_contiguous_append_stops_the_member() -> None:
     member = TestMember(2, THREE)
     message = Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=(Entry(1, 3),))
     with pytest.raises(RaftInvariantError, match=r"1 entries 3\.\.3 were sent to follow index 1"):
@@ -401,7 +401,7 @@ def test_candidate_follows_a_leader_of_its_term() -> None:
         assert (member.core.state, member.core.lead) == (StateType.FOLLOWER, 1)
 
 
-def test_restart_goes_on_from_what_was_saved() -> None:
+def test_restart_resumes_from_saved_state() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose(b"x")
@@ -411,7 +411,7 @@ def test_restart_goes_on_from_what_was_saved() -> None:
     assert again.ready().committed_entries == [Entry(1, 3, data=b"x")]
 
 
-def test_storage_that_lost_entries_is_found_out_at_the_start() -> None:
+def test_lost_entries_are_detected_at_startup() -> None:
     storage = MemoryStorage()
     storage.set_hard_state(storage.initial_state()[0]._replace(term=1, commit=5))
     with pytest.raises(RaftInvariantError, match="commit index 5 exceeds the last index 0"):
@@ -441,7 +441,7 @@ def test_unlimited_and_limited_pages_of_stored_and_unsaved_entries() -> None:
     assert list(log.entries(9, NO_LIMIT)) == []
 
 
-def test_delayed_commit_notices_are_for_those_who_cannot_wait() -> None:
+def test_commit_notices_are_delayed_except_to_the_proposer() -> None:
     group = TestGroup((1, 2, 3), delay_commit_notices=True)
     leader = group.elect(1)
     leader.node.propose(b"a")
@@ -461,7 +461,7 @@ def test_delayed_commit_notices_are_for_those_who_cannot_wait() -> None:
     assert group[3].data() == [b"a"]
 
 
-def test_a_follower_that_could_not_be_told_of_a_commit_is_told_with_its_next_answer() -> None:
+def test_a_missed_commit_notice_is_sent_after_the_next_response() -> None:
     group = TestGroup((1, 2, 3), delay_commit_notices=True, max_inflight_msgs=1)
     leader = group.elect(1)
     late: list[Message] = []

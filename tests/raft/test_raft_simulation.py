@@ -85,7 +85,7 @@ def test_a_seed_replays_in_another_process() -> None:
     assert f"seed 11: {outcome.steps} steps, fingerprint {outcome.fingerprint & (2**64 - 1):016x}" in outputs.pop()
 
 
-def test_the_command_says_what_failed_and_how_to_see_it_again() -> None:
+def test_the_command_reports_a_failure_and_how_to_reproduce_it() -> None:
     output = _simulate("--seeds", "3", "--jobs", "1", "--bug", "forget-vote", status=1)
     assert "FAILED" in output
     assert "python -m tests.raft.simulate --seed 0 --bug forget-vote" in output

@@ -45,7 +45,7 @@ def test_double_fences_and_continued_lines_are_read_and_written() -> None:
 SPOILED = "vote cfg=(1) votes=(y)\n----\nVoteLost\n"
 
 
-def test_runner_counts_and_tells_where(
+def test_runner_counts_and_locates_failures(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "good.txt").write_text(SPOILED.replace("Lost", "Won"))

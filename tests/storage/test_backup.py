@@ -35,7 +35,7 @@ def file(engine: MemoryEngine, tmp_path: Path) -> Path:
     return path
 
 
-def test_what_a_file_holds(file: Path, engine: MemoryEngine) -> None:
+def test_a_file_holds_the_whole_engine(file: Path, engine: MemoryEngine) -> None:
     summary = summarize(file)
     assert summary.revision == 201
     assert summary.total_keys == len(list(engine.range(b"", None)))
@@ -45,7 +45,7 @@ def test_what_a_file_holds(file: Path, engine: MemoryEngine) -> None:
     assert found == list(engine.range(b"", None))
 
 
-def test_a_file_without_its_digest_is_taken_only_if_asked_for(file: Path) -> None:
+def test_a_missing_digest_is_accepted_only_on_request(file: Path) -> None:
     data = file.read_bytes()
     whole = summarize(file)
     for cut in (data[:-32], data[:-32] + bytes(32)):
@@ -56,7 +56,7 @@ def test_a_file_without_its_digest_is_taken_only_if_asked_for(file: Path) -> Non
         assert found._replace(size_bytes=0) == whole._replace(size_bytes=0)
 
 
-def test_zeros_may_fill_it_up(file: Path) -> None:
+def test_zero_padding_is_accepted(file: Path) -> None:
     whole = summarize(file)
     stream = file.read_bytes()[:-32] + bytes(500)
     file.write_bytes(stream + sha256(stream).digest())
@@ -64,7 +64,7 @@ def test_zeros_may_fill_it_up(file: Path) -> None:
 
 
 @pytest.mark.parametrize("check_hash", [True, False])
-def test_what_is_damaged_is_never_taken(file: Path, check_hash: bool) -> None:
+def test_a_damaged_file_is_rejected(file: Path, check_hash: bool) -> None:
     data = file.read_bytes()
     damaged = (
         b"",
@@ -81,7 +81,7 @@ def test_what_is_damaged_is_never_taken(file: Path, check_hash: bool) -> None:
             summarize(file, check_hash=check_hash)
 
 
-def test_a_state_is_given_to_other_members(engine: MemoryEngine) -> None:
+def test_regroup_replaces_members_and_keeps_keys(engine: MemoryEngine) -> None:
     machine = StateMachine.open(engine=engine)
     machine.members.replace([Member(id=1, name="old", peer_urls=("http://old:1",))])
     machine.members.set_cluster_version("3.5.0")

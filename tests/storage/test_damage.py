@@ -49,13 +49,13 @@ def test_every_file_may_be_missing_or_older_than_the_others(directory: Directory
             assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-def test_flipped_bits_and_cut_ends(directory: Directory, tmp_path: Path) -> None:
+def test_bit_flips_and_truncations(directory: Directory, tmp_path: Path) -> None:
     damages = [one for one in all_damages(directory, stride=10) if one.path.name != "LOG"]
     for damage in Random(SAMPLES).sample(damages, SAMPLES):
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-def test_a_manifest_that_a_crash_cut_while_it_was_written_is_no_damage(tmp_path: Path) -> None:
+def test_a_manifest_torn_by_a_crash_is_not_damage(tmp_path: Path) -> None:
     """The tables and logs that an edit drops still exist until it is durable, so a torn edit loses nothing."""
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(50):
@@ -135,7 +135,7 @@ for n in range(start, 1 << 30):
 
 
 @pytest.mark.process
-def test_what_kill_leaves_is_opened_whole(tmp_path: Path) -> None:
+def test_a_killed_members_data_opens_intact(tmp_path: Path) -> None:
     """Repeatedly kill a process that writes, flushes and compacts continuously."""
     chance = Random(2)
     written = 0

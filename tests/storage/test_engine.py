@@ -36,7 +36,7 @@ steps = st.lists(
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
 )
-def test_both_engines_answer_alike(
+def test_both_engines_behave_alike(
     tmp_path_factory: pytest.TempPathFactory, steps: list[Any], queries: list[Any]
 ) -> None:
     level = LevelEngine.open(tmp_path_factory.mktemp("db") / "db", create=True)
@@ -70,7 +70,7 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Engine:
     return LevelEngine.open(tmp_path / "db", create=True) if request.param == "level" else MemoryEngine()
 
 
-def test_a_large_batch_is_there_as_a_whole_or_not_at_all(engine: Engine) -> None:
+def test_a_large_batch_is_atomic(engine: Engine) -> None:
     engine.write([(b"a", b"old"), (b"b", b"old")])
     batch = engine.large_batch()
     batch.add([(b"a", b"new"), (b"c", b"1")])
@@ -177,7 +177,7 @@ def test_reopening_finds_everything_and_cuts_nothing(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_missing_database_is_never_made_anew(tmp_path: Path) -> None:
+def test_a_missing_database_is_never_recreated(tmp_path: Path) -> None:
     with pytest.raises(EngineMissing, match="no CURRENT file"):
         LevelEngine.open(tmp_path / "db", create=False)
     filled(tmp_path / "db")
@@ -188,7 +188,7 @@ def test_a_missing_database_is_never_made_anew(tmp_path: Path) -> None:
         LevelEngine.open(tmp_path / "db", create=True)
 
 
-def test_a_creation_that_a_crash_interrupted_is_begun_anew_and_a_database_is_opened_as_it_is(tmp_path: Path) -> None:
+def test_create_redoes_an_interrupted_creation_but_keeps_a_database(tmp_path: Path) -> None:
     (tmp_path / "db").mkdir()
     (tmp_path / "db" / "MANIFEST-000001").write_bytes(b"half")
     (tmp_path / "db" / "000003.log").touch()
@@ -226,14 +226,14 @@ def answer(reader: Reader, key: bytes) -> bytes | str | None:
 
 
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "CURRENT"])
-def test_a_flipped_bit_in_what_names_the_files_refuses(tmp_path: Path, pattern: str) -> None:
+def test_a_flipped_bit_in_metadata_prevents_opening(tmp_path: Path, pattern: str) -> None:
     filled(tmp_path / "db")
     flip(only_file(tmp_path / "db", pattern), 10)
     with pytest.raises(EngineDamage, match="database"):
         LevelEngine.open(tmp_path / "db", create=False)
 
 
-def test_files_and_directory_are_the_owners_alone(tmp_path: Path) -> None:
+def test_files_and_directory_are_owner_only(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     LevelEngine.open(tmp_path / "db", create=False).close()
     assert stat.S_IMODE((tmp_path / "db").stat().st_mode) == 0o700
@@ -241,9 +241,7 @@ def test_files_and_directory_are_the_owners_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("bounds", [(), (None, b"050"), (b"050", None), (b"040", b"060")])
-def test_a_compaction_gives_back_the_room_of_what_was_only_in_memory(
-    tmp_path: Path, bounds: tuple[bytes | None, ...]
-) -> None:
+def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tuple[bytes | None, ...]) -> None:
     """LevelDB's compaction does not rewrite the last level, which receives flushes when there is no other level."""
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
@@ -255,7 +253,7 @@ def test_a_compaction_gives_back_the_room_of_what_was_only_in_memory(
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
 
 
-def test_files_are_checked_beside_a_compaction(tmp_path: Path) -> None:
+def test_files_are_checked_during_a_compaction(tmp_path: Path) -> None:
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         for _ in range(10):

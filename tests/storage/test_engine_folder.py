@@ -33,7 +33,7 @@ def stream_of(value: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("second", [7, 8])
-def test_two_engines_that_come_at_once_do_not_disturb_each_other(folder: LevelEngineFolder, second: int) -> None:
+def test_concurrent_transfers_do_not_interfere(folder: LevelEngineFolder, second: int) -> None:
     early, late = folder.receive(7), folder.receive(second)
     head, *rest = stream_of(b"state")
     early.feed(head)
@@ -49,7 +49,7 @@ def test_two_engines_that_come_at_once_do_not_disturb_each_other(folder: LevelEn
     engine.close()
 
 
-def test_an_engine_that_comes_twice_is_kept_as_it_came_first(folder: LevelEngineFolder) -> None:
+def test_an_engine_received_twice_keeps_the_first_copy(folder: LevelEngineFolder) -> None:
     receivers = [folder.receive(7), folder.receive(7)]
     for receiver in receivers:
         for piece in stream_of(b"state"):
@@ -61,7 +61,7 @@ def test_an_engine_that_comes_twice_is_kept_as_it_came_first(folder: LevelEngine
     engine.close()
 
 
-def test_a_start_removes_what_nobody_waits_for(folder: LevelEngineFolder, tmp_path: Path) -> None:
+def test_startup_removes_leftover_transfers(folder: LevelEngineFolder, tmp_path: Path) -> None:
     folder.open(create=True).close()
     whole = folder.receive(7)
     for piece in stream_of(b"state"):
@@ -80,7 +80,7 @@ def receive_whole(folder: LevelEngineFolder, index: int) -> None:
     receiver.finish()
 
 
-def test_what_was_received_and_passed_over_is_removed(folder: LevelEngineFolder, tmp_path: Path) -> None:
+def test_superseded_received_engines_are_removed(folder: LevelEngineFolder, tmp_path: Path) -> None:
     folder.open(create=True).close()
     for index in (7, 8, 9, 10):
         receive_whole(folder, index)
@@ -99,7 +99,7 @@ def test_what_was_received_and_passed_over_is_removed(folder: LevelEngineFolder,
     engine.close()
 
 
-def test_a_state_on_its_way_out_ends_when_another_takes_the_place_of_its_engine(folder: LevelEngineFolder) -> None:
+def test_an_outgoing_transfer_fails_when_its_engine_is_closed(folder: LevelEngineFolder) -> None:
     engine = folder.open(create=True)
     engine.write([(b"%d" % number, bytes(40_000)) for number in range(4)])
     view = engine.view()

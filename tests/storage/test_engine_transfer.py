@@ -120,7 +120,7 @@ def test_an_aborted_receiver_leaves_nothing(tmp_path: Path) -> None:
     assert not (tmp_path / "copy").exists()
 
 
-def test_little_of_a_received_engine_is_left_to_write_again(tmp_path: Path) -> None:
+def test_a_received_engine_has_a_small_log_to_replay(tmp_path: Path) -> None:
     value = random.Random(1).randbytes(1 << 16)
     pairs = [(b"r%04d" % number, value) for number in range(480)]
     receiver = EngineReceiver(path=tmp_path / "db")

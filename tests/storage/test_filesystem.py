@@ -28,7 +28,7 @@ def fs(request: pytest.FixtureRequest) -> FileSystem:
     return {"os": OsFileSystem, "unsynced": UnsyncedFileSystem, "memory": MemoryFileSystem}[request.param]()
 
 
-def test_both_file_systems_answer_alike(fs: FileSystem, tmp_path: Path) -> None:
+def test_both_file_systems_behave_alike(fs: FileSystem, tmp_path: Path) -> None:
     directory = tmp_path / "a" / "b"
     assert fs.list_directory(directory) == []
     fs.make_directory(directory)
@@ -81,7 +81,7 @@ def test_a_failed_sync_raises() -> None:
     file.close()
 
 
-def test_files_and_directories_are_the_owners_alone(tmp_path: Path) -> None:
+def test_files_and_directories_are_owner_only(tmp_path: Path) -> None:
     fs = OsFileSystem()
     fs.make_directory(tmp_path / "a" / "b")
     fs.create(tmp_path / "a" / "b" / "x").close()
@@ -89,7 +89,7 @@ def test_files_and_directories_are_the_owners_alone(tmp_path: Path) -> None:
     assert modes == [0o700, 0o700, 0o600]
 
 
-def test_a_directory_is_held_by_one_and_the_error_names_the_holder(tmp_path: Path) -> None:
+def test_a_directory_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
     holder = f"in use by process {os.getpid()}"
     with lock_directory(tmp_path), pytest.raises(DirectoryInUse, match=holder), OsFileSystem().lock(tmp_path):
         pass
@@ -97,7 +97,7 @@ def test_a_directory_is_held_by_one_and_the_error_names_the_holder(tmp_path: Pat
         pass
 
 
-def test_a_holder_that_was_killed_holds_nothing(tmp_path: Path) -> None:
+def test_a_killed_holder_releases_the_lock(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib\n"
         "from trioetcd.storage.filesystem import lock_directory\n"

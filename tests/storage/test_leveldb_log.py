@@ -58,7 +58,7 @@ def zero(file: Path, offset: int, size: int) -> None:
     file.write_bytes(data)
 
 
-def test_a_whole_log_is_left_as_it_is(tmp_path: Path) -> None:
+def test_an_intact_log_is_unchanged(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     assert not engine.cuts
@@ -68,7 +68,7 @@ def test_a_whole_log_is_left_as_it_is(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("offset", [0, 4096, 30_000, 32_768, 70_000, 149_999])
 @pytest.mark.parametrize("harm", [flip, lambda file, offset: zero(file, offset, 4096)])
-def test_unsynced_batches_are_cut_off_where_the_log_is_not_whole(
+def test_unsynced_batches_are_truncated_at_the_damage(
     tmp_path: Path, harm: Callable[[Path, int], None], offset: int
 ) -> None:
     log = filled(tmp_path / "db")
@@ -87,7 +87,7 @@ def test_a_torn_end_is_cut_off_at_every_byte_of_the_last_batches(tmp_path: Path)
         assert index_of(copy) == (1 if cut < size / 3 else 0)
 
 
-def test_what_is_cut_is_told_and_gone_for_good(tmp_path: Path) -> None:
+def test_truncation_is_reported_and_permanent(tmp_path: Path) -> None:
     log = filled(tmp_path / "db")
     size = log.stat().st_size
     flip(log, 70_000)
@@ -104,7 +104,7 @@ def test_what_is_cut_is_told_and_gone_for_good(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_what_was_synced_is_never_cut_off(tmp_path: Path) -> None:
+def test_synced_data_is_never_truncated(tmp_path: Path) -> None:
     log = filled(tmp_path / "db", synced=30)
     before = log.read_bytes()
     for harm in (lambda: flip(log, 60_000), lambda: log.write_bytes(before[:60_000]), log.unlink):
@@ -118,7 +118,7 @@ def test_what_was_synced_is_never_cut_off(tmp_path: Path) -> None:
     assert 31 <= index_of(tmp_path / "db") < 45
 
 
-def test_a_damaged_note_of_what_was_synced_refuses(tmp_path: Path) -> None:
+def test_a_damaged_synced_file_prevents_opening(tmp_path: Path) -> None:
     filled(tmp_path / "db", synced=30)
     flip(tmp_path / "db" / "SYNCED", 3)
     with pytest.raises(EngineDamage, match="SYNCED is damaged"):
@@ -153,7 +153,7 @@ def two_live_logs(path: Path) -> tuple[Path, Path]:
     return old, new
 
 
-def test_leveldb_itself_leaves_a_hole_where_an_older_log_lost_its_end_and_this_does_not(tmp_path: Path) -> None:
+def test_a_truncated_older_log_leaves_no_hole_unlike_in_plain_leveldb(tmp_path: Path) -> None:
     old, new = two_live_logs(tmp_path / "db")
     shutil.copytree(tmp_path / "db", tmp_path / "whole")
     written = index_of(tmp_path / "whole")
@@ -170,7 +170,7 @@ def test_leveldb_itself_leaves_a_hole_where_an_older_log_lost_its_end_and_this_d
     assert not new.exists()
 
 
-def test_the_manifest_tells_the_oldest_log_that_counts(tmp_path: Path) -> None:
+def test_the_manifest_names_the_oldest_live_log(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     first = manifest_of(tmp_path / "db").log_number
     LevelEngine.open(tmp_path / "db", create=False).close()
@@ -180,7 +180,7 @@ def test_the_manifest_tells_the_oldest_log_that_counts(tmp_path: Path) -> None:
     assert int(log.stem) == second
 
 
-def test_a_record_that_crosses_its_block_is_none() -> None:
+def test_a_record_that_crosses_its_block_is_invalid() -> None:
     with pytest.raises(Broken):
         list(read_parts(b"\0\0\0\0\xff\xff\x01" + bytes(70_000)))
     assert list(read_parts(b"")) == []

@@ -50,7 +50,7 @@ def descriptors(directory: Path) -> list[str]:
     return sorted(target.name for target in targets if target.parent == directory)
 
 
-def test_each_part_of_the_newest_table_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_each_part_of_a_table_is_written_back_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "000007.ldb", b"x" * 100)
@@ -73,7 +73,7 @@ def test_each_part_of_the_newest_table_once(tmp_path: Path, begun: list[tuple[st
     files.close()
 
 
-def test_it_looks_when_enough_was_written(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_files_are_checked_after_enough_writes(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     make(tmp_path / "000007.ldb")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES - 1)
@@ -83,7 +83,7 @@ def test_it_looks_when_enough_was_written(tmp_path: Path, begun: list[tuple[str,
     files.close()
 
 
-def test_a_table_that_was_removed_meanwhile_is_passed_over(
+def test_a_table_removed_meanwhile_is_skipped(
     tmp_path: Path, begun: list[tuple[str, int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live_files.os, "listdir", lambda _: ["000007.ldb"])
@@ -93,7 +93,7 @@ def test_a_table_that_was_removed_meanwhile_is_passed_over(
     assert descriptors(tmp_path) == []
 
 
-def test_removed_files_are_held_until_they_are_let_go(tmp_path: Path) -> None:
+def test_removed_files_are_held_until_released(tmp_path: Path) -> None:
     for name in ("000003.log", "000004.ldb", "CURRENT"):
         make(tmp_path / name)
     files = LiveFiles(tmp_path)
@@ -111,7 +111,7 @@ def test_removed_files_are_held_until_they_are_let_go(tmp_path: Path) -> None:
     assert descriptors(tmp_path) == []
 
 
-def test_what_came_in_the_same_tick_is_found_by_the_next_look(tmp_path: Path) -> None:
+def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     changed_ns = tmp_path.stat().st_mtime_ns
     files = LiveFiles(tmp_path)
@@ -123,7 +123,7 @@ def test_what_came_in_the_same_tick_is_found_by_the_next_look(tmp_path: Path) ->
     files.close()
 
 
-def test_what_was_let_go_and_not_closed_by_a_thread_is_closed_at_the_end(tmp_path: Path) -> None:
+def test_released_files_that_are_still_open_are_closed_at_the_end(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
@@ -136,7 +136,7 @@ def test_what_was_let_go_and_not_closed_by_a_thread_is_closed_at_the_end(tmp_pat
     close()  # finds nothing to do
 
 
-def test_a_process_without_descriptors_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_out_of_descriptors_is_tolerated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> Never:
         raise OSError(errno.EMFILE, "Too many open files")
 
@@ -153,7 +153,7 @@ def test_a_process_without_descriptors_goes_on(tmp_path: Path, monkeypatch: pyte
         assert level.get(b"k") == b"w" * CHECK_INTERVAL_BYTES
 
 
-def test_what_a_compaction_writes_is_held_without_another_write(tmp_path: Path) -> None:
+def test_compaction_output_is_held_without_another_write(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
         level.write([(b"k", b"v" * 1_000)])
         level.compact()
@@ -192,7 +192,7 @@ def test_a_directory_that_is_gone_leaves_nothing_held(tmp_path: Path) -> None:
     assert descriptors(directory) == []
 
 
-def test_a_database_under_load_has_its_tables_begun(
+def test_writeback_starts_for_tables_under_load(
     tmp_path: Path, begun: list[tuple[str, int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leveldb, "WRITE_BUFFER_BYTES", 1 << 20)

@@ -75,7 +75,7 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
     assert machine.applied == AppliedPosition(3, 1, ConfState())
 
 
-def test_a_refusal_holds_no_request(machine: StateMachine) -> None:
+def test_a_refusal_does_not_retain_its_request(machine: StateMachine) -> None:
     told: list[object] = []
     proposal = Proposal(1, (RaftRequest(put(b"a", bytes(1_000_000), lease=7)),))
     machine.apply([Committed(1, 1, proposal)], on_results=lambda _, results: told.extend(results))
@@ -85,14 +85,14 @@ def test_a_refusal_holds_no_request(machine: StateMachine) -> None:
     assert refusal.__traceback__ is None, "its frames would hold the request until a garbage collection"
 
 
-def test_a_state_that_a_defect_left_half_changed_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
+def test_a_state_half_changed_by_a_bug_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
     requests = (RaftRequest(put(b"a", b"new")), RaftRequest(object()))
     with pytest.raises(KeyError):
         machine.apply([Committed(1, 1, Proposal(1, requests))])
     assert engine.writes == []
 
 
-def test_a_position_where_it_stood_formerly_moves_with_the_next_batch(engine: CountingEngine) -> None:
+def test_a_legacy_position_key_is_migrated_by_the_next_batch(engine: CountingEngine) -> None:
     machine = StateMachine.open(engine=engine)
     do(machine, put(b"a"))
     position = engine.get(POSITION)
@@ -133,7 +133,7 @@ def test_a_refused_transaction_changes_nothing(machine: StateMachine) -> None:
     assert machine.store.revision == 1
 
 
-def test_a_put_that_keeps_what_its_own_transaction_deleted_is_refused(machine: StateMachine) -> None:
+def test_ignore_value_fails_for_a_key_deleted_in_the_same_txn(machine: StateMachine) -> None:
     do(machine, put(b"k"))
     ops = [
         m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=b"a", range_end=b"\0")),
@@ -178,7 +178,7 @@ def test_a_lease_takes_its_keys_with_it_in_one_revision(machine: StateMachine, e
     assert do(machine, m.LeaseRevokeRequest(ID=5)) == [of(ErrorKind.LEASE_NOT_FOUND)]
 
 
-def test_what_leases_refuse(machine: StateMachine) -> None:
+def test_invalid_grants_are_rejected(machine: StateMachine) -> None:
     do(machine, m.LeaseGrantRequest(ID=-5, TTL=10))
     assert do(
         machine,
@@ -199,7 +199,7 @@ def test_leases_survive_with_ids_of_all_sizes(machine: StateMachine, engine: Cou
     assert again.digest() == machine.digest()
 
 
-def test_grants_and_revocations_are_told(machine: StateMachine) -> None:
+def test_grants_and_revocations_are_reported(machine: StateMachine) -> None:
     told: list[tuple[str, int]] = []
     machine.leases.on_granted = lambda lease: told.append(("granted", lease.id))
     machine.leases.on_revoked = lambda lease: told.append(("revoked", lease.id))
@@ -207,7 +207,7 @@ def test_grants_and_revocations_are_told(machine: StateMachine) -> None:
     assert told == [("granted", 5), ("revoked", 5)]
 
 
-def test_what_a_leader_says_of_time_holds_in_its_own_term(machine: StateMachine) -> None:
+def test_expiry_and_checkpoints_apply_only_in_their_term(machine: StateMachine) -> None:
     do(machine, m.LeaseGrantRequest(ID=5, TTL=100), put(b"a", lease=5))
     before = machine.digest()
     half = [m.LeaseCheckpoint(ID=5, remaining_TTL=50)]
@@ -234,7 +234,7 @@ def raised(result: object) -> list[tuple[int, int]]:
     return [(one.memberID, one.alarm) for one in result.alarms]
 
 
-def test_alarms_are_raised_listed_and_taken_back(machine: StateMachine, engine: CountingEngine) -> None:
+def test_alarms_are_raised_listed_and_disarmed(machine: StateMachine, engine: CountingEngine) -> None:
     steps = [
         (alarm(ACTIVATE, NOSPACE), [(0, NOSPACE)]),
         (alarm(ACTIVATE, CORRUPT, 77), [(77, CORRUPT)]),
@@ -253,7 +253,7 @@ def test_alarms_are_raised_listed_and_taken_back(machine: StateMachine, engine: 
     assert not again.alarms.corrupt
 
 
-def test_a_full_cluster_grows_no_more(machine: StateMachine) -> None:
+def test_a_nospace_alarm_blocks_growth(machine: StateMachine) -> None:
     do(machine, put(b"k"), m.LeaseGrantRequest(ID=1, TTL=9), alarm(ACTIVATE, NOSPACE))
     puts = [m.RequestOp(request_put=put(b"x"))]
     refused = [
@@ -268,14 +268,14 @@ def test_a_full_cluster_grows_no_more(machine: StateMachine) -> None:
     assert revisions(do(machine, *served, m.CompactionRequest(revision=3))) == [3, 3, 3, 3]
 
 
-def test_a_full_cluster_is_asked_no_more_of_a_nested_put_than_by_etcd(machine: StateMachine) -> None:
+def test_a_nospace_alarm_allows_a_nested_put_as_in_etcd(machine: StateMachine) -> None:
     do(machine, alarm(ACTIVATE, NOSPACE))
     inner = m.TxnRequest(success=[m.RequestOp(request_put=put(b"x"))])
     [response] = do(machine, m.TxnRequest(success=[m.RequestOp(request_txn=inner)]))
     assert revisions([response]) == [2]
 
 
-def test_a_corrupt_cluster_changes_no_more(machine: StateMachine) -> None:
+def test_a_corrupt_alarm_blocks_changes(machine: StateMachine) -> None:
     do(machine, put(b"k"), alarm(ACTIVATE, CORRUPT))
     refused = [
         put(b"x"),
@@ -289,7 +289,7 @@ def test_a_corrupt_cluster_changes_no_more(machine: StateMachine) -> None:
     assert machine.store.range(m.RangeRequest(key=b"k")).count == 1
 
 
-def test_members_tell_of_themselves(machine: StateMachine) -> None:
+def test_attributes_and_cluster_version_are_applied(machine: StateMachine) -> None:
     assert do(machine, MemberAttributes(member_id=1, name="n"), ClusterVersionSet(version="3.5.0")) == [None, None]
     assert machine.members.cluster_version == "3.5.0"
 
@@ -313,7 +313,7 @@ def test_a_view_is_of_one_position(machine: StateMachine) -> None:
     assert other.store.range(m.RangeRequest(key=b"k")).kvs[0].value == b"v"
 
 
-def test_a_reloaded_machine_goes_on_where_the_engine_is(machine: StateMachine) -> None:
+def test_a_reloaded_machine_resumes_at_the_engines_position(machine: StateMachine) -> None:
     ahead = StateMachine.open(engine=MemoryEngine())
     do(ahead, put(b"a"), put(b"b"))
     do(ahead, put(b"c"))
@@ -323,7 +323,7 @@ def test_a_reloaded_machine_goes_on_where_the_engine_is(machine: StateMachine) -
     assert revisions(do(machine, put(b"d"))) == [5]
 
 
-def test_who_follows_leases_follows_those_of_the_next_engine(machine: StateMachine) -> None:
+def test_lease_listeners_survive_a_reload(machine: StateMachine) -> None:
     told: list[int] = []
     machine.leases.on_granted = lambda lease: told.append(lease.id)
     machine.reload(MemoryEngine())
@@ -345,7 +345,7 @@ def test_a_key_with_a_long_history_is_compacted_in_slices(machine: StateMachine,
     assert len(list(machine.store.records(0, 101))) == 1
 
 
-def test_an_interrupted_compaction_goes_on_after_a_restart(machine: StateMachine, engine: CountingEngine) -> None:
+def test_an_interrupted_compaction_resumes_after_a_restart(machine: StateMachine, engine: CountingEngine) -> None:
     for key in (b"a", b"b", b"c"):
         do(machine, put(key), put(key))
     do(machine, m.DeleteRangeRequest(key=b"a", range_end=b"\0"))
@@ -369,7 +369,7 @@ def keys_and_values(machine: StateMachine, revision: int = 0) -> list[tuple[byte
     return [(kv.key, kv.value) for kv in answer.kvs]
 
 
-def test_what_ranges_read_before_is_never_out_of_date(machine: StateMachine, engine: CountingEngine) -> None:
+def test_cached_reads_are_never_stale(machine: StateMachine, engine: CountingEngine) -> None:
     do(machine, put(b"a", b"1"), put(b"b", b"1"))  # revisions 2 and 3
     assert keys_and_values(machine) == keys_and_values(machine) == [(b"a", b"1"), (b"b", b"1")]
     do(machine, put(b"a", b"2"))

@@ -125,7 +125,7 @@ def write_all(machine: StateMachine) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_slices_come_to_the_same_as_one_go(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SortedKeys, "DEFAULT_LOAD_FACTOR", 4)  # so that a deletion shares many sublists with the index
     monkeypatch.setattr(leases, "_LISTED_MAX", 3 + 40 * (seed % 2))
     random = Random(f"{seed} slices")
@@ -167,7 +167,7 @@ def test_slices_come_to_the_same_as_one_go(seed: int, monkeypatch: pytest.Monkey
     assert reopened.digest() == plain.machine.digest()
 
 
-def test_what_a_large_deletion_returns_is_looked_up_while_others_go_on() -> None:
+def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     member = Member(SMALL)
     puts = tuple(RaftRequest(m.PutRequest(key=b"%04d" % number)) for number in range(300))
     member.machine.apply([Committed(1, 1, Proposal(1, puts))])
@@ -184,7 +184,7 @@ def test_what_a_large_deletion_returns_is_looked_up_while_others_go_on() -> None
 
 
 @pytest.mark.parametrize("request_", [m.DeleteRangeRequest(key=b"0001", range_end=b"\0"), m.LeaseRevokeRequest(ID=1)])
-def test_a_deletion_counts_at_once_however_many_keys_it_has(request_: Any) -> None:
+def test_a_large_deletion_is_visible_immediately(request_: Any) -> None:
     member = Member(SMALL)
     puts = [m.PutRequest(key=b"%04d" % (number * 1_103 % 3_000)) for number in range(3_000)]
     leased = [replace(put, lease=1) if put.key != b"0000" else put for put in puts]
@@ -213,7 +213,7 @@ PUTS = [m.PutRequest(key=key) for key in KEYS]
 DELETION = m.DeleteRangeRequest(key=b"k", range_end=b"l")
 
 
-def test_many_deletions_that_are_small_by_themselves_are_not_one_step() -> None:
+def test_many_small_deletions_are_split_into_steps() -> None:
     machine = machine_of(*PUTS)
     ranges = [m.DeleteRangeRequest(key=KEYS[place], range_end=KEYS[place + 2]) for place in range(0, 30, 2)]
     deletions = Proposal(2, tuple(map(RaftRequest, ranges[:5])))
@@ -256,7 +256,7 @@ def test_a_compaction_with_a_large_deletion_leaves_its_watchers_their_events() -
     assert not any(one.canceled for one in told)
 
 
-def test_watchers_that_are_too_many_to_be_told_at_once_outlive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deferred_watchers_survive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "_NOTIFIED_INLINE_MAX", 1)
     machine = machine_of(*PUTS)
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(3)]
@@ -269,7 +269,7 @@ def test_watchers_that_are_too_many_to_be_told_at_once_outlive_a_compaction(monk
     assert [keys_told(stream) for stream in streams] == [[KEYS[0]]] * 3
 
 
-def test_no_progress_is_told_ahead_of_an_event() -> None:
+def test_progress_never_overtakes_an_event() -> None:
     """A client that resumed from there would miss the deletion."""
     machine = machine_of(*PUTS)
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -287,7 +287,7 @@ def test_no_progress_is_told_ahead_of_an_event() -> None:
 
 
 @pytest.mark.parametrize("is_behind", [False, True])
-def test_a_watcher_that_joins_within_an_entry_hears_of_the_rest(is_behind: bool) -> None:
+def test_a_watcher_created_mid_entry_gets_the_remaining_events(is_behind: bool) -> None:
     machine = machine_of(*PUTS)
     small = m.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[2])
     requests = tuple(map(RaftRequest, [small, m.PutRequest(key=b"other"), DELETION]))
@@ -303,7 +303,7 @@ def test_a_watcher_that_joins_within_an_entry_hears_of_the_rest(is_behind: bool)
     assert keys_told(stream) == [b"other"]
 
 
-def test_who_watches_the_past_is_served_while_a_large_deletion_is_written() -> None:
+def test_a_past_watch_is_served_while_a_large_deletion_is_written() -> None:
     machine = machine_of(*PUTS)
     apply_whole(machine, Committed(2, 1, Proposal(2, (RaftRequest(DELETION),))))
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -315,7 +315,7 @@ def test_who_watches_the_past_is_served_while_a_large_deletion_is_written() -> N
     assert keys_told(stream) == KEYS
 
 
-def test_a_deletion_that_begins_while_watchers_catch_up_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_deletion_during_catch_up_is_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "_WATCHERS_PER_SLICE", 1)
     machine = machine_of(*PUTS)
     machine.apply([Committed(2, 1, Proposal(2, (RaftRequest(m.CompactionRequest(revision=40)),)))])
@@ -337,7 +337,7 @@ def keys_told(stream: WatchStream) -> list[bytes]:
     return [event.kv.key for one in told for event in one.response(m.ResponseHeader()).events]
 
 
-def test_an_entry_is_answered_whose_large_deletion_is_refused() -> None:
+def test_a_rejected_large_deletion_gets_its_result() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))
@@ -347,7 +347,7 @@ def test_an_entry_is_answered_whose_large_deletion_is_refused() -> None:
     assert results == [ApiError.of(ErrorKind.CORRUPT)]
 
 
-def test_an_entry_is_answered_whose_large_deletion_is_finished_before_its_end() -> None:
+def test_a_large_deletion_that_finishes_mid_entry_gets_its_result() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     results = []

@@ -22,14 +22,14 @@ from trioetcd.storage.members import (
 ADD, REMOVE, UPDATE, ADD_LEARNER = ConfChangeType
 
 
-def test_ids_are_those_of_etcd() -> None:
+def test_ids_match_etcd() -> None:
     """The expected IDs come from a single etcd 3.5.1 member with the default token."""
     member_id = compute_member_id(["http://127.0.0.1:41380"], "etcd-cluster")
     assert member_id == 17010963214147749224
     assert compute_cluster_id([member_id]) == 16128400632968936350
 
 
-def test_ids_do_not_depend_on_the_order_of_what_they_are_made_of() -> None:
+def test_ids_do_not_depend_on_input_order() -> None:
     urls = ["http://b:2380", "http://a:2380"]
     assert compute_member_id(urls, "t") == compute_member_id(reversed(urls), "t")
     assert compute_cluster_id([1, 2]) == compute_cluster_id([2, 1])
@@ -67,7 +67,7 @@ def of(kind: ErrorKind) -> ApiError:
     return ApiError.of(kind)
 
 
-def test_members_come_change_and_go_for_ever() -> None:
+def test_members_are_added_updated_and_removed_permanently() -> None:
     cluster = Cluster()
     assert cluster.try_change(change(ADD, member(1))) == (member(1),)
     assert cluster.try_change(change(ADD, member(2))) == (member(1), member(2))
@@ -99,7 +99,7 @@ def test_learners() -> None:
     assert cluster.try_change(change(ADD, learner, is_promote=True)) == (member(1), member(2))
 
 
-def test_of_the_copies_of_a_change_one_is_made() -> None:
+def test_a_duplicate_change_is_applied_once() -> None:
     cluster = Cluster()
     cluster.try_change(change(ADD, member(1)))
     cluster.try_change(change(ADD, member(2)))
@@ -114,7 +114,7 @@ def test_of_the_copies_of_a_change_one_is_made() -> None:
     assert cluster.machine.members.changed_at == at + 1, "a refusal changes nothing"
 
 
-def test_what_is_applied_is_found_again() -> None:
+def test_membership_survives_a_restart() -> None:
     cluster = Cluster()
     cluster.try_change(change(ADD, member(1)))
     cluster.try_change(change(ADD, member(2)))
@@ -133,7 +133,7 @@ def test_what_is_applied_is_found_again() -> None:
     assert again.digest() == cluster.machine.digest()
 
 
-def test_changes_of_the_second_version() -> None:
+def test_conf_change_v2_is_supported() -> None:
     cluster = Cluster()
     single = ConfChangeV2(changes=(ConfChangeSingle(ADD, 1),), context=encode_member_context(member(1), proposal_id=9))
     assert cluster.try_change(single) == (member(1),)

@@ -39,7 +39,7 @@ def outcomes(mode: CrashMode, *, seeds: int = 200) -> set[bytes]:
     return found
 
 
-def test_what_was_not_synced_is_dropped_or_kept() -> None:
+def test_unsynced_data_is_dropped_or_kept() -> None:
     assert outcomes(CrashMode.DROP) == {b"a" * 1024}
     assert outcomes(CrashMode.KEEP) == {b"a" * 512 + b"b" * 1024}
 
@@ -113,7 +113,7 @@ def test_rot_and_truncation_change_what_is_durable() -> None:
     assert fs.content(FILE) == b"a`"
 
 
-def test_a_clone_goes_its_own_way_and_the_hook_sees_each_change() -> None:
+def test_a_clone_is_independent_and_the_hook_sees_each_change() -> None:
     seen: list[str] = []
     fs = MemoryFileSystem(before_operation=seen.append)
     fs.make_directory(FILE.parent)

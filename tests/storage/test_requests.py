@@ -59,7 +59,7 @@ proposals = st.builds(Proposal, st.integers(0, 2**64 - 1), st.lists(raft_request
 
 @settings(deadline=None)
 @given(proposals)
-def test_there_and_back(proposal: Proposal) -> None:
+def test_round_trip(proposal: Proposal) -> None:
     data = encode_proposal(proposal)
     assert decode_proposal(data) == proposal
     assert msgpack.packb(msgpack.unpackb(data)) == data, "earlier releases encode with msgpack"
@@ -95,19 +95,19 @@ def test_damage_is_named_or_harmless(proposal: Proposal, data: st.DataObject) ->
         (5, "cannot be read"),
     ],
 )
-def test_what_is_wrong_is_said(fields: object, says: str) -> None:
+def test_errors_name_the_problem(fields: object, says: str) -> None:
     with pytest.raises(MalformedProposal, match=says):
         decode_proposal(msgpack.packb(fields))
 
 
-def test_a_proposal_has_a_greatest_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proposal_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requests, "PROPOSAL_BYTES_MAX", 100)
     proposal = Proposal(1, (RaftRequest(m.PutRequest(key=b"k", value=b"x" * 100)),))
     with pytest.raises(MalformedProposal, match="exceeds the limit of"):
         decode_proposal(encode_proposal(proposal))
 
 
-def test_the_format_stays() -> None:
+def test_the_format_is_stable() -> None:
     """The encoding must not change: logs on disk and members of other versions use it."""
     proposal = Proposal(
         7,

@@ -71,5 +71,5 @@ def test_usual_keys_spread_evenly(shape: bytes) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 7, 400, 1_001, 30_000])
-def test_a_sample_has_equal_distances(step: int) -> None:
+def test_a_sample_is_evenly_spaced(step: int) -> None:
     assert SortedKeys(KEYS).every(step) == KEYS[::step]

@@ -36,7 +36,7 @@ def name(index: int) -> str:
     return f"{1:016x}-{index:016x}.snap"
 
 
-def test_the_newest_marked_one_is_loaded() -> None:
+def test_the_newest_marked_snapshot_is_loaded() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
     assert files.load_newest(marked(10, 20)) == metadata(20)
@@ -44,7 +44,7 @@ def test_the_newest_marked_one_is_loaded() -> None:
     assert files.load_newest([]) is None
 
 
-def test_every_damage_passes_over_to_the_next_older_one() -> None:
+def test_any_damage_falls_back_to_the_previous_snapshot() -> None:
     fs = MemoryFileSystem()
     saved(fs, 10, 20)
     size = len(fs.content(SNAP / name(20)))
@@ -90,7 +90,7 @@ def test_a_crash_before_any_operation_leaves_the_old_one_or_the_new_one() -> Non
                 again.save(metadata(20) if found == metadata(10) else metadata(30))
 
 
-def test_old_ones_are_purged_and_half_written_ones_go_at_a_start() -> None:
+def test_old_snapshots_are_purged_and_partial_ones_removed_at_startup() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 10, 20, 30)
     fs.create(SNAP / (name(40) + ".tmp"))
@@ -103,7 +103,7 @@ def test_old_ones_are_purged_and_half_written_ones_go_at_a_start() -> None:
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
 
 
-def test_one_whose_marker_is_not_durable_takes_no_place_of_another() -> None:
+def test_purge_keeps_the_newest_durably_marked_snapshot() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.purge(1, newest=marked(20)[0]) == [name(10)]
     assert files.load_newest(marked(20)) == metadata(20)
@@ -121,7 +121,7 @@ def test_a_failed_write_is_final() -> None:
     assert SnapshotFiles(fs=fs, directory=SNAP).load_newest(marked(10, 20)) == metadata(10)
 
 
-def test_a_snapshot_that_was_not_finished_does_not_outlive_the_one_that_counts() -> None:
+def test_an_unfinished_snapshot_does_not_displace_the_valid_one() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 1, 5)
     assert files.load_newest(marked(1)) == metadata(1)

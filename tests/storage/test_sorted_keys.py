@@ -10,7 +10,7 @@ from trioetcd.storage.containers import SortedKeys
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_parts_split_and_places_stay_right(seed, monkeypatch) -> None:
+def test_order_and_positions_survive_splits(seed, monkeypatch) -> None:
     monkeypatch.setattr(SortedKeys, "DEFAULT_LOAD_FACTOR", 4)
     random, keys, model = Random(seed), SortedKeys(), []
     for step in range(40):

@@ -37,7 +37,7 @@ def segments(fs: MemoryFileSystem) -> list[Path]:
     return [WAL / name for name in fs.list_directory(WAL) if name.endswith(".wal")]
 
 
-def test_what_was_appended_is_read_back_from_real_files(tmp_path: Path) -> None:
+def test_appended_entries_are_read_back_from_real_files(tmp_path: Path) -> None:
     fs, wal_directory = OsFileSystem(), tmp_path / "member" / "wal"
     log = created(fs, wal_directory, segment_bytes=200_000)
     conf_change = Entry(1, 3, EntryType.CONF_CHANGE_V2, b"change")
@@ -59,7 +59,7 @@ def test_what_was_appended_is_read_back_from_real_files(tmp_path: Path) -> None:
     assert stat.S_IMODE(wal_directory.stat().st_mode) == stat.S_IMODE(wal_directory.parent.stat().st_mode) == 0o700
 
 
-def test_a_log_goes_on_over_segments_and_restarts() -> None:
+def test_a_log_spans_segments_and_restarts() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     for index in range(1, 200):
@@ -75,7 +75,7 @@ def test_a_log_goes_on_over_segments_and_restarts() -> None:
     assert contents.hard_state == HardState(1, 1, 198)
 
 
-def test_a_record_takes_zeros_along_into_blocks_that_nothing_was_written_to() -> None:
+def test_an_append_zero_fills_unwritten_blocks() -> None:
     slice_bytes, segment_bytes = 64 << 10, 160_000
     written: list[tuple[int, int]] = []
 
@@ -131,7 +131,7 @@ def overwritten() -> tuple[MemoryFileSystem, WriteAheadLog]:
     return fs, log
 
 
-def test_overwritten_entries_do_not_come_back_behind_a_snapshot() -> None:
+def test_overwritten_entries_do_not_reappear_after_a_snapshot() -> None:
     fs, log = overwritten()
     again, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(10, 3))
     assert contents.entries == []
@@ -143,7 +143,7 @@ def test_overwritten_entries_do_not_come_back_behind_a_snapshot() -> None:
     assert contents.entries == [*entries(1, 5), *entries(6, 12, term=3)]
 
 
-def test_a_log_that_went_on_behind_overwritten_entries_is_read_whole() -> None:
+def test_a_log_continued_after_overwritten_entries_is_read_in_full() -> None:
     """Earlier versions wrote such logs after restarting from such a snapshot."""
     fs, log = overwritten()
     log.append(HardState(4, 1, 20), [])
@@ -179,7 +179,7 @@ def test_a_batch_larger_than_a_record_is_split_and_an_entry_too_large_is_refused
     assert contents.hard_state == HardState(1, 1, 5)
 
 
-def test_a_start_reads_behind_its_marker_and_older_segments_can_go() -> None:
+def test_open_reads_from_a_marker_and_older_segments_can_be_purged() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     voters = ConfState(voters=(1, 2), auto_leave=True)
@@ -209,7 +209,7 @@ def test_a_start_reads_behind_its_marker_and_older_segments_can_go() -> None:
     assert log.untrack_oldest(1)
 
 
-def test_a_segment_is_made_by_the_sync_behind_its_first_record() -> None:
+def test_a_new_segment_is_created_by_sync_not_by_append() -> None:
     operations: list[str] = []
     fs = MemoryFileSystem(before_operation=operations.append)
     log = created(fs)
@@ -232,7 +232,7 @@ def test_a_segment_is_made_by_the_sync_behind_its_first_record() -> None:
     assert [one.index for one in contents.entries] == list(range(1, index + 1))
 
 
-def test_a_marker_counts_and_releases_what_is_before_it_once_it_is_synced() -> None:
+def test_a_marker_releases_older_segments_only_once_synced() -> None:
     fs = filled()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.append_marker(WalSnapshot(240, 1))
@@ -259,7 +259,7 @@ def test_a_marker_that_is_not_there_or_of_another_term_is_refused() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(5, 2))
 
 
-def test_a_marker_raises_a_commit_that_lags_behind_it_and_one_above_the_commit_does_not_count() -> None:
+def test_a_marker_raises_the_commit_index_and_is_ignored_above_it() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 5))
@@ -418,7 +418,7 @@ def test_a_failure_while_a_segment_is_made_names_the_file(after: int, action: st
         log.sync()
 
 
-def test_what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_start() -> None:
+def test_data_of_a_failed_sync_is_rewritten_at_the_next_start() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, entries(1, 3))
@@ -434,7 +434,7 @@ def test_what_a_failed_sync_left_in_the_page_cache_is_written_again_at_the_next_
     assert contents.entries == entries(1, 6)
 
 
-def test_a_failure_while_a_log_is_made_opened_or_purged_is_one_of_the_disk() -> None:
+def test_create_open_and_purge_failures_are_disk_failures() -> None:
     with pytest.raises(DiskFailure, match="creating"):
         created(MemoryFileSystem(capacity_bytes=SEGMENT - 1))
     fs = filled()
@@ -479,7 +479,7 @@ def test_metadata_too_large_for_a_segments_head_is_refused() -> None:
         WriteAheadLog.create(fs=MemoryFileSystem(), directory=WAL, metadata=bytes(5000))
 
 
-def test_a_closed_log_says_so() -> None:
+def test_a_closed_log_raises() -> None:
     log = created(MemoryFileSystem())
     log.close()
     log.close()

@@ -164,7 +164,7 @@ def test_a_crash_before_any_operation_loses_nothing_that_was_synced_and_never_re
     assert opens > 1000
 
 
-def test_a_crash_between_records_that_took_zeros_along_loses_nothing_either() -> None:
+def test_a_crash_between_zero_filling_appends_loses_nothing() -> None:
     scenario = Scenario(scale=40)
     scenario.run()
     for image in scenario.images:
@@ -196,7 +196,7 @@ def test_the_checks_above_find_a_sync_that_is_missing(disk: type[MemoryFileSyste
         check(image, fs, case)
 
 
-def test_the_log_goes_on_after_a_crash_and_a_crash_while_it_recovers(images: list[Image]) -> None:
+def test_the_log_survives_a_second_crash_during_recovery(images: list[Image]) -> None:
     for image in images[8::7]:
         for case, fs in crashed(image):
             recovering: list[MemoryFileSystem] = []
@@ -283,14 +283,14 @@ def test_a_flip_of_every_bit_is_refused_or_lies_in_a_tail_that_is_cut_off() -> N
     assert cut
 
 
-def test_a_sector_zeroed_under_a_synced_record_is_refused_for_the_testimony_of_a_later_one() -> None:
+def test_a_zeroed_sector_is_damage_if_a_later_record_shows_it_was_synced() -> None:
     fs, path, _, _ = small_log()
     fs.overwrite(path, 256, bytes(100))
     with pytest.raises(WalDamage, match=r"the record at offset \d+ shows that this record had been synced"):
         opened(fs)
 
 
-def test_records_behind_a_missing_sector_are_cut_off_with_it() -> None:
+def test_records_after_a_missing_sector_are_truncated() -> None:
     fs, path, states, ends = small_log()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     for index in range(6, 10):

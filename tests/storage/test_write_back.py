@@ -36,11 +36,11 @@ def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> 
     return calls
 
 
-def test_the_sync_follows_the_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sync_follows_writeback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_barrier(tmp_path, monkeypatch) == [(0, STEP_BYTES), (STEP_BYTES, STEP_BYTES), "sync"]
 
 
-def test_where_the_system_has_no_steps_the_sync_does_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_writeback_support_only_the_sync_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_barrier(tmp_path, monkeypatch, errno.ENOSYS) == [(0, STEP_BYTES), "sync"]
 
 

@@ -99,7 +99,7 @@ GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
         *((f"HS{bits}", "secret") for bits in (256, 384, 512)),
     ],
 )
-def test_what_is_signed_is_known_again(method: str, key: str) -> None:
+def test_a_signed_token_verifies(method: str, key: str) -> None:
     made = signed(method, key).issue("", "alice", 7)
     assert signed(method, key).find(made, 99) == AuthInfo("alice", 7)
     header, claims = (urlsafe_b64decode(part + "==") for part in made.split(".")[:2])
@@ -107,12 +107,12 @@ def test_what_is_signed_is_known_again(method: str, key: str) -> None:
     assert claims == b'{"exp":1800000300,"revision":7,"username":"alice"}', "as etcd writes it"
 
 
-def test_another_library_reads_it() -> None:
+def test_another_library_reads_the_token() -> None:
     made = signed("RS256", "rsa").issue("", "alice", 7)
     assert jwt.decode(made, RSA.public_key(), ["RS256"])["username"] == "alice"
 
 
-def test_it_lives_as_long_as_it_says_also_when_it_is_remembered() -> None:
+def test_a_cached_token_still_expires() -> None:
     wall = Wall()
     tokens = signed("RS256", "rsa", wall=wall)
     made = tokens.issue("", "alice", 7)
@@ -123,7 +123,7 @@ def test_it_lives_as_long_as_it_says_also_when_it_is_remembered() -> None:
     assert tokens.find(made, 1) is None
 
 
-def test_what_is_remembered_is_bounded() -> None:
+def test_the_token_cache_is_bounded() -> None:
     tokens = signed("HS256", "secret")
     for number in range(1200):
         assert tokens.find(tokens.issue("", f"user{number}", 1), 1) is not None
@@ -156,11 +156,11 @@ def test_a_public_key_checks_and_does_not_sign(public: str) -> None:
         {**GOOD, "nbf": "soon"},
     ],
 )
-def test_claims_that_do_not_count(claims: Claims) -> None:
+def test_invalid_claims_are_rejected(claims: Claims) -> None:
     assert signed("RS256", "rsa").find(token(claims), 1) is None
 
 
-def test_claims_that_count() -> None:
+def test_valid_claims_are_accepted() -> None:
     tokens = signed("RS256", "rsa")
     assert tokens.find(token(GOOD), 1) == AuthInfo("alice", 7)
     assert tokens.find(token({**GOOD, "nbf": NOW, "iat": NOW + 5, "aud": "x", "more": [1]}), 1) == AuthInfo("alice", 7)
@@ -198,7 +198,7 @@ def _with_header(**header: object) -> str:
         jwt.PyJWS().encode(orjson.dumps(GOOD), None, "none"),
     ],
 )
-def test_what_is_no_token_of_ours(made: str) -> None:
+def test_foreign_tokens_are_rejected(made: str) -> None:
     assert signed("RS256", "rsa").find(made, 1) is None
 
 
@@ -226,12 +226,12 @@ def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
         ("PS256", None, "rsa", "rsa is not an unencrypted PEM public key for PS256"),
     ],
 )
-def test_keys_that_are_no_use_refuse_the_start(method: str, private: str, public: str, reason: str) -> None:
+def test_unusable_keys_prevent_startup(method: str, private: str, public: str, reason: str) -> None:
     with pytest.raises(StartRefused, match=reason):
         signed(method, private, public)
 
 
-def test_a_token_that_is_refused_again_and_again_costs_one_check(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeatedly_rejected_token_is_verified_once(monkeypatch: pytest.MonkeyPatch) -> None:
     wall = Wall()
     tokens = signed("RS256", "rsa", wall=wall)
     expired = tokens.issue("", "alice", 3)

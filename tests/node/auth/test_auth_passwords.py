@@ -24,7 +24,7 @@ def passwords(run_blocking: Callable[[Callable[[], None]], object] = _inline, se
 
 
 @pytest.mark.parametrize("password", ["", "apw", "päß€", "a\0b", "x" * 72, "\ud800"])
-async def test_a_password_is_known_again(password: str) -> None:
+async def test_a_password_matches_its_hash(password: str) -> None:
     made = passwords()
     hashed = await made.hash(password)
     assert await made.matches(password, hashed)
@@ -38,28 +38,28 @@ async def test_a_password_above_72_bytes_is_refused(password: str) -> None:
         await passwords().hash(password)
 
 
-async def test_a_longer_one_that_an_older_version_took_logs_in() -> None:
+async def test_a_long_password_from_an_older_version_still_matches() -> None:
     made = passwords()
     assert await made.matches("x" * 73, await made.hash("x" * 72))
 
 
-async def test_every_hash_has_its_own_salt_and_the_cost_that_is_asked_for() -> None:
+async def test_every_hash_has_its_own_salt_and_the_configured_cost() -> None:
     made = passwords()
     hashes = {await made.hash("apw") for _ in range(20)}
     assert len(hashes) == 20
     assert all(one.startswith(b"$2b$04$") and bcrypt.checkpw(b"apw", one) for one in hashes)
 
 
-async def test_equal_chance_makes_equal_hashes() -> None:
+async def test_the_same_seed_gives_the_same_hash() -> None:
     assert await passwords(seed=5).hash("apw") == await passwords(seed=5).hash("apw")
 
 
 @pytest.mark.parametrize("hashed", [b"", b"abc", b"$2b$04$short", b"\xff"])
-async def test_what_is_no_hash_is_nobodys(hashed: bytes) -> None:
+async def test_an_invalid_hash_never_matches(hashed: bytes) -> None:
     assert not await passwords().matches("", hashed)
 
 
-async def test_only_so_many_at_once(autojump_clock: MockClock) -> None:
+async def test_concurrency_is_limited(autojump_clock: MockClock) -> None:
     running = peak = 0
 
     async def slow(work: Callable[[], None]) -> None:

@@ -29,14 +29,14 @@ def kept(clock: Clock, ttl_seconds: float = 10) -> KeptTokens:
     return KeptTokens(secrets=Random(1), clock=clock, ttl_seconds=ttl_seconds)
 
 
-def test_sixteen_letters_are_chosen_anew_each_time(clock: Clock) -> None:
+def test_tokens_are_sixteen_random_letters(clock: Clock) -> None:
     tokens = kept(clock)
     chosen = [tokens.choose() for _ in range(50)]
     assert len(set(chosen)) == 50
     assert all(re.fullmatch("[a-zA-Z]{16}", one) for one in chosen)
 
 
-def test_a_token_is_its_users_at_the_revision_of_now(clock: Clock) -> None:
+def test_a_token_maps_to_its_user_at_the_current_revision(clock: Clock) -> None:
     tokens = kept(clock)
     tokens.keep("alice", "a.1")
     assert tokens.issue("a.1", "alice", 5) == "a.1"
@@ -44,7 +44,7 @@ def test_a_token_is_its_users_at_the_revision_of_now(clock: Clock) -> None:
     assert tokens.find("a.2", 7) is None
 
 
-def test_use_begins_its_time_anew(clock: Clock) -> None:
+def test_using_a_token_resets_its_ttl(clock: Clock) -> None:
     tokens = kept(clock, 10)
     tokens.keep("alice", "used.1")
     tokens.keep("alice", "idle.2")
@@ -56,7 +56,7 @@ def test_use_begins_its_time_anew(clock: Clock) -> None:
     assert tokens.find("used.1", 1) is None, "at the end of its time it is over"
 
 
-def test_what_has_expired_takes_no_memory(clock: Clock) -> None:
+def test_expired_tokens_are_freed(clock: Clock) -> None:
     tokens = kept(clock, 10)
     for number in range(100):
         tokens.keep("alice", f"a.{number}")
@@ -64,7 +64,7 @@ def test_what_has_expired_takes_no_memory(clock: Clock) -> None:
     assert len(tokens._kept) <= 10  # memory use is not visible through the public API
 
 
-def test_no_time_to_live_is_etcds_default(clock: Clock) -> None:
+def test_a_zero_ttl_means_etcds_default(clock: Clock) -> None:
     tokens = kept(clock, 0)
     tokens.keep("alice", "a.1")
     clock.now += 299
@@ -87,11 +87,11 @@ def test_the_tokens_of_one_user_or_of_all_are_dropped(clock: Clock) -> None:
     ("token", "index"),
     [("abc.17", 17), ("abc.0", 0), ("abc", 0), ("", 0), (".17", 0), ("a.b", 0), ("a.1.2", 0), ("a.-1", 0), ("a.+1", 0)],
 )
-def test_a_token_names_the_entry_that_tells_of_it(clock: Clock, token: str, index: int) -> None:
+def test_a_token_carries_its_entry_index(clock: Clock, token: str, index: int) -> None:
     assert kept(clock).awaited_index(token) == index
 
 
-def test_without_tokens_nobody_logs_in() -> None:
+def test_login_fails_with_tokens_disabled() -> None:
     tokens = NoTokens()
     assert tokens.find("a.1", 1) is None
     with pytest.raises(ApiError) as refused:
@@ -99,7 +99,7 @@ def test_without_tokens_nobody_logs_in() -> None:
     assert refused.value == ApiError.of(ErrorKind.AUTH_FAILED)
 
 
-def test_what_is_replayed_after_a_start_is_over(clock: Clock) -> None:
+def test_replayed_tokens_are_invalid(clock: Clock) -> None:
     tokens = KeptTokens(secrets=Random(1), clock=clock, ttl_seconds=10, replayed_index=20)
     tokens.keep("alice", "old.20")
     tokens.keep("alice", "new.21")

@@ -41,7 +41,7 @@ async def outcomes(cluster: MemoryCluster, token: str | None) -> list[list[ApiEr
     return [[await outcome(member, request, token) for request in requests] for member in cluster.members]
 
 
-async def test_a_token_counts_on_every_member_at_once(autojump_clock: MockClock) -> None:
+async def test_a_new_token_is_valid_on_every_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         await set_up(cluster.members[0])
         for giver in cluster.members:
@@ -68,7 +68,7 @@ async def test_a_certificate_names_the_user_of_calls_without_a_token(autojump_cl
             await ask(member, PUT_A, context=alice._replace(token="nobody's.1"))
 
 
-async def test_after_a_restart_who_logs_in_again_may_do_the_same(autojump_clock: MockClock) -> None:
+async def test_a_restart_invalidates_tokens_but_keeps_permissions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         await set_up(cluster.members[0])
         before = await log_in(cluster.members[0], "alice", "apw")
@@ -82,7 +82,7 @@ async def test_after_a_restart_who_logs_in_again_may_do_the_same(autojump_clock:
         assert await outcomes(cluster, None) == [[EMPTY] * 4] * 3
 
 
-async def test_a_snapshot_brings_users_and_ends_tokens(autojump_clock: MockClock) -> None:
+async def test_a_snapshot_syncs_users_and_revokes_stale_tokens(autojump_clock: MockClock) -> None:
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "bcrypt_cost": 4}
     async with MemoryCluster(3, **settings) as cluster:
         leader = await cluster.wait_leader()
@@ -106,7 +106,7 @@ async def test_a_snapshot_brings_users_and_ends_tokens(autojump_clock: MockClock
         assert await outcomes(cluster, bob) == [[None, DENIED, None, DENIED]] * 3
 
 
-async def test_changes_count_for_the_tokens_there_are(autojump_clock: MockClock) -> None:
+async def test_auth_changes_apply_to_existing_tokens(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         first, second, third = cluster.members
         await set_up(first)
@@ -122,7 +122,7 @@ async def test_changes_count_for_the_tokens_there_are(autojump_clock: MockClock)
         assert await outcomes(cluster, alice) == [[BAD_TOKEN] * 4] * 3
 
 
-async def test_a_token_ends_when_it_is_not_used(autojump_clock: MockClock) -> None:
+async def test_an_unused_token_expires(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, auth_token_ttl_seconds=60) as cluster:
         member = cluster.members[0]
         await set_up(member)
@@ -135,7 +135,7 @@ async def test_a_token_ends_when_it_is_not_used(autojump_clock: MockClock) -> No
 
 
 @pytest.mark.parametrize("waiting", [m.LockRequest, m.CampaignRequest])
-async def test_who_waits_in_line_needs_the_token_only_to_enter(
+async def test_a_waiter_needs_its_token_only_to_join_the_queue(
     autojump_clock: MockClock, waiting: type[m.LockRequest | m.CampaignRequest]
 ) -> None:
     """Otherwise the failed call's key would stay in the queue and eventually acquire the lock."""
@@ -195,7 +195,7 @@ async def test_a_password_that_changes_while_it_is_checked_is_checked_again(auto
         assert results == [FAILED]
 
 
-async def test_a_stream_that_was_open_before_auth_was_on_is_asked_too(autojump_clock: MockClock) -> None:
+async def test_a_stream_opened_before_auth_was_enabled_is_checked(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         watch = member.services.watch
@@ -210,7 +210,7 @@ async def test_a_stream_that_was_open_before_auth_was_on_is_asked_too(autojump_c
             assert refused.cancel_reason == "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
 
 
-async def test_a_lease_does_not_tell_of_keys_that_may_not_be_read(autojump_clock: MockClock) -> None:
+async def test_a_lease_does_not_reveal_unreadable_keys(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         await set_up(cluster.members[0])
         root, alice = await log_in(cluster.members[0], "root", "rpw"), await log_in(cluster.members[0], "alice", "apw")
@@ -226,7 +226,7 @@ async def test_a_lease_does_not_tell_of_keys_that_may_not_be_read(autojump_clock
             assert sorted((await ask(member, m.LeaseTimeToLiveRequest(ID=5, keys=True), root)).keys) == [b"a", b"z"]
 
 
-async def test_signed_tokens_outlive_restarts_and_not_changes(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_signed_tokens_survive_restarts_but_not_auth_changes(autojump_clock: MockClock, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"a secret that all members have, and nobody else does")
     kind = JwtTokens("HS256", tmp_path / "key", None, 30.0)
     async with MemoryCluster(3, bcrypt_cost=4, auth_token=kind) as cluster:
@@ -248,9 +248,7 @@ async def test_signed_tokens_outlive_restarts_and_not_changes(autojump_clock: Mo
         assert await outcome(first, READ_A, again) == BAD_TOKEN
 
 
-async def test_a_member_that_is_not_so_far_does_not_read_by_a_later_token(
-    autojump_clock: MockClock, tmp_path: Path
-) -> None:
+async def test_a_lagging_member_rejects_a_newer_token(autojump_clock: MockClock, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"a secret that all members have, and nobody else does")
     kind = JwtTokens("HS256", tmp_path / "key", None, 300.0)
     async with MemoryCluster(3, bcrypt_cost=4, auth_token=kind) as cluster:
@@ -267,9 +265,7 @@ async def test_a_member_that_is_not_so_far_does_not_read_by_a_later_token(
 
 
 @pytest.mark.parametrize("restart", [False, True])
-async def test_no_password_and_no_token_is_written_down(
-    autojump_clock: MockClock, tmp_path: Path, restart: bool
-) -> None:
+async def test_passwords_and_tokens_are_never_written(autojump_clock: MockClock, tmp_path: Path, restart: bool) -> None:
     passwords = ("first-pass", "second-pass", "wrong-pass")
     path = tmp_path / "log"
     log = make_logger(LogConfig(level="debug", outputs=(str(path),)), sink=open_sink((str(path),)))
@@ -302,7 +298,7 @@ def _files(member: MemoryMember) -> list[bytes]:
     return [disk.content(directory / name) for directory in directories for name in disk.list_directory(directory)]
 
 
-def test_what_is_secret_does_not_show_in_repr() -> None:
+def test_repr_hides_secrets() -> None:
     shown = repr(
         [
             m.AuthenticateRequest(name="bob", password="s3cret"),

@@ -85,7 +85,7 @@ async def test_a_long_period_is_compacted_each_hour(autojump_clock: MockClock, n
     assert asked == [(10 * HOUR, 1), (11 * HOUR, 3241), (12 * HOUR, 6841)]
 
 
-async def test_what_was_compacted_is_not_compacted_again(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_revision_is_not_compacted_twice(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
     rig.frozen = 1
     assert await rig.run_for(5.2 * MINUTE) == [(300, 1)]
@@ -95,7 +95,7 @@ async def test_what_was_compacted_is_not_compacted_again(autojump_clock: MockClo
     assert asked[1] == 9
 
 
-async def test_one_that_fails_is_tried_again_with_the_next_look(
+async def test_a_failed_compaction_is_retried_at_the_next_check(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
@@ -105,9 +105,7 @@ async def test_one_that_fails_is_tried_again_with_the_next_look(
     assert await rig.run_for(5 * MINUTE) == [(360, 31)]
 
 
-async def test_a_follower_keeps_notes_and_compacts_once_it_leads(
-    autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_a_follower_compacts_only_once_it_is_leader(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE), leads=False)
     assert await rig.run_for(20.1 * MINUTE) == []
     rig.lead(1)
@@ -116,7 +114,7 @@ async def test_a_follower_keeps_notes_and_compacts_once_it_leads(
     assert await rig.run_for(HOUR) == []
 
 
-async def test_by_revision_it_looks_each_five_minutes(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_revision_mode_checks_every_five_minutes(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, RevisionCompaction(400))
     assert await rig.run_for(15.1 * MINUTE) == [(600, 201), (900, 501)]
     rig.frozen = 901
@@ -126,7 +124,7 @@ async def test_by_revision_it_looks_each_five_minutes(autojump_clock: MockClock,
 @pytest.mark.parametrize(
     ("what", "seconds", "revision"), [(PeriodicCompaction(10.0), 31, 11), (RevisionCompaction(4), 301, 7)]
 )
-async def test_a_cluster_is_compacted_by_its_leader_alone(
+async def test_only_the_leader_starts_compactions(
     autojump_clock: MockClock, what: AutoCompaction, seconds: float, revision: int
 ) -> None:
     async with MemoryCluster(3, auto_compaction=what) as cluster:
@@ -137,7 +135,7 @@ async def test_a_cluster_is_compacted_by_its_leader_alone(
         assert {member.parts.machine.store.compact_revision for member in cluster.members} == {revision}
 
 
-async def test_it_goes_on_while_auth_is_on(autojump_clock: MockClock) -> None:
+async def test_compaction_works_with_auth_on(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, auto_compaction=RevisionCompaction(4)) as cluster:
         for number in range(10):
             await cluster.client.put("key", f"{number}")

@@ -36,17 +36,17 @@ def test_open_descriptors_are_counted(pipe: tuple[int, int]) -> None:
     assert before.limit == descriptor_limit()
 
 
-def test_short_is_80_percent() -> None:
+def test_a_shortage_starts_at_80_percent() -> None:
     assert not DescriptorStatus(used=799, limit=1000).is_short
     assert DescriptorStatus(used=800, limit=1000).is_short
 
 
-def test_clients_get_what_the_member_does_not_keep() -> None:
+def test_the_client_limit_excludes_reserved_descriptors() -> None:
     assert client_connections_max(1024) == 874
     assert client_connections_max(150) < 1
 
 
-async def test_a_warning_every_ten_minutes_while_short(autojump_clock: MockClock, pipe: tuple[int, int]) -> None:
+async def test_a_shortage_is_logged_every_ten_minutes(autojump_clock: MockClock, pipe: tuple[int, int]) -> None:
     readings = iter([DescriptorStatus(1, 1000), DescriptorStatus(1, 1000), DescriptorStatus(900, 1000)])
     log = make_logger(LogConfig(), sink=LogSink(descriptors=[pipe[1]]))
     monitor = DescriptorMonitor(log=log, read=lambda: next(readings))

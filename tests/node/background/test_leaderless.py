@@ -53,7 +53,7 @@ async def test_streams_end_after_three_election_timeouts(autojump_clock: MockClo
     assert len(ended) == 1
 
 
-async def test_thousands_of_streams_end_few_at_a_time(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_thousands_of_streams_end_in_batches(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)
     streams = LeaderlessStreams(leadership=leadership, election_timeout_seconds=ELECTION_SECONDS)
     ended_in: Counter[int] = Counter()  # closes per event loop iteration
@@ -132,7 +132,7 @@ async def test_an_observation_of_a_member_that_is_cut_off(autojump_clock: MockCl
         await connection.aclose()
 
 
-async def test_the_library_goes_on_at_a_member_that_has_a_leader(autojump_clock: MockClock) -> None:
+async def test_the_client_fails_over_to_a_member_with_a_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]

@@ -27,7 +27,7 @@ async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_the_first_answers_are_those_of_a_cluster_that_works(autojump_clock: MockClock, size: int) -> None:
+async def test_the_first_responses_show_a_healthy_cluster(autojump_clock: MockClock, size: int) -> None:
     async with MemoryCluster(size, start=False) as cluster:
         await cluster.start_all()
         for member in cluster.members:
@@ -38,7 +38,7 @@ async def test_the_first_answers_are_those_of_a_cluster_that_works(autojump_cloc
             assert [one.clientURLs for one in members if member.id == one.ID] == [[member.client_url]]
 
 
-async def test_a_new_member_answers_when_the_others_are_there(autojump_clock: MockClock) -> None:
+async def test_a_new_member_serves_once_it_has_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         first, second, _ = cluster.members
         await first.start()
@@ -64,7 +64,7 @@ async def test_a_restart_without_a_quorum_serves_what_it_can(autojump_clock: Moc
         assert (await ask(cluster, member, "/health"))[0] == 503
 
 
-async def test_a_stop_while_it_waits_for_the_others(autojump_clock: MockClock) -> None:
+async def test_a_member_waiting_for_peers_stops_promptly(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         member = cluster.members[0]
         for end in (member.stop, member.cancel):
@@ -74,7 +74,7 @@ async def test_a_stop_while_it_waits_for_the_others(autojump_clock: MockClock) -
             assert trio.current_time() - began < 1, "and leaves no listener behind"
 
 
-async def test_what_ends_a_start_ends_it_before_anything_is_made(autojump_clock: MockClock) -> None:
+async def test_a_failed_start_creates_no_data_directory(autojump_clock: MockClock) -> None:
     """Otherwise the next start would find existing data and ignore the corrected flags."""
 
     async def refused(cluster: MemoryCluster, error: type[Exception], start: Callable[[], Awaitable[None]]) -> None:

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from trioetcd.node.background.removed_files import RemovedFiles
 
 
-async def test_what_was_let_go_is_closed_by_blocking_work(autojump_clock: MockClock) -> None:
+async def test_deleted_files_are_closed_off_the_event_loop(autojump_clock: MockClock) -> None:
     told: list[str] = []
     left = [None, lambda: told.append("closed"), None]
 

@@ -73,11 +73,11 @@ async def runs_of(nursery: trio.Nursery, committed: list[Entry]) -> list[int]:
     return machine.runs
 
 
-async def test_small_entries_are_counted(nursery: trio.Nursery) -> None:
+async def test_a_slice_is_bounded_by_entries(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(SLICE_ENTRIES_MAX + 1, 10)) == [SLICE_ENTRIES_MAX, 1]
 
 
-async def test_large_entries_are_weighed(nursery: trio.Nursery) -> None:
+async def test_a_slice_is_bounded_by_bytes(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(5, SLICE_BYTES_MAX // 2)) == [2, 2, 1]
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
@@ -99,7 +99,7 @@ async def test_requests_of_a_slow_slice_are_counted(nursery: trio.Nursery) -> No
     assert applier.status().slow == 1
 
 
-async def test_who_no_longer_waits_is_forgotten(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_waiter_is_removed(nursery: trio.Nursery) -> None:
     applier = make_applier(Machine())
     for index in (3, 3, 9):
         with trio.move_on_after(0):

@@ -19,7 +19,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 
 
-async def test_a_term_that_moves_under_the_same_leader_is_noticed(autojump_clock: MockClock) -> None:
+async def test_a_new_term_with_the_same_leader_is_detected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]

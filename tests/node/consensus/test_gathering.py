@@ -18,13 +18,13 @@ async def arrive(waiting: list[int], *, size: int, times: int, turns: int) -> No
 
 
 @pytest.mark.parametrize("size", [0, 1, 3, 512, 5000])
-async def test_few_and_very_many_are_not_held_up(size: int) -> None:
+async def test_tiny_and_huge_batches_do_not_wait(size: int) -> None:
     with assert_no_checkpoints():
         await gather([0] * size)
 
 
 @pytest.mark.parametrize("size", [2, 8, 40])
-async def test_a_burst_is_waited_for_to_its_end(nursery: trio.Nursery, size: int) -> None:
+async def test_a_batch_waits_for_a_whole_burst(nursery: trio.Nursery, size: int) -> None:
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=size, times=10, turns=1))
     await trio.lowlevel.checkpoint()
@@ -32,7 +32,7 @@ async def test_a_burst_is_waited_for_to_its_end(nursery: trio.Nursery, size: int
     assert len(waiting) == 4 + 10 * size
 
 
-async def test_a_burst_without_end_is_waited_for_up_to_a_batch(nursery: trio.Nursery) -> None:
+async def test_an_endless_burst_is_cut_at_the_batch_limit(nursery: trio.Nursery) -> None:
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=20, times=1000, turns=1))
     await gather(waiting)
@@ -40,7 +40,7 @@ async def test_a_burst_without_end_is_waited_for_up_to_a_batch(nursery: trio.Nur
     nursery.cancel_scope.cancel()
 
 
-async def test_a_trickle_is_not_waited_for(nursery: trio.Nursery) -> None:
+async def test_a_trickle_is_not_delayed(nursery: trio.Nursery) -> None:
     """One request every two iterations is not a burst."""
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=1, times=1000, turns=2))

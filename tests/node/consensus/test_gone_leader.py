@@ -64,9 +64,7 @@ async def case(nursery: trio.Nursery) -> Case:
     return case
 
 
-async def test_it_is_forgotten_at_once_and_a_campaign_follows_within_a_heartbeat(
-    autojump_clock: MockClock, case: Case
-) -> None:
+async def test_a_dead_leader_triggers_a_campaign_within_a_heartbeat(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(LEADER)
     assert not case.leadership.has_leader
     assert not case.core.campaigns, "the others are to find out as well"
@@ -74,7 +72,7 @@ async def test_it_is_forgotten_at_once_and_a_campaign_follows_within_a_heartbeat
     assert len(case.core.campaigns) == 1
 
 
-async def test_attempts_end_with_the_election_timeout(autojump_clock: MockClock, case: Case) -> None:
+async def test_campaigns_stop_after_the_election_timeout(autojump_clock: MockClock, case: Case) -> None:
     begin = trio.current_time()
     for _ in range(30):
         case.gone.note(LEADER)
@@ -83,7 +81,7 @@ async def test_attempts_end_with_the_election_timeout(autojump_clock: MockClock,
     assert max(case.core.campaigns) - begin < ELECTION_SECONDS
 
 
-async def test_another_member_that_is_gone_changes_nothing(autojump_clock: MockClock, case: Case) -> None:
+async def test_a_dead_follower_changes_nothing(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(THIRD)
     await trio.sleep(HEARTBEAT_SECONDS)
     assert case.leadership.lead == LEADER
@@ -116,7 +114,7 @@ async def test_without_pre_votes_the_election_timeout_is_waited_for(
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("members", [3, 5])
-async def test_a_killed_leader_is_followed_before_an_election_timeout(
+async def test_a_killed_leader_is_replaced_before_an_election_timeout(
     autojump_clock: MockClock, members: int, seed: int
 ) -> None:
     async with MemoryCluster(members, seed=seed) as cluster:
@@ -130,7 +128,7 @@ async def test_a_killed_leader_is_followed_before_an_election_timeout(
         assert found.kvs[0].value == b"old"
 
 
-async def test_a_leader_that_is_only_cut_off_is_waited_for(autojump_clock: MockClock) -> None:
+async def test_a_partitioned_leader_is_not_replaced_early(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         others = [number for number, one in enumerate(cluster.members) if one is not old]
@@ -140,7 +138,7 @@ async def test_a_leader_that_is_only_cut_off_is_waited_for(autojump_clock: MockC
         assert trio.current_time() - begin >= ELECTION_SECONDS - HEARTBEAT_SECONDS
 
 
-async def test_who_alone_believes_it_gone_disturbs_nobody(autojump_clock: MockClock) -> None:
+async def test_one_followers_false_alarm_keeps_the_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -153,7 +151,7 @@ async def test_who_alone_believes_it_gone_disturbs_nobody(autojump_clock: MockCl
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
-async def test_a_leader_that_refuses_connections_and_is_heard_is_lost_once_in_its_term(
+async def test_a_live_leader_that_refuses_connections_is_dropped_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
     """One follower's connections to the leader are refused. The leader stays in office and reaches it by POST."""
@@ -174,7 +172,7 @@ async def test_a_leader_that_refuses_connections_and_is_heard_is_lost_once_in_it
         assert follower.parts.leadership.changes_seen - before <= 1
 
 
-async def test_who_was_heard_again_in_its_term_is_not_gone(autojump_clock: MockClock, case: Case) -> None:
+async def test_false_alarms_are_ignored_for_the_rest_of_the_term(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(LEADER)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=1)
     case.gone.note(LEADER)
@@ -187,7 +185,7 @@ async def test_who_was_heard_again_in_its_term_is_not_gone(autojump_clock: MockC
     assert not case.leadership.has_leader, "it leads another term, of which nothing is known"
 
 
-async def test_a_campaign_has_its_chance_before_the_next(autojump_clock: MockClock, case: Case) -> None:
+async def test_repeated_reports_do_not_restart_a_campaign(autojump_clock: MockClock, case: Case) -> None:
     """Repeated reports must not restart a campaign, which needs two round trips and an fsync."""
     for _ in range(int(ELECTION_SECONDS / 0.01)):
         case.gone.note(LEADER)
@@ -198,7 +196,7 @@ async def test_a_campaign_has_its_chance_before_the_next(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_slow_disks_do_not_keep_an_election_from_its_end(autojump_clock: MockClock, seed: int) -> None:
+async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, seed: int) -> None:
     async with MemoryCluster(3, seed=seed, disk_seconds=0.15) as cluster:
         await (await cluster.wait_leader()).kill()
         begin = trio.current_time()
@@ -206,7 +204,7 @@ async def test_slow_disks_do_not_keep_an_election_from_its_end(autojump_clock: M
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-async def test_two_dead_of_five_are_enough_to_go_on(autojump_clock: MockClock) -> None:
+async def test_five_members_survive_two_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster:
         old = await cluster.wait_leader()
         begin = trio.current_time()
@@ -216,7 +214,7 @@ async def test_two_dead_of_five_are_enough_to_go_on(autojump_clock: MockClock) -
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-async def test_a_learner_forgets_it_and_does_not_campaign(autojump_clock: MockClock) -> None:
+async def test_a_learner_forgets_the_leader_without_campaigning(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         learner = await cluster.add_member(is_learner=True)
         await cluster.wait_converged()
@@ -233,7 +231,7 @@ async def test_a_learner_forgets_it_and_does_not_campaign(autojump_clock: MockCl
         assert learner.parts.leadership.state is StateType.FOLLOWER
 
 
-async def test_one_leader_after_the_other_that_dies_and_comes_back_is_replaced_as_fast(
+async def test_repeated_leader_failures_all_fail_over_quickly(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(3) as cluster:
@@ -249,7 +247,7 @@ async def test_one_leader_after_the_other_that_dies_and_comes_back_is_replaced_a
 
 
 @pytest.mark.parametrize("down_seconds", [0.0, 0.05, 0.15])
-async def test_a_leader_that_is_back_at_once_is_no_reason_to_wait_longer_than_ever(
+async def test_a_quick_leader_restart_does_not_delay_the_election(
     autojump_clock: MockClock, down_seconds: float
 ) -> None:
     async with MemoryCluster(3) as cluster:
@@ -262,7 +260,7 @@ async def test_a_leader_that_is_back_at_once_is_no_reason_to_wait_longer_than_ev
         assert trio.current_time() - begin < 2.5 * ELECTION_SECONDS
 
 
-async def test_a_lease_lives_its_time_from_a_fast_election_on(autojump_clock: MockClock) -> None:
+async def test_a_lease_keeps_its_ttl_across_a_fast_election(autojump_clock: MockClock) -> None:
     """Lease safety must not depend on an election timeout passing between two leaders."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -97,7 +97,7 @@ def submissions(nursery: trio.Nursery) -> Callable[[Proposals], Submissions]:
     return lambda proposals: Submissions(proposals, nursery)
 
 
-async def test_all_that_waits_becomes_one_entry_and_each_gets_its_own_result(
+async def test_queued_requests_share_an_entry_and_get_their_own_results(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -136,7 +136,7 @@ async def test_a_cancelled_request_that_still_waits_is_not_proposed() -> None:
     assert proposals.status().failed == 1
 
 
-async def test_a_result_for_someone_who_left_is_nobodys() -> None:
+async def test_a_cancelled_callers_result_is_dropped() -> None:
     proposals = make_proposals()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(proposals.submit, put(b"a"))
@@ -149,7 +149,7 @@ async def test_a_result_for_someone_who_left_is_nobodys() -> None:
     assert proposals.status() == (0, 0, 1)
 
 
-async def test_an_entry_with_the_id_of_another_is_taken_as_it_stands_in_the_log(
+async def test_an_old_entry_with_a_reused_id_resolves_no_request(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -167,7 +167,7 @@ async def test_an_entry_with_the_id_of_another_is_taken_as_it_stands_in_the_log(
     assert under_way.results == {b"now": "yours"}
 
 
-async def test_a_batch_is_found_behind_one_that_was_lost_and_by_a_copy_of_its_data(
+async def test_a_batch_is_matched_by_content_after_a_lost_batch(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -218,7 +218,7 @@ async def test_a_request_that_is_never_proposed_runs_into_its_deadline(
     assert under_way.results == {b"a": ApiError.of(ErrorKind.PROPOSAL_DEADLINE)}
 
 
-async def test_requests_that_are_not_committed_in_time_are_told_why_each_at_its_deadline(
+async def test_uncommitted_requests_time_out_individually_with_a_cause(
     submissions: Callable[[Proposals], Submissions], mock_clock: MockClock
 ) -> None:
     """Requests wait for a leader, which may then lose its quorum before committing them."""
@@ -259,14 +259,14 @@ async def test_requests_are_refused_while_too_many_entries_are_committed_and_not
     proposals.enqueue(put(b"a"), Held())
 
 
-async def test_a_request_is_too_large_by_the_size_of_its_raft_form() -> None:
+async def test_the_size_limit_applies_to_the_raft_encoding() -> None:
     proposals = make_proposals()
     with pytest.raises(ApiError, match="request is too large"):
         await proposals.submit(put(b"a", b"v" * 1_572_864))
     assert proposals.status().waiting == 0
 
 
-async def test_a_request_that_no_record_of_the_log_holds_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_too_large_for_a_wal_record_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty request is ten times larger in the WAL than in protobuf."""
     monkeypatch.setattr("trioetcd.node.consensus.proposals.PROPOSAL_BYTES_MAX", 1000)
     proposals = make_proposals(request_bytes_max=1000)

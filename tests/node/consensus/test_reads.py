@@ -92,7 +92,7 @@ class Rig:
         await wait_all_tasks_blocked()
 
 
-async def test_one_round_serves_all_who_asked_before_it_and_the_next_those_who_came_during_it(
+async def test_reads_that_arrive_during_a_round_share_the_next_one(
     nursery: trio.Nursery,
 ) -> None:
     rig = Rig(nursery)
@@ -192,7 +192,7 @@ async def test_a_round_that_a_new_leader_interrupts_fails_with_leader_changed_at
     assert trio.current_time() < 0.3
 
 
-async def test_a_round_without_a_leader_asks_the_one_that_comes_at_once(
+async def test_a_pending_round_is_resent_as_soon_as_there_is_a_leader(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -213,7 +213,7 @@ async def test_a_round_without_a_leader_asks_the_one_that_comes_at_once(
     ("lone", "leads", "applied_term", "may_read"),
     [(True, True, 2, True), (True, False, 2, False), (False, True, 2, False), (True, True, 1, False)],
 )
-async def test_only_a_leader_that_is_the_only_voter_and_has_applied_of_its_term_reads_without_a_round(
+async def test_only_a_sole_voter_that_applied_its_term_skips_read_index(
     nursery: trio.Nursery, lone: bool, leads: bool, applied_term: int, may_read: bool
 ) -> None:
     rig = Rig(nursery, lone=lone)
@@ -223,7 +223,7 @@ async def test_only_a_leader_that_is_the_only_voter_and_has_applied_of_its_term_
     assert rig.reads.may_read_now() is may_read
 
 
-async def test_reads_that_take_long_leave_others_their_turn(nursery: trio.Nursery, mock_clock: MockClock) -> None:
+async def test_slow_reads_yield_to_other_tasks(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     rig = Rig(nursery)
     served: list[int] = []  # reads per round
 

@@ -10,9 +10,7 @@ from trioetcd.log import null_logger
 from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 
 
-async def test_ticks_come_at_their_interval_and_missed_ones_are_not_made_up_for(
-    nursery: trio.Nursery, mock_clock: MockClock
-) -> None:
+async def test_ticks_are_periodic_and_missed_ticks_are_skipped(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     ticks: list[float] = []
     late: list[None] = []
     started = trio.current_time()
@@ -44,7 +42,7 @@ async def test_ticks_come_at_their_interval_and_missed_ones_are_not_made_up_for(
         (False, 2, 2, []),
     ],
 )
-async def test_the_first_election_is_hastened_only_where_it_may_be(
+async def test_the_first_election_starts_early_only_when_allowed(
     autojump_clock: MockClock, enabled: bool, peers: int, active: int, done: list[str]
 ) -> None:
     called: list[str] = []

@@ -31,9 +31,7 @@ class Living(trio.abc.Instrument):
         self.most_freed, self._before = max(self.most_freed, self._before - count), count
 
 
-async def test_tasks_that_ended_together_are_freed_few_a_turn(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+async def test_finished_tasks_are_freed_in_batches(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
     monkeypatch.setattr(task_tree, "TASKS_PER_SLICE", A_TURN)
     async with trio.open_nursery() as nursery:
         await nursery.start(task_tree.TaskTimes().run)

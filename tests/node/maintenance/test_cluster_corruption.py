@@ -23,7 +23,7 @@ def rot(member: MemoryMember) -> None:
     engine.write([(key, value[:-1] + b"?")])
 
 
-async def test_the_leader_finds_who_differs_and_nothing_is_changed_any_more(autojump_clock: MockClock) -> None:
+async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, corrupt_check_interval_seconds=8.0) as cluster:
         for number in range(5):
             await cluster.client.put(f"k{number}", "value")

@@ -61,7 +61,7 @@ async def test_an_alarm_is_seen_by_all_members(autojump_clock: MockClock) -> Non
         await one.client.put("k", "v")
 
 
-async def test_a_quota_that_a_follower_alone_has_reached_stops_the_writes_of_all(autojump_clock: MockClock) -> None:
+async def test_one_follower_over_quota_stops_all_writes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         small = cluster.members[0]
         small.config = replace(small.config, quota_backend_bytes=400_000)
@@ -85,7 +85,7 @@ async def test_a_quota_that_a_follower_alone_has_reached_stops_the_writes_of_all
         await small.client.put("k", "v")
 
 
-async def test_disarming_without_making_room_lasts_until_the_next_write(autojump_clock: MockClock) -> None:
+async def test_disarming_without_freeing_space_lasts_until_the_next_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=100_000) as cluster:
         [member] = cluster.members
         with pytest.raises(EtcdError, match="database space exceeded"):
@@ -100,7 +100,7 @@ async def test_disarming_without_making_room_lasts_until_the_next_write(autojump
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
 
-async def test_alarms_that_are_none_are_refused(autojump_clock: MockClock) -> None:
+async def test_unknown_alarms_are_rejected(autojump_clock: MockClock) -> None:
     """etcd 3.5.1 crashes on both requests."""
     async with MemoryCluster(1) as cluster:
         for request in (m.AlarmRequest(action=7), m.AlarmRequest(action=ACTIVATE, alarm=7)):
@@ -224,7 +224,7 @@ async def test_leadership_moves_to_the_member_that_is_named(autojump_clock: Mock
         assert trio.current_time() - began < 0.5
 
 
-async def test_a_member_that_cannot_be_reached_does_not_come_to_lead(autojump_clock: MockClock) -> None:
+async def test_an_unreachable_member_does_not_become_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         away, _ = await followers_of(cluster)
@@ -238,7 +238,7 @@ async def test_a_member_that_cannot_be_reached_does_not_come_to_lead(autojump_cl
 # -- defragmentation, hashes
 
 
-async def test_writes_go_on_while_a_member_defragments(autojump_clock: MockClock) -> None:
+async def test_writes_continue_during_defragmentation(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         await fill(cluster)
         leader = await cluster.wait_leader()
@@ -271,7 +271,7 @@ async def test_hashes_are_equal_on_all_members(autojump_clock: MockClock) -> Non
 # -- downgrades
 
 
-async def test_a_downgrade_is_known_to_all_members_and_after_a_start(autojump_clock: MockClock) -> None:
+async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: MockClock) -> None:
     enable, cancel = int(m.DowngradeAction.ENABLE), int(m.DowngradeAction.CANCEL)
     async with MemoryCluster(3) as cluster:
         one, other = await followers_of(cluster)

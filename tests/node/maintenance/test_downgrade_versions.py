@@ -17,7 +17,7 @@ def test_versions(text: str) -> None:
     "text",
     ["", "abc", "3", "v3.4.0", "3.4-rc", "3.4.0.1", " 3.4.0", "3.4.x", "+3.4.0", "3.-4.0", "3.4.0-a_b", f"{2**64}.4.0"],
 )
-def test_what_is_no_version(text: str) -> None:
+def test_invalid_versions(text: str) -> None:
     with pytest.raises(ApiError) as refused:
         parse_minor(text)
     assert refused.value == ApiError.of(ErrorKind.WRONG_DOWNGRADE_VERSION_FORMAT)

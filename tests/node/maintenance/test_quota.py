@@ -76,7 +76,7 @@ def applied(*ops: object) -> list[Committed]:
     return [Committed(1, 1, Proposal(1, tuple(RaftRequest(op) for op in ops))), Committed(2, 1, None)]
 
 
-def test_growth_is_what_etcd_says() -> None:
+def test_growth_estimates_match_etcd() -> None:
     one, two = m.RequestOp(request_put=put(1)), m.RequestOp(request_put=put(2))
     deletion = m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=b"k"))
     assert growth_bytes(put(10)) == 256 + 1 + 10
@@ -90,7 +90,7 @@ def test_growth_is_what_etcd_says() -> None:
     assert growth_bytes(m.DeleteRangeRequest(key=b"k")) == 0
 
 
-async def test_without_a_quota_nothing_is_asked(machine: Machine) -> None:
+async def test_no_quota_admits_everything(machine: Machine) -> None:
     quota = make(machine, None)
     machine.used_bytes = 1 << 40
     quota.note_applied(applied(put()))
@@ -107,7 +107,7 @@ async def test_the_quota_is_tight_while_the_largest_request_might_not_fit(machin
         assert quota.is_nearly_full == is_nearly_full
 
 
-async def test_what_does_not_fit_is_refused_once_the_alarm_stands(machine: Machine) -> None:
+async def test_a_write_over_quota_is_rejected_and_raises_the_alarm(machine: Machine) -> None:
     machine.used_bytes = 500
     quota = make(machine, 1000)
     assert quota.is_nearly_full
@@ -122,7 +122,7 @@ async def test_what_does_not_fit_is_refused_once_the_alarm_stands(machine: Machi
     await quota.admit(put(243))
 
 
-async def test_what_was_applied_raises_the_alarm_too(machine: Machine, nursery: trio.Nursery) -> None:
+async def test_applied_writes_raise_the_alarm_too(machine: Machine, nursery: trio.Nursery) -> None:
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
     machine.used_bytes = 1000
@@ -146,7 +146,7 @@ async def test_an_alarm_that_was_not_raised_is_tried_again(
     assert machine.raised == [ALARM]
 
 
-async def test_an_alarm_is_not_tried_again_when_there_is_room_by_then(
+async def test_an_alarm_is_not_retried_once_space_is_available(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     """Without a quorum, attempts can fail for a long time, during which an operator may compact."""
@@ -166,7 +166,7 @@ def in_transactions(op: m.RequestOp, depth: int) -> m.TxnRequest:
 
 
 @pytest.mark.parametrize("depth", [1, 2, 5])
-async def test_transactions_do_not_pass_the_quota_however_deep_a_put_is(autojump_clock: object, depth: int) -> None:
+async def test_deeply_nested_puts_cannot_bypass_the_quota(autojump_clock: object, depth: int) -> None:
     async with MemoryCluster(1, quota_backend_bytes=300_000) as cluster:
         refusals = []
         for number in range(20):
@@ -183,7 +183,7 @@ async def test_transactions_do_not_pass_the_quota_however_deep_a_put_is(autojump
         await cluster.client.call(in_transactions(deletion, depth))
 
 
-async def test_an_alarm_of_another_member_counts_for_nested_puts(autojump_clock: object) -> None:
+async def test_another_members_alarm_blocks_nested_puts(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         raised = m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE, memberID=99)
         await cluster.client.call(raised)

@@ -25,7 +25,9 @@ async def fill(cluster: MemoryCluster, count: int, prefix: str = "app/logs/") ->
         await cluster.client.put(f"{prefix}{number % 7}", bytes(10_000))
 
 
-async def test_warnings_come_once_a_step_and_name_the_largest_prefixes(autojump_clock: object, tmp_path: Path) -> None:
+async def test_warnings_are_logged_once_per_step_with_the_largest_prefixes(
+    autojump_clock: object, tmp_path: Path
+) -> None:
     path = tmp_path / "log"
     log = make_logger(LogConfig(format="json"), sink=open_sink([str(path)]))
 
@@ -45,7 +47,7 @@ async def test_warnings_come_once_a_step_and_name_the_largest_prefixes(autojump_
         assert "has reached 95%" in warnings()[1]
 
 
-async def test_the_alarm_ends_once_there_is_room(autojump_clock: object) -> None:
+async def test_the_alarm_clears_once_space_is_free(autojump_clock: object) -> None:
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
@@ -59,7 +61,7 @@ async def test_the_alarm_ends_once_there_is_room(autojump_clock: object) -> None
         await cluster.client.put("k", "v")
 
 
-async def test_an_alarm_of_an_operator_stands(autojump_clock: object) -> None:
+async def test_an_operators_alarm_stays_active(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
@@ -79,7 +81,7 @@ async def test_an_alarm_of_an_operator_stands(autojump_clock: object) -> None:
             await cluster.client.put("k", "v")
 
 
-async def test_an_alarm_for_the_quota_ends_after_a_restart_too(autojump_clock: object) -> None:
+async def test_a_quota_alarm_clears_after_a_restart_too(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
@@ -91,7 +93,7 @@ async def test_an_alarm_for_the_quota_ends_after_a_restart_too(autojump_clock: o
         await member.client.put("k", "v")
 
 
-async def test_it_stands_where_the_flag_says_so(autojump_clock: object) -> None:
+async def test_auto_disarm_can_be_turned_off(autojump_clock: object) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         member = cluster.members[0]
         member.config = replace(member.config, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False)

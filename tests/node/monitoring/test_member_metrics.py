@@ -30,7 +30,7 @@ async def values(cluster: MemoryCluster, *names: str) -> list[float]:
     return [float(one[1]) for one in found if one is not None]
 
 
-async def test_watchers_are_counted_while_they_are_there(autojump_clock: MockClock) -> None:
+async def test_open_watchers_are_counted(autojump_clock: MockClock) -> None:
     names = ("etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_watcher_total")
     async with MemoryCluster(1) as cluster:
         async with cluster.client.watch("a"), cluster.client.watch("b"):
@@ -39,7 +39,7 @@ async def test_watchers_are_counted_while_they_are_there(autojump_clock: MockClo
         assert await values(cluster, *names) == [0, 0]
 
 
-async def test_answers_of_health_are_counted(autojump_clock: MockClock) -> None:
+async def test_health_responses_are_counted(autojump_clock: MockClock) -> None:
     names = ("etcd_server_health_success", "etcd_server_health_failures")
     async with MemoryCluster(1) as cluster:
         assert await values(cluster, *names) == [0, 0]
@@ -65,7 +65,7 @@ NOT_FILLED_HERE = {
 """Families that stay at zero in this run, each with the reason or the test that covers it."""
 
 
-async def test_no_family_stays_at_zero_that_says_so_of_nothing(autojump_clock: MockClock) -> None:
+async def test_activity_updates_every_metric_family(autojump_clock: MockClock) -> None:
     async with MemoryCluster(
         3,
         snapshot_count=5,

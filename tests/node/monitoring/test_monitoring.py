@@ -49,7 +49,7 @@ def log(tmp_path: Path) -> Log:
     return Log(tmp_path / "log")
 
 
-async def test_a_slow_write_says_whose_it_is_and_what_was_slow(autojump_clock: MockClock, log: Log) -> None:
+async def test_a_slow_write_logs_its_caller_and_cause(autojump_clock: MockClock, log: Log) -> None:
     async with MemoryCluster(1, disk_seconds=0.05, log=log.logger) as cluster:
         (member,) = cluster.members
         await member.client.put("quick", "x")
@@ -64,7 +64,7 @@ async def test_a_slow_write_says_whose_it_is_and_what_was_slow(autojump_clock: M
         assert float(str(event["spent"]["log_sync"]).rstrip("s")) >= 2  # type: ignore[index]
 
 
-async def test_a_request_that_waits_for_a_quorum_is_told_of(autojump_clock: MockClock, log: Log) -> None:
+async def test_a_request_waiting_for_a_quorum_is_logged(autojump_clock: MockClock, log: Log) -> None:
     async with MemoryCluster(3, log=log.logger) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("key", "x")
@@ -79,7 +79,7 @@ async def test_a_request_that_waits_for_a_quorum_is_told_of(autojump_clock: Mock
         assert [event["request"] for event in log.take("slow request")] == [{"key": "waits", "value_bytes": 0}]
 
 
-async def test_the_audit_log_has_who_did_what_and_no_secret(autojump_clock: MockClock) -> None:
+async def test_the_audit_log_has_users_and_actions_but_no_secrets(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, audit_log=Path("audit")) as cluster:
         client = cluster.members[0].client
         await client.put("a/key", "hidden")
@@ -104,7 +104,7 @@ async def test_the_audit_log_has_who_did_what_and_no_secret(autojump_clock: Mock
     assert "wrong" not in json.dumps(lines)
 
 
-async def test_streams_are_told_of_when_they_end_and_are_never_slow(autojump_clock: MockClock, log: Log) -> None:
+async def test_streams_are_audited_on_close_and_never_logged_as_slow(autojump_clock: MockClock, log: Log) -> None:
     async with MemoryCluster(1, log=log.logger, audit_log=Path("audit")) as cluster:
         (member,) = cluster.members
         async with member.client.watch("a"):
@@ -118,7 +118,7 @@ async def test_streams_are_told_of_when_they_end_and_are_never_slow(autojump_clo
         assert log.take("slow request") == []
 
 
-async def test_the_audit_log_has_what_comes_over_the_v2_api(autojump_clock: MockClock) -> None:
+async def test_the_audit_log_records_v2_requests(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_v2=True, audit_log=Path("audit")) as cluster:
         (member,) = cluster.members
         connection = ClientConnection(await cluster.network.host("client").dial(member.client_url), host="m0")
@@ -138,13 +138,13 @@ async def test_the_audit_log_has_what_comes_over_the_v2_api(autojump_clock: Mock
     assert "hidden" not in json.dumps(lines)
 
 
-def test_what_is_off_is_not_there() -> None:
+def test_a_disabled_monitor_observes_nothing() -> None:
     work = SlowWork(clock=lambda: 0.0, log=None, apply_seconds=0.1)  # type: ignore[arg-type] # nothing is logged
     monitor = CallMonitor(clock=lambda: 0.0, log=None, slow_seconds=0.3, work=work, user_of=lambda _: "")  # type: ignore[arg-type]
     assert not any(map(monitor.observes, RPCS))
 
 
-def test_a_transaction_is_told_by_its_keys() -> None:
+def test_a_transaction_is_logged_by_its_keys() -> None:
     put = m.RequestOp(request_put=m.PutRequest(key=b"a", value=b"secret"))
     read = m.RequestOp(request_range=m.RangeRequest(key=b"b"))
     txn = m.TxnRequest(compare=[m.Compare(key=b"c")], success=[put], failure=[read])
@@ -195,7 +195,7 @@ async def test_a_collector_gets_the_spans_of_sampled_calls() -> None:
     assert span.status.code == span.status.STATUS_CODE_ERROR
 
 
-async def test_a_collector_that_is_away_holds_up_nobody(log: Log) -> None:
+async def test_an_unreachable_collector_blocks_nothing(log: Log) -> None:
     config = TracingConfig("127.0.0.1:1", "etcd", "", samples_per_million=1_000_000)
     tracer = Tracer(config=config, random=Random(1), wall_seconds=lambda: 100.0)
     put = next(rpc for rpc in RPCS if rpc.name == "Put")

@@ -67,7 +67,7 @@ def based_on(change: ConfChange) -> int | None:
     return decode_member_context(change.context).based_on
 
 
-async def test_changes_go_one_after_the_other(nursery: trio.Nursery) -> None:
+async def test_changes_are_serialized(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     await world.ask(B)
@@ -80,7 +80,7 @@ async def test_changes_go_one_after_the_other(nursery: trio.Nursery) -> None:
     assert not world.queue.is_due
 
 
-async def test_a_change_that_is_lost_is_proposed_again_and_the_same(nursery: trio.Nursery) -> None:
+async def test_a_lost_change_is_proposed_again_unchanged(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -91,7 +91,7 @@ async def test_a_change_that_is_lost_is_proposed_again_and_the_same(nursery: tri
     assert world.take() == (1, 5)
 
 
-async def test_a_change_of_another_is_new_ground(nursery: trio.Nursery) -> None:
+async def test_a_change_is_rebased_after_a_concurrent_one(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -104,7 +104,7 @@ async def test_a_change_of_another_is_new_ground(nursery: trio.Nursery) -> None:
     assert world.told == [(A, B)]
 
 
-async def test_what_was_admitted_is_asked_again_on_new_ground(nursery: trio.Nursery) -> None:
+async def test_a_rebased_change_is_revalidated(nursery: trio.Nursery) -> None:
     world = World(nursery)
     refusals = iter([None, ErrorKind.UNHEALTHY])
 
@@ -121,7 +121,7 @@ async def test_what_was_admitted_is_asked_again_on_new_ground(nursery: trio.Nurs
     assert world.told == [ApiError.of(ErrorKind.UNHEALTHY)]
 
 
-async def test_a_refusal_at_once_proposes_nothing(nursery: trio.Nursery) -> None:
+async def test_a_rejected_change_is_not_proposed(nursery: trio.Nursery) -> None:
     world = World(nursery)
 
     def admit() -> None:
@@ -132,7 +132,7 @@ async def test_a_refusal_at_once_proposes_nothing(nursery: trio.Nursery) -> None
     assert not world.queue.is_due
 
 
-async def test_who_does_not_wait_any_more_holds_up_nobody(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_change_does_not_block_the_next(nursery: trio.Nursery) -> None:
     world = World(nursery)
     first = await world.ask(A)
     await world.ask(B)
@@ -146,7 +146,7 @@ async def test_who_does_not_wait_any_more_holds_up_nobody(nursery: trio.Nursery)
     assert world.take() == (2, 6)
 
 
-async def test_who_does_not_wait_any_more_is_forgotten(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_change_is_freed(nursery: trio.Nursery) -> None:
     """Without a leader no change is proposed, while clients keep arriving and timing out."""
     world = World(nursery)
     await world.ask(A)
@@ -164,7 +164,7 @@ async def test_who_does_not_wait_any_more_is_forgotten(nursery: trio.Nursery) ->
 
 
 @pytest.mark.parametrize("is_proposed", [True, False])
-async def test_a_snapshot_hides_what_became_of_a_change(nursery: trio.Nursery, *, is_proposed: bool) -> None:
+async def test_a_snapshot_times_out_a_proposed_change(nursery: trio.Nursery, *, is_proposed: bool) -> None:
     world = World(nursery)
     await world.ask(A)
     if is_proposed:

@@ -97,6 +97,6 @@ def refusal(check: ReconfigCheck, what: str) -> ErrorKind | None:
         ("uuu", "77", None),  # an unknown member, which apply rejects
     ],
 )
-def test_the_rules(members: str, what: str, expected: ErrorKind | None) -> None:
+def test_unsafe_changes_are_rejected(members: str, what: str, expected: ErrorKind | None) -> None:
     assert refusal(make_check(members), what) is expected
     assert refusal(make_check(members, enabled=False), what) is None

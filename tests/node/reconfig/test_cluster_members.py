@@ -36,7 +36,7 @@ async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
     return sorted((one.name, one.isLearner) for one in answer.members)
 
 
-async def test_one_grows_to_three_and_each_has_everything(autojump_clock: MockClock) -> None:
+async def test_one_member_grows_to_three_with_all_data(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("before", "1")
         for _ in range(2):
@@ -67,7 +67,7 @@ async def test_a_member_joins_by_a_snapshot(autojump_clock: MockClock) -> None:
         await cluster.wait_converged()
 
 
-async def test_a_learner_serves_little_until_it_is_promoted(autojump_clock: MockClock) -> None:
+async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -128,7 +128,7 @@ async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) ->
         await cluster.promote_member(learner)
 
 
-async def test_a_learner_is_no_part_of_the_quorum(autojump_clock: MockClock) -> None:
+async def test_a_learner_does_not_count_toward_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         learner = await cluster.add_member(is_learner=True)
         await cluster.wait_converged()
@@ -138,7 +138,7 @@ async def test_a_learner_is_no_part_of_the_quorum(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-async def test_a_removed_follower_ends_and_does_not_start_again(autojump_clock: MockClock) -> None:
+async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower, other = cluster.others(leader)
@@ -157,7 +157,7 @@ async def test_a_removed_follower_ends_and_does_not_start_again(autojump_clock: 
         assert await listed(other) == sorted([(leader.name, False), (other.name, False)])
 
 
-async def test_one_that_ended_before_its_log_named_anyone_hears_that_it_was_removed(autojump_clock: MockClock) -> None:
+async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: MockClock) -> None:
     """No peer connects to it, so it must fetch the member list and connect to them, as when it joined."""
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
@@ -175,7 +175,7 @@ async def test_one_that_ended_before_its_log_named_anyone_hears_that_it_was_remo
             await member.wait_ended()
 
 
-async def test_a_follower_that_was_away_hears_that_it_was_removed(autojump_clock: MockClock) -> None:
+async def test_a_follower_that_was_down_learns_of_its_removal(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -189,7 +189,7 @@ async def test_a_follower_that_was_away_hears_that_it_was_removed(autojump_clock
 
 
 @pytest.mark.parametrize("size", [2, 3])
-async def test_a_removed_leader_leaves_a_cluster_that_goes_on(autojump_clock: MockClock, size: int) -> None:
+async def test_the_cluster_survives_removing_its_leader(autojump_clock: MockClock, size: int) -> None:
     """With two members, the survivor must learn that the removal is committed, or there is no quorum."""
     async with MemoryCluster(size) as cluster:
         leader = await cluster.wait_leader()
@@ -207,7 +207,7 @@ async def test_a_removed_leader_leaves_a_cluster_that_goes_on(autojump_clock: Mo
             await leader.start()
 
 
-async def test_a_member_that_comes_back_is_another(autojump_clock: MockClock) -> None:
+async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         old = cluster.others(leader)[0]
@@ -236,7 +236,7 @@ async def test_a_member_moves_to_another_address(autojump_clock: MockClock) -> N
         await leader.client.put("key", "it goes on")
 
 
-async def test_changes_that_come_together_are_all_made(autojump_clock: MockClock) -> None:
+async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> None:
     """etcd silently drops all but the first change, and the other callers wait until they time out."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -315,7 +315,7 @@ async def test_a_quorum_cannot_be_removed_piece_by_piece(autojump_clock: MockClo
         assert refused == [ErrorKind.MEMBER_NOT_ENOUGH_STARTED.message]
 
 
-async def test_who_was_not_added_does_not_join(autojump_clock: MockClock) -> None:
+async def test_an_unknown_member_cannot_join(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         leader = await cluster.wait_leader()
         added = await cluster.call_member_add(is_learner=True)
@@ -332,7 +332,7 @@ async def test_who_was_not_added_does_not_join(autojump_clock: MockClock) -> Non
             await member.start()
 
 
-async def test_a_member_joins_although_another_that_joined_knows_nothing_yet(autojump_clock: MockClock) -> None:
+async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock: MockClock) -> None:
     """The quorum needs the starting member, so the other gets no entries until then. Neither may wait for the other."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
@@ -352,7 +352,7 @@ async def test_a_member_joins_although_another_that_joined_knows_nothing_yet(aut
         await cluster.wait_converged()
 
 
-async def test_a_member_joins_although_the_first_that_it_asks_is_behind(autojump_clock: MockClock) -> None:
+async def test_a_member_joins_although_its_first_peer_lags(autojump_clock: MockClock) -> None:
     """The quorum needs the starting member, so the learner cannot know about it yet."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
@@ -383,7 +383,7 @@ async def test_a_member_that_lost_its_disk_does_not_join_again_as_itself(autojum
             await member.start()
 
 
-async def test_one_that_was_replaced_at_its_address_needs_no_other_flags(autojump_clock: MockClock) -> None:
+async def test_a_member_replaced_at_its_address_needs_no_new_flags(autojump_clock: MockClock) -> None:
     """This is how a pod that lost its volume restarts."""
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
@@ -408,7 +408,7 @@ async def test_one_that_was_replaced_at_its_address_needs_no_other_flags(autojum
 
 
 @pytest.mark.parametrize("operations", range(1, 60, 6))
-async def test_a_crash_while_it_joins(autojump_clock: MockClock, operations: int) -> None:
+async def test_a_join_survives_a_crash(autojump_clock: MockClock, operations: int) -> None:
     """After a power failure at any point of its first start, the member restarts with the ID that was added."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("key", "value")

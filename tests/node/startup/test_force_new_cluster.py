@@ -17,7 +17,7 @@ def forced(member: MemoryMember, *, is_forced: bool = True) -> None:
     member.config = replace(member.config, force_new_cluster=is_forced)
 
 
-async def test_the_last_member_goes_on_alone_and_takes_new_ones(autojump_clock: MockClock) -> None:
+async def test_the_last_member_continues_alone_and_accepts_new_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for number in range(30):
             await cluster.client.put(f"{number}", "before")
@@ -45,7 +45,7 @@ async def test_the_last_member_goes_on_alone_and_takes_new_ones(autojump_clock: 
         assert (await added.client.get("later")).kvs[0].value == b"2"
 
 
-async def test_the_flag_counts_again_once_a_start_was_without_it(autojump_clock: MockClock) -> None:
+async def test_the_flag_is_rearmed_by_a_start_without_it(autojump_clock: MockClock) -> None:
     output = LogCapture()
     async with MemoryCluster(3, log=structlog.wrap_logger(None, processors=[output])) as cluster:
         survivor = cluster.members[0]
@@ -82,7 +82,7 @@ async def test_a_learner_becomes_the_voter(autojump_clock: MockClock) -> None:
         assert (alone.ID, alone.isLearner) == (learner.id, False)
 
 
-async def test_what_was_acknowledged_is_with_one_of_the_followers(autojump_clock: MockClock) -> None:
+async def test_an_acknowledged_write_survives_on_some_follower(autojump_clock: MockClock) -> None:
     """This holds even if neither member has learned that the write is committed."""
     found = []
     for which in (0, 1):

@@ -63,7 +63,7 @@ async def test_a_name_agrees_with_its_address() -> None:
     await check("m1=http://10.0.0.1:1", "http://m1.example:1")
 
 
-async def test_a_name_that_is_known_only_after_a_while(autojump_clock: MockClock) -> None:
+async def test_name_resolution_is_retried(autojump_clock: MockClock) -> None:
     """The name of a newly started container takes a moment to resolve."""
     began = trio.current_time()
     await check("m1=http://m1.example:1", "http://10.0.0.1:1", resolve=Names(began + 20))
@@ -85,12 +85,12 @@ async def test_a_name_that_is_known_only_after_a_while(autojump_clock: MockClock
         ("m1=http://gone:1", "http://m1.example:1", r"make them the same \(gone cannot be resolved\)"),
     ],
 )
-async def test_what_does_not_agree_is_refused(autojump_clock: MockClock, cluster: str, own: str, says: str) -> None:
+async def test_mismatched_urls_are_rejected(autojump_clock: MockClock, cluster: str, own: str, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         await check(cluster, own)
 
 
-async def test_what_is_initial_counts_at_the_first_start_alone(autojump_clock: MockClock) -> None:
+async def test_initial_flags_apply_only_to_the_first_start(autojump_clock: MockClock) -> None:
     """Unit files keep their original flags while the membership changes."""
     async with MemoryCluster(3, snapshot_count=5) as cluster:
         await cluster.client.put("key", "value")

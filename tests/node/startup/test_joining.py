@@ -44,7 +44,7 @@ def test_hosts_are_the_same_when_they_share_an_address() -> None:
     assert match_cluster(config, cluster_id=9, members=(OLD, NEW), addresses=addresses).own == NEW
 
 
-def test_one_that_was_added_makes_no_cluster_of_its_own() -> None:
+def test_an_added_member_cannot_bootstrap_a_cluster() -> None:
     config = make_config(old="http://127.0.0.1:1", new="http://b:1 http://b:2")
     with pytest.raises(StartRefused, match=r"member 8 \(new\) was added .* --initial-cluster-state=existing"):
         refuse_added(config, (OLD, NEW))
@@ -70,6 +70,6 @@ def test_one_that_was_added_makes_no_cluster_of_its_own() -> None:
         ((OLD, NEW._replace(client_urls=("http://b:3",))), "has run before"),
     ],
 )
-def test_what_does_not_fit_is_refused(members: tuple[Member, ...], reason: str) -> None:
+def test_mismatched_members_are_rejected(members: tuple[Member, ...], reason: str) -> None:
     with pytest.raises(StartRefused, match=reason):
         match(make_config(old="http://127.0.0.1:1", new="http://b:1 http://b:2"), *members)

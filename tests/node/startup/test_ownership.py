@@ -12,7 +12,7 @@ from trioetcd.node.startup.ownership import check_owner, write_owner
 from trioetcd.storage.filesystem import OsFileSystem
 
 
-def test_a_new_directory_becomes_ours_and_stays_so(tmp_path: Path) -> None:
+def test_a_new_directory_is_marked_as_ours(tmp_path: Path) -> None:
     filesystem, data_dir = OsFileSystem(), tmp_path / "data"
     check_owner(filesystem, data_dir, null_logger())
     filesystem.make_directory(data_dir)
@@ -31,7 +31,7 @@ def test_a_new_directory_becomes_ours_and_stays_so(tmp_path: Path) -> None:
         ("trioetcd-format", b"trioetcd data directory, format 9\n", "format 9"),
     ],
 )
-def test_a_directory_of_someone_else_is_refused_by_name(tmp_path: Path, path: str, content: bytes, words: str) -> None:
+def test_another_programs_directory_is_rejected(tmp_path: Path, path: str, content: bytes, words: str) -> None:
     (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / path).write_bytes(content)
     with pytest.raises(StartRefused, match=words) as refusal:
@@ -39,7 +39,7 @@ def test_a_directory_of_someone_else_is_refused_by_name(tmp_path: Path, path: st
     assert str(tmp_path) in str(refusal.value)
 
 
-def test_a_volume_and_single_files_in_it_are_taken(tmp_path: Path) -> None:
+def test_a_volume_root_with_stray_files_is_accepted(tmp_path: Path) -> None:
     """The root of a new file system has a lost+found, and operators leave notes."""
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "member" / "lost+found").mkdir(parents=True)

@@ -87,7 +87,7 @@ async def test_a_segment_that_is_missing(autojump_clock: MockClock) -> None:
         assert "/data/member/wal" in await refusal(member)
 
 
-async def test_damage_of_the_only_snapshot_that_the_log_goes_on_from(autojump_clock: MockClock) -> None:
+async def test_damage_in_the_only_snapshot_of_a_purged_log(autojump_clock: MockClock) -> None:
     async with stopped_member(snapshot_count=9, snapshot_catchup_entries=1, wal_segment_bytes=1024) as member:
         for name in member.filesystem.list_directory(WAL)[:-2]:
             member.filesystem.unlink(WAL / name)
@@ -98,7 +98,7 @@ async def test_damage_of_the_only_snapshot_that_the_log_goes_on_from(autojump_cl
         assert "/data/member/wal" in message
 
 
-async def test_damage_of_a_snapshot_is_got_over_while_the_log_has_all(autojump_clock: MockClock) -> None:
+async def test_a_damaged_snapshot_is_skipped_if_the_log_is_complete(autojump_clock: MockClock) -> None:
     async with stopped_member(snapshot_count=9, snapshot_catchup_entries=1) as member:
         newest = member.filesystem.list_directory(SNAP)[-1]
         member.filesystem.flip_bit(SNAP / newest, 20)
@@ -124,7 +124,7 @@ async def test_an_engine_that_is_ahead_of_the_log(autojump_clock: MockClock) -> 
         assert "do not match" in message
 
 
-async def test_files_of_something_else_stay(autojump_clock: MockClock) -> None:
+async def test_unrelated_files_are_kept(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         (member,) = cluster.members
         member.filesystem.make_directory(DATA)

@@ -97,7 +97,7 @@ KEY_OPS: list[tuple[object, list[str]]] = [
 
 @pytest.mark.parametrize("depth", [None, 0, 1, 7])
 @pytest.mark.parametrize(("op", "who"), KEY_OPS)
-def test_keys_are_for_those_who_were_granted_them_at_every_depth(
+def test_key_permissions_apply_at_every_depth(
     machine: StateMachine, op: object, who: list[str], depth: int | None
 ) -> None:
     assert allowed(machine, op if depth is None else nested(op, depth)) == who
@@ -109,21 +109,21 @@ def guard(key: bytes, range_end: bytes = b"") -> m.TxnRequest:
     return m.TxnRequest(compare=[m.Compare(key=key, range_end=range_end)])
 
 
-def test_a_guard_reads(machine: StateMachine) -> None:
+def test_a_compare_needs_read_permission(machine: StateMachine) -> None:
     assert allowed(machine, guard(b"k", RANGE_END)) == READERS
     assert allowed(machine, guard(b"k", b"\0")) == ALL
     assert allowed(machine, txn(guard(b"k"))) == READERS
     assert allowed(machine, txn(txn(guard(b"secret")))) == ALL
 
 
-def test_a_transaction_needs_all_that_its_parts_need(machine: StateMachine) -> None:
+def test_a_transaction_needs_permission_for_every_op(machine: StateMachine) -> None:
     assert allowed(machine, txn(get(b"k"), put(b"k"))) == BOTH
     assert allowed(machine, txn(get(b"k"), failure=(put(b"k"),))) == BOTH
     assert allowed(machine, txn(get(b"k"), txn(put(b"secret")))) == ALL
     assert allowed(machine, txn()) == ["nobody", *EVERYBODY]  # as in etcd: it reveals only the revision
 
 
-def test_a_watch_reads_the_range_as_it_is_asked_for(machine: StateMachine) -> None:
+def test_a_watch_needs_read_permission_on_its_range(machine: StateMachine) -> None:
     for key, range_end, who in (
         (b"k", b"", READERS),
         (b"k", RANGE_END, READERS),
@@ -135,7 +135,7 @@ def test_a_watch_reads_the_range_as_it_is_asked_for(machine: StateMachine) -> No
         assert allowed(machine, m.WatchCreateRequest(key=key, range_end=range_end)) == who
 
 
-def test_a_lease_is_for_those_who_may_write_or_read_what_hangs_on_it(machine: StateMachine) -> None:
+def test_lease_calls_need_permission_on_attached_keys(machine: StateMachine) -> None:
     ops: list[tuple[object, list[str]]] = [
         (m.LeaseGrantRequest(ID=9, TTL=9), EVERYBODY),
         (m.LeaseRevokeRequest(ID=1), WRITERS),
@@ -168,7 +168,7 @@ def test_a_lease_with_many_keys_is_judged_by_the_first_and_the_last(
     assert verdict(machine, "both", put(b"k", lease=1)) == ""
 
 
-def test_administration_is_roots(machine: StateMachine) -> None:
+def test_administration_requires_root(machine: StateMachine) -> None:
     asked: list[object] = [
         m.CompactionRequest(revision=1),
         m.AlarmRequest(action=m.AlarmAction.ACTIVATE),
@@ -193,17 +193,17 @@ def test_users_see_themselves_and_their_roles(machine: StateMachine) -> None:
     assert allowed(machine, m.AuthRoleGetRequest(role="of-reader")) == ["reader", "root"]
 
 
-def test_what_has_no_rule_is_refused_even_to_root(machine: StateMachine) -> None:
+def test_a_request_without_a_rule_is_denied_even_to_root(machine: StateMachine) -> None:
     for user in ("", "all", "root"):
         assert verdict(machine, user, object()) == "PERMISSION_DENIED"
 
 
-def test_everything_that_can_be_in_the_log_has_a_rule() -> None:
+def test_every_logged_request_type_has_a_rule() -> None:
     missing = [op.__name__ for op in requests._OPERATIONS.values() if op not in access.RULES]
     assert missing == []
 
 
-def test_members_need_no_user(machine: StateMachine) -> None:
+def test_internal_requests_need_no_user(machine: StateMachine) -> None:
     own: Iterable[object] = (
         ClusterVersionSet(version="3.5.0"),
         LeaseExpired(term=1, lease_id=1),
@@ -215,7 +215,7 @@ def test_members_need_no_user(machine: StateMachine) -> None:
         assert refused(do(machine, op)) == "", op
 
 
-def test_root_and_all_with_its_role_may_everything(machine: StateMachine) -> None:
+def test_the_root_role_allows_everything(machine: StateMachine) -> None:
     do(machine, m.AuthUserGrantRoleRequest(user="reader", role="root"), "root")
     assert verdict(machine, "reader", delete(b"\0", b"\0", prev_kv=True)) == ""
     assert verdict(machine, "reader", m.AuthUserListRequest()) == ""
@@ -223,7 +223,7 @@ def test_root_and_all_with_its_role_may_everything(machine: StateMachine) -> Non
     assert verdict(machine, "reader", m.AuthUserListRequest()) == "PERMISSION_DENIED"
 
 
-def test_an_old_revision_is_refused_where_keys_are_at_stake(machine: StateMachine) -> None:
+def test_an_old_auth_revision_is_rejected_for_key_access(machine: StateMachine) -> None:
     old = machine.auth.revision
     do(machine, m.AuthRoleAddRequest(name="new"), "root")
     for op in (put(b"k"), delete(b"k"), txn(get(b"k")), m.LeaseRevokeRequest(ID=1)):
@@ -233,7 +233,7 @@ def test_an_old_revision_is_refused_where_keys_are_at_stake(machine: StateMachin
     assert refused(do(machine, put(b"k"), "root", old + 3)) == ""
 
 
-def test_a_user_that_is_gone_may_nothing(machine: StateMachine) -> None:
+def test_a_deleted_user_is_denied(machine: StateMachine) -> None:
     gone = AuthInfo("ghost", machine.auth.revision)
     for op, refusal in (
         (put(b"k"), "PERMISSION_DENIED"),
@@ -250,7 +250,7 @@ def test_a_user_that_is_gone_may_nothing(machine: StateMachine) -> None:
         machine.auth.check_user(gone)
 
 
-def test_a_role_that_goes_takes_its_grants_with_it(machine: StateMachine) -> None:
+def test_deleting_a_role_revokes_its_grants(machine: StateMachine) -> None:
     assert verdict(machine, "reader", get(b"k")) == ""
     do(machine, m.AuthRoleRevokePermissionRequest(role="of-reader", key=b"k", range_end=RANGE_END), "root")
     assert verdict(machine, "reader", get(b"k")) == "PERMISSION_DENIED"
@@ -260,7 +260,7 @@ def test_a_role_that_goes_takes_its_grants_with_it(machine: StateMachine) -> Non
     assert verdict(machine, "both", get(b"k")) == "PERMISSION_DENIED"
 
 
-def test_while_auth_is_off_everybody_may_everything() -> None:
+def test_everything_is_allowed_while_auth_is_off() -> None:
     machine = new_machine()
     machine.auth.check_op(None, m.AuthUserListRequest())
     machine.auth.check_root(None)
@@ -268,7 +268,7 @@ def test_while_auth_is_off_everybody_may_everything() -> None:
     assert refused(do(machine, put(b"k"))) == ""
 
 
-def test_what_apply_refuses_changes_nothing(machine: StateMachine) -> None:
+def test_a_denied_request_changes_nothing(machine: StateMachine) -> None:
     digest = machine.digest()
     for op in (put(b"secret"), delete(b"secret"), txn(put(b"k"), put(b"secret")), m.AuthRoleAddRequest(name="x")):
         assert refused(do(machine, op, "writer")) == "PERMISSION_DENIED"
@@ -276,13 +276,13 @@ def test_what_apply_refuses_changes_nothing(machine: StateMachine) -> None:
     assert machine.digest() == digest
 
 
-def test_an_alarm_is_told_of_before_a_refusal(machine: StateMachine) -> None:
+def test_alarm_errors_precede_permission_errors(machine: StateMachine) -> None:
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE), "root")
     assert refused(do(machine, put(b"secret"), "reader")) == "NO_SPACE"
     assert refused(do(machine, put(b"secret"))) == "NO_SPACE"
 
 
-def test_an_alarm_opens_no_door(machine: StateMachine) -> None:
+def test_an_alarm_does_not_bypass_auth(machine: StateMachine) -> None:
     """While an alarm is active, etcd 3.5.1 skips permission checks for the requests that the alarm allows."""
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE), "root")
     for op in (delete(b"secret"), m.AuthRoleAddRequest(name="mine")):

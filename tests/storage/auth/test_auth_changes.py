@@ -112,14 +112,14 @@ STORY: list[tuple[object, str, int]] = [
 ]
 
 
-def test_every_change_is_refused_or_counted_as_by_etcd(machine: StateMachine) -> None:
+def test_errors_and_auth_revisions_match_etcd(machine: StateMachine) -> None:
     for step, (request, refusal, revision) in enumerate(STORY):
         result = do(machine, request, "root" if machine.auth.enabled else "")
         assert (refused(result), machine.auth.revision) == (refusal, revision), (step, request)
         assert machine.auth.status().authRevision == revision
 
 
-def test_what_is_refused_changes_nothing(machine: StateMachine) -> None:
+def test_a_rejected_change_has_no_effect(machine: StateMachine) -> None:
     for request, refusal, _ in STORY:
         before = machine.digest()
         do(machine, request, "root" if machine.auth.enabled else "")
@@ -127,7 +127,7 @@ def test_what_is_refused_changes_nothing(machine: StateMachine) -> None:
             assert machine.digest() == before, request
 
 
-def test_an_answer_has_the_revision_of_the_keys(machine: StateMachine) -> None:
+def test_a_response_has_the_store_revision(machine: StateMachine) -> None:
     do(machine, m.PutRequest(key=b"k"))
     assert do(machine, add_role("r")).header == m.ResponseHeader(revision=2)
 
@@ -136,7 +136,7 @@ def grants_of(machine: StateMachine, role: str) -> list[tuple[int, bytes, bytes]
     return [(one.permType, one.key, one.range_end) for one in machine.auth.role_get(role).perm]
 
 
-def test_grants_stand_in_etcds_order_and_only_the_first_of_a_key_is_replaced(machine: StateMachine) -> None:
+def test_grants_are_ordered_and_replaced_as_in_etcd(machine: StateMachine) -> None:
     do(machine, add_role("r"))
     kl, km = (b"k", b"l"), (b"k", b"m")
     steps: list[tuple[tuple[int, bytes, bytes], list[tuple[int, bytes, bytes]]]] = [
@@ -167,21 +167,21 @@ def test_lists_and_roles_are_sorted(machine: StateMachine) -> None:
     assert machine.auth.user_get("é").roles == ["a", "root"]
 
 
-def test_what_is_not_there_cannot_be_read(machine: StateMachine) -> None:
+def test_missing_users_and_roles_cannot_be_read(machine: StateMachine) -> None:
     with pytest.raises(ApiError, match="user name not found"):
         machine.auth.user_get("u")
     with pytest.raises(ApiError, match="role name not found"):
         machine.auth.role_get("root")
 
 
-def test_the_root_role_shows_that_it_may_everything(machine: StateMachine) -> None:
+def test_the_root_role_lists_full_access(machine: StateMachine) -> None:
     do(machine, add_role("root"))
     assert grants_of(machine, "root") == [(READWRITE, b"", b"\0")]
     do(machine, grant("root", READWRITE, b"x"))
     assert grants_of(machine, "root") == [(READWRITE, b"", b"\0")]
 
 
-def test_a_password_is_asked_for_in_etcds_order(machine: StateMachine) -> None:
+def test_password_checks_follow_etcds_order(machine: StateMachine) -> None:
     auth = machine.auth
     with pytest.raises(ApiError, match="authentication is not enabled"):
         auth.password_hash("nobody")
@@ -196,7 +196,7 @@ def test_a_password_is_asked_for_in_etcds_order(machine: StateMachine) -> None:
     assert auth.password_hash("root") == b"$2a$04$"
 
 
-def test_a_password_in_the_clear_is_not_looked_at(machine: StateMachine) -> None:
+def test_a_plaintext_password_is_ignored(machine: StateMachine) -> None:
     enable(machine, u=[])
     do(machine, m.AuthUserChangePasswordRequest(name="u", password="secret"), "root")
     assert machine.auth.password_hash("u") == b""

@@ -39,7 +39,7 @@ def test_a_range_is_covered_if_all_its_keys_are(given_grants: list[Grant], start
     assert permitted.writable.covers(start, range_end) == expected(given_grants, (WRITE, READWRITE), start, range_end)
 
 
-def test_ranges_that_touch_are_one() -> None:
+def test_adjacent_ranges_are_merged() -> None:
     ranges = KeyRanges([(b"f", b"m"), (b"a", b"f"), (b"b", b"c"), (b"p", b"p\0")])
     assert ranges.covers(b"a", b"m")
     assert not ranges.covers(b"a", b"n")
@@ -48,18 +48,18 @@ def test_ranges_that_touch_are_one() -> None:
     assert not ranges.covers(b"p", b"q")
 
 
-def test_from_key_is_only_in_what_has_no_end() -> None:
+def test_from_key_needs_an_unbounded_range() -> None:
     ranges = KeyRanges([(b"a", b"\xff" * 9), (b"b", b"c")])
     assert not ranges.covers(b"a", b"\0")
     assert KeyRanges([(b"a", None), (b"b", b"c")]).covers(b"a", b"\0")
     assert not KeyRanges([(b"b", None)]).covers(b"a", b"\0")
 
 
-def test_nothing_is_in_no_range() -> None:
+def test_an_empty_set_covers_nothing() -> None:
     assert not KeyRanges([]).covers(b"a", b"")
 
 
-def test_each_of_many_keys_is_looked_for() -> None:
+def test_covers_all_checks_every_key() -> None:
     ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
     assert ranges.covers_all([b"c", b"b"])
     assert ranges.covers_all([b"c", b"z"])

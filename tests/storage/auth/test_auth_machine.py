@@ -64,7 +64,7 @@ def set_up() -> StateMachine:
     return machine
 
 
-def test_a_restart_decides_as_before() -> None:
+def test_auth_state_survives_a_restart() -> None:
     machine = set_up()
     again = StateMachine.open(engine=copy_of(machine))
     assert again.digest() == machine.digest()
@@ -80,7 +80,7 @@ def test_a_restart_decides_as_before() -> None:
     assert again.digest() == machine.digest()
 
 
-def test_the_digest_knows_of_every_change() -> None:
+def test_every_change_alters_the_digest() -> None:
     machine = new_machine()
     changes = [
         m.AuthUserAddRequest(name="root", hashedPassword=HASHED),
@@ -99,7 +99,7 @@ def test_the_digest_knows_of_every_change() -> None:
     assert len(set(digests)) == len(digests)
 
 
-def test_the_keeper_of_tokens_is_told_when_they_end() -> None:
+def test_listeners_are_notified_of_token_invalidation() -> None:
     machine = set_up()
     heard = Heard(machine.auth)
     steps: list[tuple[object, list[object]]] = [
@@ -135,7 +135,7 @@ def test_a_token_is_granted_with_the_index_of_its_entry() -> None:
     assert heard.take() == []
 
 
-def test_a_snapshot_keeps_the_listeners_and_ends_the_tokens_of_who_changed() -> None:
+def test_a_snapshot_keeps_listeners_and_revokes_changed_users_tokens() -> None:
     behind, ahead = set_up(), set_up()
     heard = Heard(behind.auth)
     do(ahead, change_password("u"), "root")
@@ -149,7 +149,7 @@ def test_a_snapshot_keeps_the_listeners_and_ends_the_tokens_of_who_changed() -> 
     assert heard.take() == ["other"]
 
 
-def test_a_snapshot_that_turns_auth_on_or_off_is_told_of() -> None:
+def test_a_snapshot_that_toggles_auth_notifies_listeners() -> None:
     machine, enabled = new_machine(), set_up()
     heard = Heard(machine.auth)
     machine.reload(copy_of(enabled))
@@ -161,7 +161,7 @@ def test_a_snapshot_that_turns_auth_on_or_off_is_told_of() -> None:
     assert refused(do(machine, put(b"k"))) == ""
 
 
-def test_a_lease_is_judged_alike_however_far_a_large_deletion_has_come() -> None:
+def test_lease_access_is_independent_of_deletion_progress() -> None:
     """Members finish a deletion at different times, but must reach the same decisions meanwhile."""
     for steps_before in (1, 3, 100):
         machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=2, deletions=2, tombstones=2))

@@ -29,7 +29,7 @@ def read(path: Path, names: list[bytes]) -> Buckets:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_is_written_is_read(seed: int, tmp_path: Path) -> None:
+def test_a_database_round_trips(seed: int, tmp_path: Path) -> None:
     random = Random(seed)
     buckets: Buckets = {}
     for number in range(random.choice((1, 3, 200))):
@@ -42,12 +42,12 @@ def test_what_is_written_is_read(seed: int, tmp_path: Path) -> None:
     assert read(tmp_path / "db", list(buckets)) == buckets
 
 
-def test_a_bucket_that_is_not_there_is_empty(tmp_path: Path) -> None:
+def test_a_missing_bucket_is_empty(tmp_path: Path) -> None:
     write(tmp_path / "db", {b"key": [(b"a", b"1")]})
     assert read(tmp_path / "db", [b"lease"]) == {b"lease": []}
 
 
-def test_one_whole_meta_page_is_enough(tmp_path: Path) -> None:
+def test_one_intact_meta_page_is_enough(tmp_path: Path) -> None:
     pairs = [(b"%04d" % number, b"v") for number in range(1000)]
     write(tmp_path / "db", {b"key": pairs})
     whole = (tmp_path / "db").read_bytes()
@@ -68,7 +68,7 @@ def test_one_whole_meta_page_is_enough(tmp_path: Path) -> None:
         (lambda data: data[: 5 * PAGE_BYTES + 10] + b"\xff" + data[5 * PAGE_BYTES + 11 :], "page 5"),
     ],
 )
-def test_damage_is_named_with_its_place(damage: object, named: str, tmp_path: Path) -> None:
+def test_damage_is_reported_with_its_location(damage: object, named: str, tmp_path: Path) -> None:
     path = tmp_path / "db"
     write(path, {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
     path.write_bytes(damage(path.read_bytes()))  # type: ignore[operator]

@@ -59,7 +59,7 @@ def indexes(folder: Path, after: int) -> list[tuple[int, int]]:
     return [(one.Index, one.Term) for one in read_log(folder, after).entries]
 
 
-def test_entries_behind_an_index_are_read(log: Log) -> None:
+def test_entries_after_an_index_are_read(log: Log) -> None:
     assert indexes(log.folder, 0) == [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)]
     assert indexes(log.folder, 4) == [(5, 1)]
     assert indexes(log.folder, 5) == []
@@ -80,13 +80,13 @@ def test_entries_that_were_overwritten_before_the_index_do_not_come_back(log: Lo
     assert indexes(log.folder, 3) == [(4, 2)]
 
 
-def test_a_log_that_went_on_behind_overwritten_entries_is_read_whole(log: Log) -> None:
+def test_a_log_continued_after_overwritten_entries_is_read_in_full(log: Log) -> None:
     """etcd writes such a log after restarting from a snapshot at entry 3."""
     log.entries((2, 2), (3, 2), (6, 3))
     assert indexes(log.folder, 3) == [(4, 1), (5, 1), (6, 3)]
 
 
-def test_a_torn_end_is_left_out_and_told(log: Log) -> None:
+def test_a_torn_tail_is_skipped_and_reported(log: Log) -> None:
     whole = log.path.stat().st_size
     log.entries((6, 1))
     data = log.path.read_bytes()
@@ -97,7 +97,7 @@ def test_a_torn_end_is_left_out_and_told(log: Log) -> None:
 
 
 @pytest.mark.parametrize("file", [0, 1])
-def test_damage_is_refused_with_its_place(log: Log, file: int) -> None:
+def test_damage_is_refused_with_its_location(log: Log, file: int) -> None:
     path = sorted(log.folder.iterdir())[file]
     data = bytearray(path.read_bytes())
     data[300] ^= 1
@@ -106,7 +106,7 @@ def test_damage_is_refused_with_its_place(log: Log, file: int) -> None:
         read_log(log.folder, 0)
 
 
-def test_what_is_missing_is_named(log: Log) -> None:
+def test_missing_entries_and_files_are_reported(log: Log) -> None:
     with pytest.raises(RaftLogDamage, match="begins with entry 1"):
         read_log(log.folder, -5)
     log.begin(6)

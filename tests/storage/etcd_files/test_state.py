@@ -56,7 +56,7 @@ def write(engine: MemoryEngine, path: Path) -> None:
     path.write_bytes(b"".join((writer.meta_pages(), *pages)))
 
 
-def test_a_state_goes_there_and_back(engine: MemoryEngine, tmp_path: Path) -> None:
+def test_a_state_round_trips(engine: MemoryEngine, tmp_path: Path) -> None:
     write(engine, tmp_path / "db")
     again = MemoryEngine()
     with BoltReader(tmp_path / "db") as database:
@@ -79,7 +79,7 @@ def test_an_empty_state_is_a_database(tmp_path: Path) -> None:
     assert summarize_database(tmp_path / "db")[1:3] == (0, 0)
 
 
-def test_the_summary_counts_keys_that_live(engine: MemoryEngine, tmp_path: Path) -> None:
+def test_the_summary_counts_live_keys(engine: MemoryEngine, tmp_path: Path) -> None:
     write(engine, tmp_path / "db")
     summary = summarize_database(tmp_path / "db")
     store = StateMachine.open(engine=engine).store

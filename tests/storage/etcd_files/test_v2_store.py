@@ -50,7 +50,7 @@ def test_a_snapshot_with_a_wrong_checksum_is_skipped(tmp_path: Path) -> None:
     assert newest_snapshot(tmp_path).index == 10
 
 
-def test_the_newest_snapshot_that_can_be_read_counts(tmp_path: Path) -> None:
+def test_the_newest_readable_snapshot_is_used(tmp_path: Path) -> None:
     assert newest_snapshot(tmp_path) == V2Snapshot(0, {})
     write(tmp_path / "1.snap", 10)
     write(tmp_path / "2.snap", 20)
@@ -74,7 +74,7 @@ def test_times_are_kept_to_the_nanosecond(end: str, expires: int) -> None:
     assert (file.value, file.modified, file.expires) == ("ü".encode(), 7, expires)
 
 
-def test_a_request_counts_once_for_each_store() -> None:
+def test_a_request_is_replayed_once_per_store() -> None:
     """The v2 store is replayed from its snapshot, which is older than the database."""
 
     def v2(index: int, value: bytes) -> RaftEntry:

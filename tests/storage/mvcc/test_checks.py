@@ -65,17 +65,17 @@ def test_an_unknown_sort_is_refused(sort: dict[str, int]) -> None:
     assert caught.value == ApiError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 
 
-def test_what_is_ignored_must_not_be_given() -> None:
+def test_ignore_flags_reject_a_value_or_lease() -> None:
     assert refusal(txn(put(value=b"v", ignore_value=True))) == ApiError.of(ErrorKind.VALUE_PROVIDED)
     assert refusal(txn(put(lease=1, ignore_lease=True))) == ApiError.of(ErrorKind.LEASE_PROVIDED)
     assert refusal(txn(put(ignore_value=True, ignore_lease=True))) is None
 
 
-def test_an_operation_that_is_none_is_refused_as_etcd_does() -> None:
+def test_an_empty_operation_is_rejected_as_in_etcd() -> None:
     assert refusal(txn(m.RequestOp())) == ApiError.of(ErrorKind.KEY_NOT_FOUND)
 
 
-def test_the_longest_list_is_counted_and_a_nested_one_has_the_rest() -> None:
+def test_nested_transactions_share_the_op_limit() -> None:
     too_many = ApiError.of(ErrorKind.TOO_MANY_OPS)
     assert refusal(txn(*[get()] * 128)) is None
     assert refusal(txn(*[get()] * 129)) == too_many
@@ -106,7 +106,7 @@ def test_a_branch_changes_a_key_once(request_: m.TxnRequest, is_duplicate: bool)
     assert refusal(request_) == (ApiError.of(ErrorKind.DUPLICATE_KEY) if is_duplicate else None)
 
 
-def test_transactions_nest_only_so_deep() -> None:
+def test_transaction_nesting_is_limited() -> None:
     """A transaction that passes can be written to the log and read back."""
     txn = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(key=b"a"))])
     for _ in range(NESTING_MAX - 1):

@@ -66,7 +66,7 @@ def test_a_request_counts_as_in_etcd(machine: StateMachine, op: object, expected
     assert tuple(now - then for now, then in zip(counted(machine), before, strict=True)) == expected
 
 
-def test_guards_and_ranges_of_a_transaction_that_reads_are_one(machine: StateMachine) -> None:
+def test_a_read_only_transaction_counts_as_one_range(machine: StateMachine) -> None:
     read_txn(machine.store, txn(get(), guards=1))
     assert counted(machine) == (2, 1, 0, 1, 4)
     read_txn(machine.store, txn(get()))
@@ -79,7 +79,7 @@ def test_the_end_of_a_lease_deletes_its_keys_one_by_one(machine: StateMachine) -
     assert counted(machine) == (0, 3, 2, 1, 6)
 
 
-def test_counts_outlive_the_state(machine: StateMachine) -> None:
+def test_counts_survive_a_reload(machine: StateMachine) -> None:
     machine.reload(MemoryEngine())
     do(machine, m.PutRequest(b"c"))
     assert counted(machine) == (0, 2, 0, 0, 5)

@@ -39,7 +39,7 @@ def test_large_values_make_slices_of_their_own() -> None:
     assert len(list(hash_in_slices(machine.store))) == 5
 
 
-def test_what_is_compacted_meanwhile_is_not_hashed(machine: StateMachine) -> None:
+def test_a_concurrent_compaction_fails_the_hash(machine: StateMachine) -> None:
     steps = hash_in_slices(machine.store, 15)
     next(steps)
     do(machine, m.CompactionRequest(revision=16))

@@ -25,7 +25,7 @@ def few_recent() -> Iterator[None]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(ranges, st.integers(0, 1)), max_size=100), st.data())
-def test_finds_what_a_walk_finds(wanted: list[tuple[tuple[bytes, bytes | None], int]], data: st.DataObject) -> None:
+def test_matches_a_linear_search(wanted: list[tuple[tuple[bytes, bytes | None], int]], data: st.DataObject) -> None:
     index: RangeIndex[int] = RangeIndex()
     held: dict[tuple[tuple[bytes, bytes | None], int], None] = {}
     for one in wanted:

@@ -93,7 +93,7 @@ def model(machine: StateMachine, request: m.RangeRequest) -> m.RangeResponse:
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.slow(unless={"seed": 0})
-def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sliced_reads_match_the_model(seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(go_sort, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(sort_runs, "FOLLOWED_MAX", followed_max)
     monkeypatch.setattr(journal, "ENTRIES_MAX", 5 if seed % 2 else 1000)
@@ -131,7 +131,7 @@ def test_slices_are_what_one_go_would_be(seed: int, followed_max: int, monkeypat
     assert steps > 100
 
 
-def test_compaction_goes_on_after_a_read_that_was_given_up() -> None:
+def test_compaction_resumes_after_an_abandoned_read() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
     do(machine, *(m.PutRequest(key=b"%d" % (number % 4)) for number in range(20)))
     reading = read_range(machine.store, m.RangeRequest(key=b"\0", range_end=b"\0"))
@@ -143,7 +143,7 @@ def test_compaction_goes_on_after_a_read_that_was_given_up() -> None:
     assert machine.store.compaction.finished_revision == machine.store.revision
 
 
-def test_a_range_is_answered_at_once_or_known_to_take_longer() -> None:
+def test_a_range_over_one_slice_is_returned_unfinished() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))

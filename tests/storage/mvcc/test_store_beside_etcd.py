@@ -228,7 +228,7 @@ def plain(answer: object) -> object:
 
 
 @pytest.mark.slow
-def test_answers_and_hashes_are_those_of_etcd(etcd: Etcd) -> None:
+def test_responses_and_hashes_match_etcd(etcd: Etcd) -> None:
     """Compare responses and hashes over one long history, before and after compactions."""
     ours, generator = Ours(), Generator(seed=20)
     ours.ask(m.PutRequest(key=b"keep", value=b"so that a key lives always"))

@@ -17,7 +17,7 @@ def tracked_lists() -> int:
     return sum(type(one) is list and bool(one) and type(one[0]) in (bytes, int) for one in gc.get_objects())
 
 
-def test_an_index_adds_nothing_to_look_through() -> None:
+def test_an_index_is_not_tracked_by_the_gc() -> None:
     random = Random(1)
     keys = [random.randbytes(8) for _ in range(20_000)]
     before = tracked_lists()
@@ -31,7 +31,7 @@ def test_an_index_adds_nothing_to_look_through() -> None:
     assert tracked_lists() - before <= 2 * few
 
 
-def test_an_index_that_is_built_adds_nothing_either() -> None:
+def test_a_built_index_is_not_tracked_by_the_gc() -> None:
     records = [(b"%05d" % (number % 50_000), number << 33) for number in range(1, 150_001)]
     before = tracked_lists()
     index = run_to_completion(KeyIndex.build(iter(records)))
@@ -62,7 +62,7 @@ def test_an_index_that_is_built_in_slices_is_in_order(keys_max: int) -> None:
         assert index.count_live(b"", None) == len(set(keys))
 
 
-def test_lists_with_parts_in_common_change_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_parts_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(5)
     keys = [b"%06d" % number for number in range(20_000)]
     index, found = SortedKeys(keys), set(keys)

@@ -74,7 +74,7 @@ def keys_of(delivery: WatchDelivery) -> list[tuple[int, bytes]]:
     return [(event.mod_revision, event.kv.key) for event in delivery.events]
 
 
-def test_ids_are_given_from_zero_and_own_ones_kept() -> None:
+def test_ids_start_at_zero_and_explicit_ids_are_kept() -> None:
     world = World()
     stream = world.stream()
     for watch_id in (1, 0, 0, -1):
@@ -91,7 +91,7 @@ def test_ids_are_given_from_zero_and_own_ones_kept() -> None:
     ]
 
 
-def test_what_cannot_be_watched_is_created_and_canceled_under_minus_one() -> None:
+def test_an_invalid_watch_is_canceled_with_id_minus_one() -> None:
     stream = World().stream()
     stream.create(watch(key=b"z", range_end=b"a"))
     stream.create(watch(key=b"k", watch_id=7))
@@ -171,7 +171,7 @@ def test_a_start_in_the_past_is_read_from_the_store() -> None:
     assert keys_of(drain(stream)[0]) == [(5, b"k")]
 
 
-def test_a_start_in_the_future_hears_nothing_before() -> None:
+def test_a_future_start_skips_earlier_events() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=4, progress_notify=True))
@@ -200,7 +200,7 @@ def test_a_start_before_compaction_is_canceled_with_the_revision() -> None:
     assert stream.watcher_count == 1
 
 
-def test_an_id_that_compaction_ended_is_taken_until_it_is_canceled() -> None:
+def test_a_compacted_watch_keeps_its_id_until_canceled() -> None:
     world = World()
     for _ in range(4):
         world.do(put(b"a"))
@@ -218,7 +218,7 @@ def test_an_id_that_compaction_ended_is_taken_until_it_is_canceled() -> None:
     assert drain(stream)[0].cancel_reason == ""
 
 
-def test_a_deletion_at_the_compact_revision_is_told() -> None:
+def test_a_deletion_at_the_compact_revision_is_sent() -> None:
     world = World()
     world.do(put(b"k"))
     world.do(delete(b"k"))
@@ -231,7 +231,7 @@ def test_a_deletion_at_the_compact_revision_is_told() -> None:
     assert keys_of(drain(stream)[1]) == [(3, b"k")]
 
 
-def test_progress_is_told_when_all_watchers_are_synced() -> None:
+def test_progress_is_sent_when_all_watchers_are_synced() -> None:
     world = World()
     stream = world.stream()
     stream.request_progress()
@@ -246,7 +246,7 @@ def test_progress_is_told_when_all_watchers_are_synced() -> None:
     assert progress == WatchDelivery(-1, 2)
 
 
-def test_progress_is_notified_to_the_idle_alone() -> None:
+def test_only_idle_watchers_are_sent_progress() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"a", progress_notify=True))
@@ -283,7 +283,7 @@ def test_a_slow_reader_holds_a_bounded_queue_and_misses_nothing() -> None:
     assert woken
 
 
-def test_what_a_watcher_missed_is_one_response_made_in_several_steps() -> None:
+def test_catch_up_builds_one_response_in_several_steps() -> None:
     """etcd sends up to 1000 revisions in one response."""
     for count, value in ((10, b"x" * (1 << 20)), (1000, b"v")):
         world = World()
@@ -416,7 +416,7 @@ class Reader:
 @settings(max_examples=300, deadline=None)
 @given(steps)
 @pytest.mark.slow
-def test_every_promise_holds_under_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
+def test_guarantees_hold_under_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
     world = World()
     readers = [Reader(world) for _ in range(3)]
     for step in plan:
@@ -481,7 +481,7 @@ def told_in_each_step(steps: Generator[None, None, object], streams: Sequence[Wa
     return told
 
 
-def test_of_very_many_watchers_of_a_key_some_are_told_from_the_store() -> None:
+def test_excess_watchers_of_a_key_catch_up_from_the_store() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_600)]
     for stream in streams:
@@ -498,7 +498,7 @@ def test_of_very_many_watchers_of_a_key_some_are_told_from_the_store() -> None:
         assert [event for events in first + later for event in events] == [(2, b"k"), (3, b"k")]
 
 
-def test_thousands_are_told_of_compaction_and_progress_in_slices() -> None:
+def test_compaction_and_progress_notices_are_sent_in_slices() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_300)]
     for stream in streams:

@@ -79,7 +79,7 @@ def any_request(chance: random.Random) -> V2Request:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_restart_finds_what_was_there(seed: int, engine: MemoryEngine, machine: StateMachine) -> None:
+def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: StateMachine) -> None:
     chance = random.Random(seed)
     for step in range(400):
         request = sync(chance.randint(1, 50)) if step % 40 == 39 else any_request(chance)
@@ -122,7 +122,7 @@ def test_a_large_directory_is_removed_at_once_and_its_records_later(
     assert machine.v2.index == event.index
 
 
-def test_a_listing_does_not_see_what_comes_later(machine: StateMachine) -> None:
+def test_a_listing_does_not_see_later_writes(machine: StateMachine) -> None:
     for start in range(0, 1_500, 500):
         do(machine, *(put(f"/{number % 7}/{number}") for number in range(start, start + 500)))
     before = whole(machine.v2)
@@ -150,7 +150,7 @@ def test_a_very_deep_key(machine: StateMachine) -> None:
     assert not machine.v2.tree.has_garbage
 
 
-def test_the_history_keeps_a_thousand(engine: MemoryEngine, machine: StateMachine) -> None:
+def test_the_history_keeps_1000_events(engine: MemoryEngine, machine: StateMachine) -> None:
     for start in range(0, 1_500, 500):
         do(machine, *(put("/a", str(number)) for number in range(start, start + 500)))
     assert records(engine, V2_EVENT_PREFIX) == HISTORY_MAX
@@ -177,7 +177,7 @@ def test_expiry_is_done_in_steps(machine: StateMachine) -> None:
     assert machine.v2.counts["expireCount"] == 1_500
 
 
-def test_a_client_that_does_not_read_is_given_up(machine: StateMachine) -> None:
+def test_a_client_that_does_not_read_is_dropped(machine: StateMachine) -> None:
     store = machine.v2
     slow = store.watch(b"/1", recursive=True, stream=True, since=0, wake=lambda: None)
     for _ in range(21):
