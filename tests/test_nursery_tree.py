@@ -75,7 +75,7 @@ async def test_a_stop_ends_the_levels_from_the_inside_outwards(autojump_clock: M
             last_before = max(when)
 
 
-async def test_a_stop_ends_streams_at_once_and_lets_requests_in_flight_have_a_moment(
+async def test_a_stop_ends_streams_immediately_and_gives_requests_a_grace_period(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
@@ -178,7 +178,7 @@ async def test_the_live_tree_names_every_task(autojump_clock: MockClock) -> None
         assert {"depth", "name", "waits_at"} <= lines[0].keys()
 
 
-async def test_the_live_tree_tells_for_what_and_since_when_a_task_waits(autojump_clock: MockClock) -> None:
+async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         nursery.start_soon(trio.sleep_forever, name="the one that hangs")
         await trio.sleep(60)

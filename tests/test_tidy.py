@@ -131,7 +131,7 @@ def test_every_module_of_the_package_says_what_it_is(package: list[Module]) -> N
     assert silent == []
 
 
-def test_what_has_an_owner_is_used_by_nobody_else(package: list[Module]) -> None:
+def test_restricted_calls_are_used_only_by_their_owners(package: list[Module]) -> None:
     found = [
         f"{module}:{line} uses {name}: {ban.reason}"
         for module in package

@@ -53,12 +53,12 @@ def test_a_url_is_written_as_etcd_writes_it(url: str) -> None:
 
 
 @pytest.mark.parametrize("url", REFUSED)
-def test_what_etcd_refuses_is_refused(url: str) -> None:
+def test_invalid_urls_are_rejected(url: str) -> None:
     with pytest.raises(BadPeerUrls):
         normalize_peer_url(url)
 
 
-def test_urls_are_sorted_and_there_is_one() -> None:
+def test_urls_are_sorted_and_required() -> None:
     assert normalize_peer_urls(["http://b:2", "http://a:1", "http://a:1"]) == ("http://a:1", "http://a:1", "http://b:2")
     with pytest.raises(BadPeerUrls, match="no peer URL was given"):
         normalize_peer_urls([])

@@ -123,7 +123,7 @@ def _members(name: bytes) -> list[bytes]:
     return [b'{"%b":%b}' % (name, value) for value in VALUES]
 
 
-def test_whole_bodies_are_refused_with_etcds_words(gateway: Gateway) -> None:
+def test_body_errors_match_etcd(gateway: Gateway) -> None:
     bodies = [
         *VALUES,
         *(b"  " + value + b"  " for value in VALUES),
@@ -141,35 +141,35 @@ def test_whole_bodies_are_refused_with_etcds_words(gateway: Gateway) -> None:
 @pytest.mark.parametrize(
     "name", [b"key", b"limit", b"sort_order", b"sortOrder", b"serializable", b"max_mod_revision", b"maxModRevision"]
 )
-def test_fields_of_a_range_are_refused_with_etcds_words(gateway: Gateway, name: bytes) -> None:
+def test_range_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
     assert _disagreements(gateway, m.RangeRequest, _members(name)) == []
 
 
 @pytest.mark.parametrize("name", [b"value", b"lease", b"ignore_value", b"unknown", b"key\\u0000", b"\xff"])
-def test_fields_of_a_put_are_refused_with_etcds_words(gateway: Gateway, name: bytes) -> None:
+def test_put_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
     assert _disagreements(gateway, m.PutRequest, _members(name)) == []
 
 
 @pytest.mark.parametrize("name", [b"compare", b"success", b"failure"])
-def test_lists_of_messages_are_refused_with_etcds_words(gateway: Gateway, name: bytes) -> None:
+def test_message_list_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = _members(name)
     bodies += [b'{"%b":[%b]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
 @pytest.mark.parametrize("name", [b"target", b"result", b"version", b"value", b"createRevision", b"range_end"])
-def test_fields_of_a_compare_are_refused_with_etcds_words(gateway: Gateway, name: bytes) -> None:
+def test_compare_field_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = [b'{"compare":[{"key":"Zm9v","%b":%b}]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
 @pytest.mark.parametrize("name", [b"request_range", b"requestPut", b"request_txn"])
-def test_members_of_a_oneof_are_refused_with_etcds_words(gateway: Gateway, name: bytes) -> None:
+def test_oneof_errors_match_etcd(gateway: Gateway, name: bytes) -> None:
     bodies = [b'{"success":[{"%b":%b}]}' % (name, value) for value in VALUES]
     assert _disagreements(gateway, m.TxnRequest, bodies) == []
 
 
-def test_unsigned_fields_are_refused_with_etcds_words(gateway: Gateway) -> None:
+def test_unsigned_field_errors_match_etcd(gateway: Gateway) -> None:
     assert _disagreements(gateway, m.AlarmRequest, _members(b"memberID")) == []
 
 
@@ -195,7 +195,7 @@ SEEDS = {
 
 
 @pytest.mark.parametrize("cls", SEEDS, ids=lambda cls: cls.__name__)
-def test_truncated_and_mutated_bodies_are_refused_with_etcds_words(gateway: Gateway, cls: type) -> None:
+def test_truncated_and_mutated_body_errors_match_etcd(gateway: Gateway, cls: type) -> None:
     seed = SEEDS[cls]
     randomness = random.Random(f"bodies of {cls.__name__}")
     bodies = [seed[:length] for length in range(1, len(seed))]
@@ -206,7 +206,7 @@ def test_truncated_and_mutated_bodies_are_refused_with_etcds_words(gateway: Gate
     assert _disagreements(gateway, cls, bodies) == []
 
 
-def test_what_is_accepted_means_the_same(gateway: Gateway) -> None:
+def test_accepted_bodies_decode_as_in_etcd(gateway: Gateway) -> None:
     values = [b'{"key":"a2V5","value":%b}' % value for value in VALUES]
     for body in [
         *values,
@@ -226,7 +226,7 @@ def test_what_is_accepted_means_the_same(gateway: Gateway) -> None:
         assert (stored.kvs[0].key, stored.kvs[0].value) == (request.key, request.value), body
 
 
-def test_what_etcd_writes_we_write(gateway: Gateway) -> None:
+def test_encoding_matches_etcd(gateway: Gateway) -> None:
     put = m.PutRequest(key=b"written", value=bytes(range(256)), prev_kv=True)
     operations = [m.RequestOp(request_put=put), m.RequestOp(request_range=m.RangeRequest(key=b"written"))]
     operations.append(
@@ -256,7 +256,7 @@ def test_what_etcd_writes_we_write(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
-def test_a_bad_first_message_of_a_stream_is_answered_with_our_words(gateway: Gateway, path: str) -> None:
+def test_a_bad_first_stream_message_gets_the_same_error(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest
     field = b"create_request" if path == "/v3/watch" else b"ID"
     for value in VALUES:

@@ -13,7 +13,7 @@ from trioetcd.storage.slices import run_to_completion
 @pytest.mark.parametrize(
     "body", [b"", b" \r\n\t", b"null", b"null x", b"{}", b"{} trailing", b"{}{", b'{"unknown":{"key":[1]}}']
 )
-def test_nothing_null_and_unknown_members_are_the_empty_message(body: bytes) -> None:
+def test_empty_null_and_unknown_members_give_the_empty_message(body: bytes) -> None:
     assert json_codec.decode(m.RangeRequest, body) == m.RangeRequest()
 
 
@@ -57,7 +57,7 @@ def test_nothing_null_and_unknown_members_are_the_empty_message(body: bytes) -> 
         (b'{"sort_order":"\\u0044ESCEND"}', m.RangeRequest(sort_order=2)),
     ],
 )
-def test_what_is_accepted(body: bytes, expected: m.RangeRequest) -> None:
+def test_accepted_bodies(body: bytes, expected: m.RangeRequest) -> None:
     assert json_codec.decode(m.RangeRequest, body) == expected
     assert json_exact.decode(m.RangeRequest, body) == expected
 
@@ -106,19 +106,19 @@ def test_what_is_accepted(body: bytes, expected: m.RangeRequest) -> None:
         (b'{"serializable":1,"limit":"x"}', "invalid character 'x' looking for beginning of value"),
     ],
 )
-def test_what_is_refused_and_how(body: bytes, message: str) -> None:
+def test_rejected_bodies(body: bytes, message: str) -> None:
     with pytest.raises(json_codec.JsonError) as refusal:
         json_codec.decode(m.RangeRequest, body)
     assert refusal.value.message == message
 
 
-def test_minus_zero_is_no_unsigned_number() -> None:
+def test_minus_zero_is_not_unsigned() -> None:
     with pytest.raises(json_codec.JsonError, match="number -0 into Go value of type uint64"):
         json_codec.decode(m.AlarmRequest, b'{"memberID":-0}')
     assert json_codec.decode(m.AlarmRequest, b'{"memberID":0}') == m.AlarmRequest()
 
 
-def test_of_a_oneof_the_member_declared_last_wins() -> None:
+def test_the_last_declared_oneof_member_wins() -> None:
     operation = json_codec.decode(m.RequestOp, b'{"request_put":{"key":"YQ=="},"request_range":{"key":"Yg=="}}')
     assert operation == m.RequestOp(request_put=m.PutRequest(key=b"a"))
     compare = json_codec.decode(m.Compare, b'{"lease":"0","value":"","version":1}')
@@ -132,11 +132,11 @@ def test_null_in_a_list_is_an_empty_element() -> None:
     assert json_codec.decode(m.WatchCreateRequest, b'{"filters":[null,"NODELETE"]}').filters == [0, 1]
 
 
-def test_an_unknown_name_in_a_list_is_no_element() -> None:
+def test_an_unknown_enum_name_in_a_list_is_skipped() -> None:
     assert json_codec.decode(m.WatchCreateRequest, b'{"filters":["NOSUCH","NODELETE"]}').filters == [1]
 
 
-def test_of_a_message_that_is_too_large_only_the_size_is_found() -> None:
+def test_an_oversized_message_is_measured_but_not_built() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
@@ -175,10 +175,10 @@ def test_messages_nest_to_a_limit_on_both_paths() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"null", b"7", b'{"ID":"7"}{}', b'{"ID":"7"} x', b'{"ID":7', b'{"ID":"\\u0037"}']
 )
-def test_what_is_not_surely_one_message_is_left_to_a_closer_look(body: bytes) -> None:
+def test_decode_single_declines_ambiguous_input(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) is None
 
 
 @pytest.mark.parametrize("body", [b'{"ID":"7"}', b'\n {"ID": 7}\r\n'])
-def test_a_single_message_is_what_the_text_holds(body: bytes) -> None:
+def test_decode_single_decodes_one_message(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) == m.LeaseKeepAliveRequest(ID=7)

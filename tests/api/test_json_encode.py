@@ -68,7 +68,7 @@ def test_text_is_escaped_as_go_escapes_it() -> None:
     assert json_codec.encode(m.AuthRoleAddRequest(name=text)) == b'{"name":%b}' % expected.encode()
 
 
-def test_a_header_alone_is_what_stands_in_responses() -> None:
+def test_a_header_encodes_the_same_on_its_own() -> None:
     assert json_codec.encode(HEADER) == HEADER_JSON
     assert json_codec.encode(m.ResponseHeader()) == b"{}"
     for member_id in range(200):  # more members than the header cache holds

@@ -35,7 +35,7 @@ def test_a_value_is_handed_out_as_soon_as_it_ends() -> None:
         (b"[]", "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
     ],
 )
-def test_a_bad_value_ends_the_sequence_after_what_came_before_it(bad: bytes, message: str) -> None:
+def test_values_before_a_bad_one_are_still_returned(bad: bytes, message: str) -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"create_request":{"key":"Zm9v"}}' + bad) == [CREATE]
     assert decoder.error is not None
@@ -68,7 +68,7 @@ def test_an_endless_value_is_refused() -> None:
     ("data", "count"),
     [(b"{}" * 20_000, 20_000), (b'{"x":[%b{}]}' % (b"{}," * 20_000), 1), (b'{"x":[%b' % (b"{}," * 20_000), 0)],
 )
-def test_much_is_decoded_in_steps(data: bytes, count: int) -> None:
+def test_large_input_is_decoded_in_steps(data: bytes, count: int) -> None:
     steps = json_codec.StreamDecoder(m.WatchRequest).feed_in_steps(data)
     for _ in range(9):
         next(steps)

@@ -81,7 +81,7 @@ def test_text_must_be_utf8() -> None:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x02\xff")
 
 
-def test_headers_are_the_same_for_every_revision() -> None:
+def test_cached_headers_are_right_for_any_revision() -> None:
     """Headers are assembled from cached parts."""
     for revision in (0, -1, 1, 127, 128, 129, 255, 256, 16_383, 16_384, 1 << 40, (1 << 63) - 1):
         for term in (0, 7):
@@ -120,7 +120,7 @@ def test_a_changed_header_changes_no_other() -> None:
 
 @pytest.mark.parametrize("key_size", [0, 1, 127, 128, 300])
 @pytest.mark.parametrize("value_size", [0, 1, 127, 128, 16_383, 16_384, 3_000_000])
-def test_puts_of_any_size_come_back(key_size: int, value_size: int) -> None:
+def test_puts_of_any_size_round_trip(key_size: int, value_size: int) -> None:
     put = m.PutRequest(key=b"k" * key_size, value=b"\x12" * value_size)
     data = proto_codec.encode(put)
     assert len(data) == proto_codec.encoded_size(put)
@@ -133,7 +133,7 @@ def test_puts_of_any_size_come_back(key_size: int, value_size: int) -> None:
             proto_codec.decode(m.PutRequest, data[:-1])
 
 
-def test_responses_to_puts_come_back() -> None:
+def test_put_responses_round_trip() -> None:
     header = m.ResponseHeader(cluster_id=1 << 63, member_id=0x18, revision=5_000, raft_term=2)
     for response in (m.PutResponse(), m.PutResponse(header), m.PutResponse(header, m.KeyValue(b"a", 1, 2, 3, b"b"))):
         data = proto_codec.encode(response)

@@ -73,7 +73,7 @@ def test_bad_answers_fail_the_run() -> None:
             generator.send_all(address, REQUESTS)
 
 
-def test_each_request_of_a_lot_is_sent_once_and_its_answer_told() -> None:
+def test_each_request_is_sent_once_and_reported() -> None:
     answered: list[int] = []
     with answering(GOOD) as address:
         generator.Loop(iter(REQUESTS * 5), answered.append).run(address, connections=4)
@@ -81,7 +81,7 @@ def test_each_request_of_a_lot_is_sent_once_and_its_answer_told() -> None:
     assert sorted(answered) == list(range(15))
 
 
-def test_a_server_that_goes_away_is_told_apart() -> None:
+def test_a_disconnect_raises_server_gone() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def hang_up() -> None:
@@ -124,7 +124,7 @@ def test_request_files_measure_catch_up(tmp_path: Path) -> None:
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", 0),
     ],
 )
-def test_where_an_response_ends(data: bytes, end: int) -> None:
+def test_response_end(data: bytes, end: int) -> None:
     assert generator.response_end(data) == end
 
 
@@ -148,7 +148,7 @@ def test_a_paced_workload_is_compared_by_latency() -> None:
     assert line.ratio == 3.0
 
 
-def test_a_line_is_a_row_and_comes_back_from_json() -> None:
+def test_a_line_renders_as_a_row_and_round_trips_as_json() -> None:
     line = Line("put", "puts", 64)
     line.samples = {"etcd": [measurement(1000)], "trioetcd": [measurement(1500)]}
     assert "| put      | 64          | 1,000   | 1,500" in lines_table([line])
@@ -204,7 +204,7 @@ def test_an_unfinished_run_reports_zeros() -> None:
     assert "0.00" in lines_table([Line("put", "puts", 64)])
 
 
-def test_what_a_process_uses_is_counted(tmp_path: Path) -> None:
+def test_process_usage_is_measured(tmp_path: Path) -> None:
     used = Usage.of(os.getpid())
     assert used.cpu_seconds > 0
     assert used.resident_bytes > used.private_bytes > 1_000_000
@@ -223,7 +223,7 @@ def test_requests_are_the_same_for_both_servers() -> None:
             assert len(set(workload.watched_keys)) == (workload.watchers if workload.keys_apart else 1)
 
 
-def test_what_is_there_before_is_what_workloads_ask_for() -> None:
+def test_setup_requests_match_the_workloads() -> None:
     present = list(requests.fill())
     assert len(present) == requests.KEYS_PRESENT + requests.LEASES_PRESENT
     stream = requests.watches([b"a", b"b"])
@@ -236,7 +236,7 @@ def parse(*arguments: str) -> Options:
     return parse_arguments([(benchmark.name, benchmark.what) for benchmark in BENCHMARKS], arguments)
 
 
-def test_all_pieces_are_run_unless_some_are_named() -> None:
+def test_all_benchmarks_run_unless_some_are_named() -> None:
     assert parse().benchmarks == tuple(benchmark.name for benchmark in BENCHMARKS)
     assert parse("keys", "scale").benchmarks == ("keys", "scale")
     assert parse("--workloads", "put,range", "--connections", "1,64").benchmarks == ("load",)

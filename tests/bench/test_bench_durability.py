@@ -82,7 +82,7 @@ def test_no_acknowledged_write_is_lost_with_a_real_process() -> None:
     assert result["database_bytes_lost"] > 0
 
 
-def test_what_was_not_synced_is_not_in_the_file(tmp_path: Path) -> None:
+def test_unsynced_data_is_not_in_the_file(tmp_path: Path) -> None:
     path, fs = tmp_path / "file", WriteBackFileSystem()
     file = fs.create(path)
     file.write(0, b"durable.")

@@ -44,7 +44,7 @@ def told() -> dict[str, dict[str, Any]]:
     }
 
 
-def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str, dict[str, Any]]) -> None:
+def test_the_page_is_built_from_the_results(tmp_path: Path, told: dict[str, dict[str, Any]]) -> None:
     folder = tmp_path / "results"
     for name, benchmark in told.items():
         save_result(folder, name, benchmark)
@@ -58,7 +58,7 @@ def test_the_page_is_made_from_what_was_measured(tmp_path: Path, told: dict[str,
     assert page.endswith("\n")
 
 
-def test_a_floor_is_held_or_missed(told: dict[str, dict[str, Any]]) -> None:
+def test_missed_targets_are_marked(told: dict[str, dict[str, Any]]) -> None:
     rows = {row.split("|")[1].strip(): row for row in targets_table(told).splitlines()[2:]}
     assert "missed" in rows["put, 256 connections"]
     assert "3.00" in rows["put, 64 connections"]
@@ -68,7 +68,7 @@ def test_a_floor_is_held_or_missed(told: dict[str, dict[str, Any]]) -> None:
     assert targets_table({}) == "No benchmark with a target was run."
 
 
-def test_pieces_have_names_of_their_own() -> None:
+def test_benchmark_names_are_unique() -> None:
     assert len({benchmark.name for benchmark in BENCHMARKS}) == len(BENCHMARKS)
 
 

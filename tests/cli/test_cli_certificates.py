@@ -34,7 +34,7 @@ def automatic(tmp_path: Path) -> MemberConfig:
     )
 
 
-async def test_they_are_made_once_and_anew_when_they_have_expired(automatic: MemberConfig) -> None:
+async def test_certificates_are_reused_until_they_expire(automatic: MemberConfig) -> None:
     tls = make(automatic)
     assert None not in tls
     folder = automatic.data_dir / "fixtures"
@@ -59,7 +59,7 @@ async def test_nothing_is_written_to_another_programs_directory(automatic: Membe
     assert not (automatic.data_dir / "fixtures").exists()
 
 
-async def test_clear_text_needs_no_certificate_and_a_bad_one_is_no_start(tmp_path: Path) -> None:
+async def test_a_bad_certificate_fails_only_a_tls_listener(tmp_path: Path) -> None:
     assert make(MemberConfig(data_dir=tmp_path)) == (None, None, None)
     own = KeyPair(NamedFile("--cert-file", tmp_path / "c"), NamedFile("--key-file", tmp_path / "k"))
     clear = MemberConfig(data_dir=tmp_path, client_tls=TlsConfig(own=own))

@@ -69,7 +69,7 @@ def test_words_are_completed(words: list[str], begun: str, found: list[str]) -> 
         ("get a --limt", "--limit"),
     ],
 )
-def test_what_may_be_meant_is_said(line: str, meant: str) -> None:
+def test_typos_get_a_suggestion(line: str, meant: str) -> None:
     told = CliRunner().invoke(main, line.split()).stderr
     assert f"id you mean {meant!r}?" in told or f"id you mean {meant}" in told
 

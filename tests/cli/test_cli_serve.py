@@ -57,7 +57,7 @@ class FakeMember:
         await stop.wait()
 
 
-def test_what_is_there_when_the_member_is_up_is_no_garbage_to_look_for() -> None:
+def test_startup_objects_are_frozen_for_the_gc() -> None:
     gc.unfreeze()  # Python 3.12 and other tests may already have frozen objects
     assert serve_member({}, {}, run=FakeMember()) == 0
     assert gc.get_freeze_count() > 10_000
@@ -68,7 +68,7 @@ def log_of(capfd: pytest.CaptureFixture[str]) -> list[dict[str, Any]]:
     return [json.loads(line) for line in capfd.readouterr().err.splitlines()]
 
 
-def test_a_signal_stops_the_member_in_order(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_signal_stops_the_member_gracefully(capfd: pytest.CaptureFixture[str]) -> None:
     member = FakeMember()
     assert serve_member({"name": "m1"}, {"ETCD_NAME": "other"}, run=member) == 0
     assert member.config is not None
@@ -80,7 +80,7 @@ def test_a_signal_stops_the_member_in_order(capfd: pytest.CaptureFixture[str]) -
     assert "stopped" in messages
 
 
-def test_what_a_member_writes_is_its_owners_alone() -> None:
+def test_a_members_files_are_owner_only() -> None:
     serve_member({}, {}, run=FakeMember())
     assert os.umask(0o077) == 0o077
 
@@ -111,9 +111,7 @@ def test_a_taken_port_is_one_line(capfd: pytest.CaptureFixture[str]) -> None:
         (LogLost("the log lacks entries"), "`trioetcd member replace m1 http://localhost:2380 "),
     ],
 )
-def test_a_member_that_its_disk_ends_says_what_to_do(
-    failure: Exception, advice: str, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_a_fatal_disk_error_says_what_to_do(failure: Exception, advice: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert serve_member({"name": "m1", "log-level": "error"}, {}, run=FakeMember(after=failure)) == 1
     event, told = capfd.readouterr().err.splitlines()
     assert json.loads(event)["msg"] == "the member exited with an error"
@@ -192,7 +190,7 @@ def test_a_switch_without_a_value_is_on(invoke: Any) -> None:
         ("--name",),
     ],
 )
-def test_a_command_line_that_cannot_be_read_is_2_with_the_usage(invoke: Any, arguments: tuple[str, ...]) -> None:
+def test_an_unparsable_command_line_exits_2_with_usage(invoke: Any, arguments: tuple[str, ...]) -> None:
     result = invoke(*arguments)
     assert result.exit_code == 2
     assert "Usage: " in result.output
@@ -209,7 +207,7 @@ def test_a_command_line_that_cannot_be_read_is_2_with_the_usage(invoke: Any, arg
         ("--listen-client-urls", "http://127.0.0.1:1"),
     ],
 )
-def test_what_cannot_start_is_1_with_one_line(invoke: Any, arguments: tuple[str, ...]) -> None:
+def test_a_failed_start_exits_1_with_one_line(invoke: Any, arguments: tuple[str, ...]) -> None:
     result = invoke(*arguments)
     assert result.exit_code == 1
     assert result.output.startswith("trioetcd: ")
@@ -217,7 +215,7 @@ def test_what_cannot_start_is_1_with_one_line(invoke: Any, arguments: tuple[str,
     assert result.output.count("\n") == 1
 
 
-def test_flags_alone_are_those_of_a_member(invoke: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flags_without_a_command_start_a_member(invoke: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the program name has to change in a unit file written for etcd."""
     assert invoke("--max-wals=7").config.max_wals == 7
     for arguments in (["--max-wals=8"], ["-max-wals", "8", "--debug=false"]):
@@ -230,7 +228,7 @@ def test_flags_alone_are_those_of_a_member(invoke: Any, monkeypatch: pytest.Monk
     assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, "as etcdctl ends"
 
 
-def test_all_that_is_wrong_is_told_at_once(invoke: Any) -> None:
+def test_all_errors_are_reported_together(invoke: Any) -> None:
     result = invoke("--max-wals", "x", "--discovery", "http://a", "--snapshot-count=0", "--election-timeout=200")
     assert result.exit_code == 2
     assert [line.partition(" ")[2][:20] for line in result.output.splitlines()[1:]] == [
@@ -241,7 +239,7 @@ def test_all_that_is_wrong_is_told_at_once(invoke: Any) -> None:
     ]
 
 
-def test_flags_that_there_are_not_are_told_with_the_rest(invoke: Any) -> None:
+def test_unknown_flags_are_reported_with_other_errors(invoke: Any) -> None:
     result = invoke("-nmae", "m1", "--enable-ui", "--max-wals", "-1", "--heartbeat=5", "--snapshot-count=x", "--bogus")
     assert result.exit_code == 2
     assert result.output.partition("Error: ")[2].splitlines() == [

@@ -61,7 +61,7 @@ def files_of(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
 
 
-def test_a_whole_member_is_found_whole_and_left_as_it_is(members: list[Path]) -> None:
+def test_an_intact_member_passes_and_is_unchanged(members: list[Path]) -> None:
     before = files_of(members[1])
     result = run("check", members[1])
     assert result.exit_code == 0
@@ -88,14 +88,14 @@ def test_each_damaged_part_is_named(members: list[Path]) -> None:
     )
 
 
-def test_what_is_no_member_is_refused(tmp_path: Path) -> None:
+def test_a_non_member_is_rejected(tmp_path: Path) -> None:
     result = run("check", tmp_path)
     assert result.exit_code == 1
     assert "is not the data directory of a member" in result.output
     assert "nothing: no such directory" in run("check", tmp_path / "nothing").output
 
 
-def test_a_minority_is_told_what_is_lost(members: list[Path]) -> None:
+def test_a_minority_is_warned_of_data_loss(members: list[Path]) -> None:
     result = run("recover", members[0])
     assert result.exit_code == 0
     assert "1 of 3 voters survive, which is not a majority" in result.output
@@ -125,7 +125,7 @@ def test_the_log_is_printed(members: list[Path]) -> None:
     assert len(run("utl", "wal", "dump", members[1], "--start-index", 6).output.splitlines()) == 2
 
 
-def test_a_stopped_member_is_exported_with_all_its_log_has(members: list[Path], tmp_path: Path) -> None:
+def test_a_stopped_member_is_exported_with_its_whole_log(members: list[Path], tmp_path: Path) -> None:
     assert run("utl", "export", members[1], tmp_path / "etcd.snap").exit_code == 0
     result = run("utl", "import", tmp_path / "etcd.snap", "--data-dir", tmp_path / "again")
     assert result.exit_code == 0, result.output

@@ -23,7 +23,7 @@ UNIT = Path(__file__).parents[2] / "contrib" / "systemd" / "trioetcd.service"
 
 
 @pytest.mark.process
-def test_a_member_tells_when_it_serves_and_when_it_stops(tmp_path: Path) -> None:
+def test_a_member_notifies_on_ready_and_on_stop(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
@@ -42,7 +42,7 @@ def test_a_member_tells_when_it_serves_and_when_it_stops(tmp_path: Path) -> None
                 process.kill()
 
 
-async def test_the_watchdog_hears_twice_in_its_interval(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_the_watchdog_is_pinged_twice_per_interval(autojump_clock: MockClock, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.setblocking(False)
@@ -53,7 +53,7 @@ async def test_the_watchdog_hears_twice_in_its_interval(autojump_clock: MockCloc
 
 
 @pytest.mark.parametrize("variables", [{}, {"WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "soon"}])
-async def test_nobody_is_told_who_did_not_ask(variables: dict[str, str]) -> None:
+async def test_notifying_without_systemd_is_harmless(variables: dict[str, str]) -> None:
     manager = ServiceManager(variables, log=null_logger())
     manager.notify("READY=1")
     await manager.ping_watchdog()

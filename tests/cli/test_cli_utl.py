@@ -93,7 +93,7 @@ def test_hashkv(file: Path) -> None:
     assert file.read_bytes() == before
 
 
-def test_hashkv_counts_the_mark_by_which_etcdutl_skips_revisions(tmp_path: Path) -> None:
+def test_hashkv_includes_etcdutls_revision_bump_marker(tmp_path: Path) -> None:
     last = RECORD_KEY.pack(109, b"_", 0)
     put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
     versions = [(RECORD_KEY.pack(2, b"_", 0), put), (last, b"")]
@@ -133,13 +133,13 @@ def test_migrate(tmp_path: Path, target: str, code: int, text: str) -> None:
     assert (result.exit_code, text in result.output) == (code, True)
 
 
-def test_files_of_others_are_refused_by_name(tmp_path: Path) -> None:
+def test_a_foreign_or_missing_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     assert "is the data directory of etcd" in utl("defrag", "--data-dir", tmp_path).output
     assert "no such directory" in utl("defrag", "--data-dir", tmp_path / "none").output
 
 
-def test_files_that_are_let_go_are_waited_for() -> None:
+def test_a_locked_source_is_retried_until_free() -> None:
     tries = iter([DirectoryInUse(Path("a"), "1"), SourceInUse("b is in use"), None])
 
     @contextmanager
@@ -187,11 +187,11 @@ def test_sizes(size: int, text: str) -> None:
         ("version", 0),
     ],
 )
-def test_the_ends_of_command_lines_are_those_of_etcdutl(line: str, code: int) -> None:
+def test_exit_codes_match_etcdutl(line: str, code: int) -> None:
     assert utl(*line.split()).exit_code == code
 
 
-def test_a_file_that_is_not_there(tmp_path: Path) -> None:
+def test_a_missing_file(tmp_path: Path) -> None:
     for command in (("status",), ("restore", "--data-dir", tmp_path / "new")):
         result = run(*command, tmp_path / "none")
         assert result.exit_code == 1
@@ -221,7 +221,7 @@ def test_either_format_is_exported_as_the_same_snapshot(file: Path, tmp_path: Pa
     )
 
 
-def test_restore_goes_on_behind_revisions_that_clients_may_know(file: Path, tmp_path: Path) -> None:
+def test_restore_can_bump_the_revision(file: Path, tmp_path: Path) -> None:
     args = ("restore", file, "--data-dir", tmp_path / "new")
     for half in (("--bump-revision", 1000), ("--mark-compacted",)):
         result = run(*args, *half)
@@ -234,7 +234,7 @@ def test_restore_goes_on_behind_revisions_that_clients_may_know(file: Path, tmp_
     machine.close()
 
 
-def test_restore_compares_what_urls_mean(file: Path, tmp_path: Path) -> None:
+def test_restore_resolves_urls_to_compare_them(file: Path, tmp_path: Path) -> None:
     args = ("restore", file, "--name=m1", "--initial-advertise-peer-urls=http://127.0.0.1:1")
     assert run(*args, "--data-dir", tmp_path / "same", "--initial-cluster=m1=http://localhost:1").exit_code == 0
     result = run(*args, "--data-dir", tmp_path / "other", "--initial-cluster=m1=http://127.0.0.2:1")
@@ -243,7 +243,7 @@ def test_restore_compares_what_urls_mean(file: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "other").exists()
 
 
-def test_nothing_is_made_of_a_damaged_file(file: Path, tmp_path: Path) -> None:
+def test_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
     result = run("restore", file, "--data-dir", tmp_path / "new")
     assert result.exit_code == 1
@@ -261,7 +261,7 @@ def test_nothing_is_made_of_a_damaged_file(file: Path, tmp_path: Path) -> None:
         (META_CLUSTER_VERSION, b"\xff"),
     ],
 )
-def test_a_whole_file_of_something_else(tmp_path: Path, key: bytes, value: bytes) -> None:
+def test_an_intact_non_member_file_is_rejected(tmp_path: Path, key: bytes, value: bytes) -> None:
     engine = MemoryEngine()
     engine.write([(key, value)])
     stream = b"".join(write_engine(engine))
@@ -272,7 +272,7 @@ def test_a_whole_file_of_something_else(tmp_path: Path, key: bytes, value: bytes
     assert "is not the state of a member" in result.output
 
 
-def test_a_member_that_its_cluster_does_not_name(file: Path, tmp_path: Path) -> None:
+def test_a_name_not_in_the_cluster_is_rejected(file: Path, tmp_path: Path) -> None:
     result = run("restore", file, "--data-dir", tmp_path / "new", "--name", "x", "--initial-cluster", "y=http://a:1")
     assert result.exit_code == 1
     assert "couldn't find local name 'x'" in result.output

@@ -71,7 +71,7 @@ def test_passwords_may_come_through_a_pipe(server: MemoryServer) -> None:
     assert (nothing.exit_code, "without reading a password" in nothing.stderr) == (128, True)
 
 
-def test_the_ends_of_lines_are_those_of_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
+def test_exit_codes_match_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
     port = server.endpoints[0].rpartition(":")[2]
     with server.connect() as client:
         client.put("k", "v")

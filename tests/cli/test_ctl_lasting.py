@@ -100,7 +100,7 @@ def test_a_mirror_copies_and_follows(server: Server, tmp_path: Path) -> None:
         end(process)
 
 
-def test_a_snapshot_is_saved_whole_and_for_its_owner(server: Server, tmp_path: Path) -> None:
+def test_a_snapshot_is_saved_intact_and_owner_only(server: Server, tmp_path: Path) -> None:
     run(server, "put", "s", "1")
     file = tmp_path / "backup.snap"
     assert run(server, "snapshot", "save", str(file)).startswith(f"Snapshot saved at {file}\n")
@@ -109,7 +109,7 @@ def test_a_snapshot_is_saved_whole_and_for_its_owner(server: Server, tmp_path: P
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
-def test_a_server_that_is_away_is_named(server: Server) -> None:
+def test_an_unreachable_server_is_named(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)
     assert process.returncode == 1
@@ -117,7 +117,7 @@ def test_a_server_that_is_away_is_named(server: Server) -> None:
 
 
 @pytest.mark.slow
-def test_snapshots_are_saved_again_and_again_and_the_oldest_removed(server: Server, tmp_path: Path) -> None:
+def test_periodic_snapshots_are_saved_and_the_oldest_removed(server: Server, tmp_path: Path) -> None:
     (tmp_path / "a-note.snap").touch()
     process = start(server, "snapshot", "save", str(tmp_path / "a.snap"), "--every", "1s", "--keep", "2")
     saved = [line.removeprefix("Snapshot saved at ") for line in lines(process, 6)[::2]]
@@ -130,7 +130,7 @@ def test_snapshots_are_saved_again_and_again_and_the_oldest_removed(server: Serv
 
 
 @pytest.mark.slow
-def test_du_lists_what_takes_room(server: Server) -> None:
+def test_du_lists_space_usage(server: Server) -> None:
     for key, size in (("/du/a/1", 100), ("/du/a/2", 100), ("/du/b", 50), ("/du/", 7)):
         run(server, "put", key, "x" * size)
     rows = [line.split() for line in run(server, "du", "/du/").splitlines()]
@@ -139,7 +139,7 @@ def test_du_lists_what_takes_room(server: Server) -> None:
 
 
 @pytest.mark.slow
-def test_keys_and_leases_go_through_a_file(server: Server, tmp_path: Path) -> None:
+def test_keys_and_leases_round_trip_through_a_file(server: Server, tmp_path: Path) -> None:
     run(server, "put", "move/text", 'a "quoted" ü\nline')
     lease = run(server, "lease", "grant", "1000").split()[1]
     run(server, "put", "move/leased", "1", f"--lease={lease}")
@@ -160,7 +160,7 @@ def test_keys_and_leases_go_through_a_file(server: Server, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_the_zeros_that_begin_a_lease_are_kept(server: Server, tmp_path: Path) -> None:
+def test_a_lease_id_keeps_its_leading_zeros(server: Server, tmp_path: Path) -> None:
     lines = [
         '{"lease": "000000000000001f", "ttl": 1000}',
         '{"key": "zeros", "value": "1", "lease": "000000000000001f"}',
@@ -182,7 +182,7 @@ def test_a_wrong_line_is_named_before_anything_is_written(server: Server, tmp_pa
     assert run(server, "get", "wrong/", "--prefix") == ""
 
 
-def test_top_prints_a_table_where_nobody_looks(server: Server) -> None:
+def test_top_prints_one_table_without_a_terminal(server: Server) -> None:
     head, row = run(server, "top", "--interval", "200ms").splitlines()
     assert head.split()[:3] == ["MEMBER", "ROLE", "TERM"]
     assert row.split()[:2] == ["m1", "leader"]
@@ -212,7 +212,7 @@ def test_a_shell_completes_keys_and_values(server: Server) -> None:
     assert completed("trioetcd put complete/b ") == ["value of complete/b"]
 
 
-def test_a_person_sees_tables_and_a_program_does_not(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tables_are_printed_only_to_a_terminal(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ", started, m1, " in run(server, "member", "list")
     here, there = pty.openpty()
     fcntl.ioctl(there, termios.TIOCSWINSZ, struct.pack("4H", 24, 200, 0, 0))
@@ -227,7 +227,7 @@ def test_a_person_sees_tables_and_a_program_does_not(server: Server, monkeypatch
 
 @pytest.mark.parametrize("line", ["make-mirror --command-timeout=100ms 127.0.0.1:1", "lock l no-such-command"])
 @pytest.mark.slow
-def test_what_fails_among_several_things_is_told_in_a_line(server: Server, line: str) -> None:
+def test_a_failure_in_a_concurrent_command_is_one_line(server: Server, line: str) -> None:
     run(server, "put", "some", "key")
     process = start(server, *line.split())
     _, errors = process.communicate(timeout=60)

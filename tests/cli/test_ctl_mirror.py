@@ -36,7 +36,7 @@ class Refusing:
         return await self._client.txn(success=success)
 
 
-async def test_a_mirror_waits_while_it_is_refused_and_says_where_it_ended(
+async def test_a_mirror_retries_and_reports_where_to_resume(
     autojump_clock: MockClock, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with MemoryCluster(1) as source, MemoryCluster(1) as copied:

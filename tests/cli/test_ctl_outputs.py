@@ -246,7 +246,7 @@ def test_commands_print_what_etcdctl_prints(pair: tuple[Server, Server], write_o
         assert trioetcd(theirs_at, line) == etcdctl(theirs_at, line), arguments
 
 
-def test_wrong_lines_end_as_with_etcdctl() -> None:
+def test_invalid_command_lines_exit_as_in_etcdctl() -> None:
     """The exit code is the same, stdout is empty, and stderr gives a reason."""
     differences = []
     for line in WRONG_LINES.split("\n")[1:-1]:

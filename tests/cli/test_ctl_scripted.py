@@ -32,9 +32,7 @@ def server() -> Iterator[MemoryServer]:
 
 
 @pytest.mark.parametrize("answers_again", [True, False])
-def test_a_lease_is_kept_alive_over_members_that_are_away(
-    monkeypatch: pytest.MonkeyPatch, *, answers_again: bool
-) -> None:
+def test_a_lease_is_kept_alive_while_members_are_down(monkeypatch: pytest.MonkeyPatch, *, answers_again: bool) -> None:
     answers = [1, None, 1, 0] if answers_again else [1]
     asked: list[int] = []
 

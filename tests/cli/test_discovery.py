@@ -130,7 +130,7 @@ async def test_members_are_named_by_their_records(nameserver: Nameserver) -> Non
         ),
     ],
 )
-async def test_records_that_are_not_there(
+async def test_missing_records(
     nameserver: Nameserver, monkeypatch: pytest.MonkeyPatch, records: dict[str, list[str]], reason: str
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.discovery.srv.WAIT_SECONDS", 0.2)
@@ -299,6 +299,6 @@ async def test_a_token_without_a_size(registry: Server) -> None:
         ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_cert": "c"}, "must be used together"),
     ],
 )
-def test_settings_that_do_not_go_together(flags: dict[str, Any], reason: str) -> None:
+def test_conflicting_settings(flags: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         config_of(**flags)

@@ -33,7 +33,7 @@ def test_status_and_members(etcd: Etcd3Client, server: Server) -> None:
     assert (member["name"], member["clientURLs"]) == ("m1", [f"http://127.0.0.1:{server.client_port}"])
 
 
-def test_the_version_tells_it_which_path_to_take(server: Server) -> None:
+def test_the_version_selects_the_api_path(server: Server) -> None:
     with requests.Session() as session:
         found = client(host="127.0.0.1", port=server.client_port, api_path=None, session=session)
         assert found.api_path == "/v3/"

@@ -270,12 +270,12 @@ def check(steps: tuple[Run | str, ...], terminals: list[Terminal]) -> None:
 
 @pytest.mark.parametrize("name", GROUPS)
 @pytest.mark.slow(unless={"terminals": ("3.5.1", 1, False)})
-def test_the_same_is_printed(terminals: list[Terminal], name: str) -> None:
+def test_output_matches_etcd(terminals: list[Terminal], name: str) -> None:
     check(GROUPS[name], terminals)
 
 
 @pytest.mark.parametrize("terminals", NEWEST_CLUSTERS, ids=cluster_id, indirect=True)
-def test_what_newer_etcdctls_have_is_printed_the_same(terminals: list[Terminal]) -> None:
+def test_newer_etcdctl_output_matches_etcd(terminals: list[Terminal]) -> None:
     assert "--stream" in terminals[0].help_of("get")
     check(NEWER, terminals)
 

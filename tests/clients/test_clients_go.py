@@ -72,7 +72,7 @@ def test_over_tls(secured: SecuredServer, binary: str, name: str) -> None:
     run_go_test(binary, name, [secured.server], **secured.certificates.variables)
 
 
-def test_a_watch_goes_on_when_the_leader_dies(tmp_path: Path) -> None:
+def test_a_watch_survives_leader_failure(tmp_path: Path) -> None:
     members = cluster_of(subject_kind(), tmp_path, count=3)
     with running(*members):
         run_go_test("clientv3", LEADERS_DEATH, members, LEADER_PID=str(wait_leader(members).pid))

@@ -36,7 +36,7 @@ def test_signed_tokens() -> None:
         ("jwt,sign-method=RS256,priv-key=a,ttl=0", "ttl must be 1s or more"),
     ],
 )
-def test_what_is_refused(text: str, reason: str) -> None:
+def test_invalid_settings(text: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         parse_auth_token(text)
 

@@ -60,12 +60,12 @@ def test_a_whole_file() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"# nothing\n", b"{}", b"---\n", b"null", b"\xef\xbb\xbf"])
-def test_an_empty_file_is_said_to_be_empty(content: bytes) -> None:
+def test_an_empty_file_is_reported(content: bytes) -> None:
     with pytest.raises(ConfigError, match=r"--config-file=etcd\.yaml is empty; expected"):
         read(content)
 
 
-def test_flags_and_variables_have_no_effect_beside_it(tmp_path: Path) -> None:
+def test_a_file_overrides_flags_and_variables(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yaml"
     file.write_bytes(b"name: of-the-file")
     settings = gather({"name": "of-the-flag"}, {"ETCD_CONFIG_FILE": str(file), "ETCD_SNAPSHOT_COUNT": "7"})
@@ -84,7 +84,7 @@ def test_the_flag_of_the_file_wins_over_the_variable() -> None:
     assert names == ["flag"]
 
 
-def test_a_key_that_is_none_is_a_warning() -> None:
+def test_an_unknown_key_is_a_warning() -> None:
     settings = read(b"nmae: a\nconfig-file: b\n7: c\nsocket-options: {speed: 1}")
     assert settings.given() == {}
     assert settings.warnings == (
@@ -154,7 +154,7 @@ def test_values_are_what_they_look_like(content: bytes, name: str, text: str) ->
         (b"proxy: readonly", "proxy in etcd.yaml=readonly is not supported"),
     ],
 )
-def test_what_is_refused(content: bytes, reason: str) -> None:
+def test_invalid_files(content: bytes, reason: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         read(content)
     assert reason in str(refusal.value)
@@ -176,12 +176,12 @@ def test_what_is_refused(content: bytes, reason: str) -> None:
         ("00", 0),
     ],
 )
-def test_whole_numbers_are_those_of_yaml(text: str, number: int) -> None:
+def test_integers_follow_yaml(text: str, number: int) -> None:
     """The expected values match sigs.k8s.io/yaml, the parser that etcd uses."""
     assert read(f"quota-backend-bytes: {text}".encode()).text("quota-backend-bytes") == str(number)
 
 
-def test_whole_numbers_of_yaml_are_durations_and_retentions_too() -> None:
+def test_yaml_integers_work_as_durations_and_retentions() -> None:
     settings = read(b"grpc-keepalive-timeout: 5_000_000_000\nauto-compaction-retention: 0x10")
     assert settings.given() == {"grpc-keepalive-timeout": "5000000000ns", "auto-compaction-retention": "16"}
 
@@ -201,7 +201,7 @@ x-newer: &newer {cert-file: b.crt}
         (b"{<<: {<<: *shared, cert-file: c.crt}}", "c.crt"),
     ],
 )
-def test_merged_keys_count(group: bytes, certificate: str) -> None:
+def test_merge_keys_apply(group: bytes, certificate: str) -> None:
     settings = read(SHARED_TLS + b"client-transport-security: " + group)
     assert settings.given() == {"client-cert-auth": "true", "trusted-ca-file": "ca.crt", "cert-file": certificate}
 
@@ -218,7 +218,7 @@ def test_keys_are_merged_at_the_top_and_in_feature_gates() -> None:
     }
 
 
-def test_a_merge_behind_a_key_replaces_it_with_a_warning() -> None:
+def test_a_merge_after_a_key_replaces_it_with_a_warning() -> None:
     """This matches etcd. The YAML specification would keep the explicit key."""
     settings = read(b"pre-vote: true\n<<: {pre-vote: false}")
     assert settings.text("pre-vote") == "false"
@@ -227,12 +227,12 @@ def test_a_merge_behind_a_key_replaces_it_with_a_warning() -> None:
     )
 
 
-def test_a_file_that_is_not_there_is_said_to_be_so(tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"--config-file=.*none.yaml cannot be read: No such file"):
         gather({"config-file": str(tmp_path / "none.yaml")}, {})
 
 
-def test_all_that_is_wrong_in_a_file() -> None:
+def test_all_errors_are_reported() -> None:
     with pytest.raises(ConfigError) as refusal:
         member_config(
             look_up({"config-file": "f"}, {}, read=lambda _: b"snapshot-count: x\nmax-wals: -1\nelection-timeout: 200")
@@ -293,7 +293,7 @@ tls-max-version: 'TLS1.3'
 """The keys and values of the sample configuration in etcd's repository."""
 
 
-def test_the_file_that_etcd_comes_with() -> None:
+def test_etcds_sample_file() -> None:
     settings = read(ETCDS_SAMPLE)
     assert settings.warnings == ()
     config = member_config(settings)

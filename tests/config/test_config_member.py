@@ -30,7 +30,7 @@ def test_the_name_names_the_data_directory_and_the_cluster_of_one() -> None:
     assert config.initial_members == (InitialMember("m1", parse_urls("http://10.0.0.1:2380")),)
 
 
-def test_members_may_listen_for_each_other_at_paths() -> None:
+def test_peers_may_listen_on_unix_sockets() -> None:
     urls = {"listen_peer_urls": "unix://localhost:1", "initial_advertise_peer_urls": "unix://localhost:1"}
     assert build(**urls, name="a", initial_cluster="a=unix://localhost:1,b=unix:///run/b").listen_peer_urls == (
         Url("unix", "localhost:1", 0),
@@ -98,14 +98,14 @@ def test_values_out_of_bounds(flags: dict[str, str], says: str) -> None:
         build(**flags)
 
 
-def test_who_says_where_to_listen_says_where_clients_come_to() -> None:
+def test_listen_client_urls_require_advertise_client_urls() -> None:
     with pytest.raises(ConfigError, match=r"is required .* add --advertise-client-urls=http://127.0.0.1:1$"):
         build(listen_client_urls="http://127.0.0.1:1")
     with pytest.raises(ConfigError, match=r"add --advertise-client-urls=http://HOST:1, where clients can reach HOST"):
         build(listen_client_urls="http://0.0.0.0:1")
 
 
-def test_a_listener_has_an_address_of_its_own() -> None:
+def test_listen_addresses_must_be_distinct_ips() -> None:
     with pytest.raises(ConfigError, match="expected IP in URL for binding"):
         build(listen_peer_urls="http://example.com:1")
     with pytest.raises(ConfigError, match="have the same address"):
@@ -143,7 +143,7 @@ def test_the_rules_hold_for_a_configuration_made_by_hand(change: dict[str, Any])
         MemberConfig(**change)
 
 
-def test_checkpoints_of_leases_are_an_option_that_persisting_needs() -> None:
+def test_persisting_checkpoints_requires_enabling_them() -> None:
     assert build().lease_checkpoint_interval_seconds is None
     assert build(experimental_enable_lease_checkpoint="true").lease_checkpoint_interval_seconds == 300
     both = {"experimental_enable_lease_checkpoint": "true", "experimental_enable_lease_checkpoint_persist": "true"}
@@ -163,12 +163,12 @@ def test_checkpoints_of_leases_are_an_option_that_persisting_needs() -> None:
         ({"listen-metrics-urls": "http://127.0.0.1:9"}, "listen_metrics_urls", (Url("http", "127.0.0.1", 9),)),
     ],
 )
-def test_who_may_ask_and_where(flags: dict[str, str], field: str, value: object) -> None:
+def test_cors_host_and_metrics_flags(flags: dict[str, str], field: str, value: object) -> None:
     assert getattr(member_config(gather(flags, {})), field) == value
 
 
 @pytest.mark.parametrize("origins", ["", "a.com", "http://a/x", "ftp://a:1", "*,a", "http://"])
-def test_what_is_no_origin_is_refused(origins: str) -> None:
+def test_an_invalid_origin_is_rejected(origins: str) -> None:
     with pytest.raises(ConfigError, match="is not an origin; expected"):
         member_config(gather({"cors": origins}, {}))
 
@@ -178,7 +178,7 @@ def test_metrics_have_an_address_of_their_own() -> None:
         member_config(gather({"listen-metrics-urls": "http://127.0.0.1:2379"}, {}))
 
 
-def test_a_member_that_has_started_before_need_not_be_in_it() -> None:
+def test_a_restarted_member_need_not_be_in_initial_cluster() -> None:
     settings = gather({"initial-cluster": "a=http://h:1,b=http://h:2"}, {})
     with pytest.raises(ConfigError, match="couldn't find local name 'default'"):
         member_config(settings)

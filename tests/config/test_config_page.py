@@ -12,7 +12,7 @@ from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
-def test_the_page_has_the_flags_as_they_are() -> None:
+def test_the_page_matches_the_flags() -> None:
     assert PAGE.read_text().endswith(tables()), "write it anew: python -m tests.config.flag_tables"
 
 

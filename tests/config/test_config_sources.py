@@ -10,7 +10,7 @@ from trioetcd.config.unserved import IGNORED, REFUSED
 from trioetcd.config.values import check
 
 
-def test_without_anything_every_served_flag_has_its_default() -> None:
+def test_unset_flags_have_their_defaults() -> None:
     settings = gather({}, {})
     assert settings.given() == {}
     assert settings.warnings == ()
@@ -24,7 +24,7 @@ def test_every_default_is_a_value_that_its_flag_takes() -> None:
             check(flag, flag.default)
 
 
-def test_no_flag_is_in_two_rows() -> None:
+def test_no_flag_is_defined_twice() -> None:
     assert len(FLAGS) == sum(map(len, SECTIONS.values())) + len(REFUSED) + len(IGNORED)
     assert len(BY_NAME) == sum(len(flag.names) for flag in FLAGS.values())
 
@@ -35,7 +35,7 @@ def test_the_environment_is_read_under_both_prefixes() -> None:
     assert settings.warnings == ()
 
 
-def test_ours_wins_over_etcds_and_the_flag_over_both_with_a_warning() -> None:
+def test_flags_override_trioetcd_and_etcd_variables_with_a_warning() -> None:
     settings = gather({"name": "flag"}, {"ETCD_NAME": "a", "TRIOETCD_NAME": "b"})
     assert settings.values["name"] == ("flag", "--name")
     assert settings.warnings == ("TRIOETCD_NAME=b overrides ETCD_NAME=a", "--name=flag overrides TRIOETCD_NAME=b")
@@ -45,7 +45,7 @@ def test_the_same_value_twice_is_no_conflict() -> None:
     assert gather({"name": "a"}, {"ETCD_NAME": "a"}).warnings == ()
 
 
-def test_an_empty_variable_counts_as_none() -> None:
+def test_an_empty_variable_is_unset() -> None:
     assert gather({}, {"ETCD_NAME": ""}).given() == {}
 
 
@@ -67,24 +67,24 @@ def asking(flag: Flag) -> str:
 
 
 @pytest.mark.parametrize("flag", REFUSED, ids=lambda flag: flag.name)
-def test_what_is_not_served_is_refused_with_the_reason(flag: Flag) -> None:
+def test_an_unsupported_flag_is_rejected_with_a_reason(flag: Flag) -> None:
     with pytest.raises(ConfigError) as refusal:
         gather({flag.name: asking(flag)}, {})
     assert str(refusal.value) == (f"--{flag.name}={asking(flag)} is not supported; remove it. {flag.help}")
 
 
 @pytest.mark.parametrize("flag", [*REFUSED, *IGNORED], ids=lambda flag: flag.name)
-def test_but_not_when_it_is_told_to_stay_as_it_is(flag: Flag) -> None:
+def test_an_unsupported_flag_may_be_set_to_its_default(flag: Flag) -> None:
     assert gather({flag.name: flag.default}, {}).warnings == ()
 
 
 @pytest.mark.parametrize("flag", IGNORED, ids=lambda flag: flag.name)
-def test_what_changes_nothing_is_a_warning(flag: Flag) -> None:
+def test_an_ignored_flag_is_a_warning(flag: Flag) -> None:
     (warning,) = gather({flag.names[-1]: asking(flag)}, {}).warnings
     assert warning == f"--{flag.names[-1]}={asking(flag)} has no effect. {flag.help}"
 
 
-def test_everything_wrong_is_told_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     settings = look_up(
         {"snapshot-count": "many", "discovery": "http://x"},
         {"ETCD_HEARTBEAT_INTERVAL": "x", "TRIOETCD_PRE_VOTE": "maybe", "ETCD_NAME": "a"},
@@ -100,7 +100,7 @@ def test_everything_wrong_is_told_at_once() -> None:
 
 
 @pytest.mark.parametrize("typed", ['"m1"', "'m1'", " m1 ", '" m1 "', "“m1”"])
-def test_quotes_and_spaces_that_no_shell_took_away(typed: str) -> None:
+def test_surrounding_quotes_and_spaces_are_stripped(typed: str) -> None:
     assert gather({}, {"ETCD_NAME": typed}).text("name") == "m1"
     assert gather({"name": typed}, {}).text("name") == "m1"
 
@@ -116,7 +116,7 @@ def test_a_tilde_is_the_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     assert settings.text("name") == "~"
 
 
-def test_variables_that_kubernetes_adds_are_none_of_ours() -> None:
+def test_kubernetes_service_variables_are_ignored() -> None:
     names = ("ETCD_SERVICE_HOST", "ETCD_SERVICE_PORT_CLIENT", "ETCD_PORT", "ETCD_PORT_2379_TCP_ADDR")
     assert gather({}, dict.fromkeys(names, "x")).warnings == ()
 
@@ -140,7 +140,7 @@ def test_feature_gates_that_are_wrong() -> None:
     ]
 
 
-def test_what_was_experimental_has_its_stable_name_too() -> None:
+def test_experimental_flags_have_stable_names_too() -> None:
     for environment in (
         {"ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL": "5s"},
         {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "5s"},

@@ -56,7 +56,7 @@ peer-transport-security:
         assert config.client_tls.own is None
 
 
-def test_a_file_is_named_by_who_gave_it() -> None:
+def test_a_file_is_named_by_its_flag_or_variable() -> None:
     flags = configure(HTTPS | {"cert-file": "c", "key-file": "k"})
     assert flags.client_tls.own == KeyPair(NamedFile("--cert-file", Path("c")), NamedFile("--key-file", Path("k")))
     variables = configure(HTTPS, {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"})
@@ -94,12 +94,12 @@ def test_a_file_is_named_by_who_gave_it() -> None:
         ),
     ],
 )
-def test_what_contradicts_itself_is_refused_with_its_names(flags: dict[str, str], message: str) -> None:
+def test_conflicting_settings_are_rejected_by_name(flags: dict[str, str], message: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(message)):
         configure(flags)
 
 
-def test_certificates_that_do_not_count_are_a_warning() -> None:
+def test_unused_certificates_are_a_warning() -> None:
     assert configure().warnings == ()
     given = {"cert-file": "c", "key-file": "k", "peer-cert-file": "c", "peer-key-file": "k"}
     client, peer = configure(given).warnings

@@ -40,7 +40,7 @@ def test_a_url_is_scheme_host_and_port(text: str, url: Url) -> None:
         "127.0.0.1:2379",
     ],
 )
-def test_what_is_not_one_is_refused_with_its_text(text: str) -> None:
+def test_an_invalid_url_is_quoted_in_the_error(text: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         parse_url(text)
     assert repr(text) in str(refusal.value)
@@ -51,7 +51,7 @@ def test_which_schemes_ask_for_tls() -> None:
     assert list(asks.values()) == [False, True, False, True]
 
 
-def test_a_slash_at_the_end_and_a_scheme_in_capitals_say_the_same() -> None:
+def test_a_trailing_slash_and_scheme_case_are_ignored() -> None:
     assert parse_url("HTTP://h:1/") == Url("http", "h", 1)
 
 
@@ -74,7 +74,7 @@ def test_same_urls_knows_localhost_and_ignores_order_and_case() -> None:
     assert not same_urls(left, parse_urls("http://host:2,http://127.0.0.2:1"))
 
 
-def test_what_a_listener_takes() -> None:
+def test_bindable_hosts() -> None:
     takes = {url: parse_url(url).is_bindable for url in ("http://localhost:1", "http://0.0.0.0:1", "http://[::]:1")}
     assert all(takes.values())
     assert not parse_url("http://example.com:1").is_bindable

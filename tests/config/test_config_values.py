@@ -10,12 +10,12 @@ from trioetcd.config.values import boolean, duration_seconds, integer
     ("text", "seconds"),
     [("0", 0), ("0s", 0), ("100ms", 0.1), ("1h30m", 5400), ("1.5s", 1.5), (".5s", 0.5), ("10m", 600), ("5us", 5e-6)],
 )
-def test_durations_are_gos(text: str, seconds: float) -> None:
+def test_durations_follow_go(text: str, seconds: float) -> None:
     assert duration_seconds(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "10", "s", "1x", "1 s", "-1s", "1s2", "one"])
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     with pytest.raises(ConfigError, match="duration"):
         duration_seconds(text)
 
@@ -31,7 +31,7 @@ def test_false_has_gos_spellings(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "yes", "tRUE", "2"])
-def test_what_is_no_truth_value(text: str) -> None:
+def test_invalid_booleans(text: str) -> None:
     with pytest.raises(ConfigError, match="neither true nor false"):
         boolean(text)
 

@@ -237,6 +237,6 @@ def test_off_and_on(check: Callable[[Case], None]) -> None:
 
 @pytest.mark.parametrize("case", CLOSED, ids=lambda case: case.name)
 @pytest.mark.slow
-def test_what_is_closed_in_later_releases(check: Callable[[Case], None], case: Case) -> None:
+def test_requests_denied_in_later_releases(check: Callable[[Case], None], case: Case) -> None:
     """Runs last, because etcd 3.5.1 executes these requests and its state diverges."""
     check(case)

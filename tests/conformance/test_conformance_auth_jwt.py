@@ -79,7 +79,7 @@ def test_signed_tokens(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_a_change_ends_what_a_signed_token_may_do_with_keys(check: Callable[[Case], None]) -> None:
+def test_an_auth_change_revokes_a_signed_tokens_key_access(check: Callable[[Case], None]) -> None:
     """Runs last, because it advances the auth store's revision."""
     changed = (
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),

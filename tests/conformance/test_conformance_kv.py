@@ -215,7 +215,7 @@ def test_many_keys_in_one_answer(check: Callable[[Case], None]) -> None:
 
 
 @pytest.mark.parametrize("count", [8, 14, 45])
-def test_equals_in_a_sort(check: Callable[[Case], None], count: int) -> None:
+def test_ties_in_a_sort(check: Callable[[Case], None], count: int) -> None:
     """Go's sort is unstable, so the order of ties depends on its algorithm and on the number of elements."""
     fill = [txn(success=tuple(op_put(f"s{number:02d}", "abc"[number % 3]) for number in range(count)))]
     again = [put(f"s{number:02d}", "b") for number in range(0, count, 4)]

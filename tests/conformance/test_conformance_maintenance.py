@@ -261,7 +261,7 @@ LATER = (
 
 @pytest.mark.wires("newest")
 @pytest.mark.parametrize("case", LATER, ids=lambda case: case.name)
-def test_what_later_releases_do(check: Callable[[Case], None], case: Case) -> None:
+def test_behavior_of_later_releases(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
@@ -284,7 +284,7 @@ def test_snapshots(check: Callable[[Case], None], request_body: dict[str, int]) 
 
 
 @pytest.mark.wires("json")
-def test_a_snapshot_of_no_json(check: Callable[[Case], None]) -> None:
+def test_a_snapshot_with_invalid_json(check: Callable[[Case], None]) -> None:
     check(
         case(
             "snapshot, no JSON", maintain("snapshot", b"x"), maintain("snapshot", b'{"a":'), maintain("snapshot", b"[]")

@@ -42,7 +42,7 @@ def test_services(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_variables_for_debugging(keeper: PairKeeper) -> None:
+def test_debug_vars(keeper: PairKeeper) -> None:
     """Names, layout and constant values match, except for Go's memory statistics, which we omit."""
     shapes = []
     for server in (keeper.pair().reference, keeper.pair().subject):

@@ -372,7 +372,7 @@ def test_keys(check: Callable[..., None], name: str) -> None:
 
 
 @pytest.mark.parametrize("one", [EXPIRY, PATHS, *MEMBERS, USERS, ROLES, PERMISSIONS], ids=lambda one: one.name)
-def test_the_rest(check: Callable[..., None], one: Case) -> None:
+def test_other_requests(check: Callable[..., None], one: Case) -> None:
     check(one)
 
 

@@ -64,7 +64,7 @@ async def test_streams(autojump_clock, serve, member: FakeMember) -> None:
         assert count_of(member, "Watch") == (2, {Code.CANCELED: 2})
 
 
-async def test_bytes_are_those_of_messages_without_heads_and_errors(autojump_clock, serve, member: FakeMember) -> None:
+async def test_byte_counts_exclude_headers_and_errors(autojump_clock, serve, member: FakeMember) -> None:
     def bytes_of(name: str) -> tuple[int, int]:
         calls = member.rpc_calls(next(rpc for rpc in RPCS if rpc.name == name))
         return calls.received_bytes, calls.sent_bytes

@@ -99,7 +99,7 @@ async def until_all_ended(listener: ClientListener) -> None:
 
 
 @pytest.mark.parametrize("kind", OPENINGS)
-async def test_clients_leave_few_at_a_time(member: FakeMember, kind: str) -> None:
+async def test_clients_leave_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):
         clients = await open_together(address, OPENINGS[kind])
         assert listener.status().connections == CONNECTIONS
@@ -111,7 +111,7 @@ async def test_clients_leave_few_at_a_time(member: FakeMember, kind: str) -> Non
 
 
 @pytest.mark.parametrize("kind", ["silent", "HTTP/1.1", "JSON watch", "WebSocket"])
-async def test_clients_are_let_go_few_at_a_time(member: FakeMember, kind: str) -> None:
+async def test_clients_are_disconnected_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):
         clients = await open_together(address, OPENINGS[kind])
         turns.most = 0
@@ -132,7 +132,7 @@ async def test_streams_that_have_yet_to_begin_end_with_their_connection(member: 
     client.close()
 
 
-async def test_streams_of_one_connection_come_and_end_few_at_a_time(member: FakeMember) -> None:
+async def test_streams_of_one_connection_start_and_end_in_batches(member: FakeMember) -> None:
     async with serving(member) as (listener, turns, address):
         (client,) = await open_together(address, watches(CONNECTIONS), 1)
         assert len(member.services.watch.sessions) == CONNECTIONS

@@ -277,7 +277,7 @@ NO_LEADER = ApiError.of(ErrorKind.NO_LEADER)
         (put(KEY, b"Connection: close"), "wake", False),
     ],
 )
-async def test_the_answer_and_the_metrics_are_those_of_the_long_way(
+async def test_inline_responses_and_metrics_match_the_task_path(
     request_bytes: bytes, ending: str, *, begun: bool
 ) -> None:
     async with running(cors=Cors(("http://b",))) as server:
@@ -314,7 +314,7 @@ async def test_a_keep_alive_is_answered_inline_as_by_a_task(body: bytes, begun: 
         assert lease.begun == begun
 
 
-async def test_a_defect_of_a_begun_call_is_raised_by_its_connection() -> None:
+async def test_a_bug_in_an_inline_call_is_raised_by_its_connection() -> None:
     async def serve() -> None:
         async with running() as server:
             client = await server.client()
@@ -349,7 +349,7 @@ async def test_a_defect_at_the_beginning_takes_the_listener_down() -> None:
         b"Grpc-Metadata-X-Bin: YQ==",
     ],
 )
-async def test_what_says_more_than_its_body_takes_the_long_way(field: bytes) -> None:
+async def test_requests_with_call_metadata_are_served_by_a_task(field: bytes) -> None:
     async with running() as server:
         client = await server.client()
         for _ in range(3):
@@ -361,7 +361,7 @@ async def test_what_says_more_than_its_body_takes_the_long_way(field: bytes) -> 
 
 
 @pytest.mark.parametrize("name", [b"Authorization", b"Grpc-Metadata-Token", b"Grpc-Metadata-Authorization"])
-async def test_an_inline_call_has_the_token_of_its_own_head(name: bytes) -> None:
+async def test_an_inline_call_uses_its_own_requests_token(name: bytes) -> None:
     async with running() as server:
         client = await server.client()
         for fields in 3 * [[name + b": abc"], [], [name + b": xyz"]]:
@@ -370,7 +370,7 @@ async def test_an_inline_call_has_the_token_of_its_own_head(name: bytes) -> None
         assert server.kv.begun == 6
 
 
-async def test_what_would_take_longer_takes_the_long_way() -> None:
+async def test_a_call_that_would_block_is_served_by_a_task() -> None:
     async with running() as server:
         client = await server.client()
         await client.exchange(get())
@@ -382,7 +382,7 @@ async def test_what_would_take_longer_takes_the_long_way() -> None:
         assert (counted.started, counted.handled, counted.received_bytes) == (1, {Code.OK: 1}, len(KEY))
 
 
-async def test_other_methods_are_refused_as_ever() -> None:
+async def test_other_methods_are_still_refused() -> None:
     async with running() as server:
         client = await server.client()
         answers = [await client.exchange(post(b"/v3/kv/range", KEY, method=b"PUT")) for _ in range(3)]
@@ -392,7 +392,7 @@ async def test_other_methods_are_refused_as_ever() -> None:
 
 
 @pytest.mark.parametrize(("host", "begun"), [("a", 1), ("b", 0)])
-async def test_the_whitelist_of_hosts_counts(host: str, begun: int) -> None:
+async def test_the_host_whitelist_applies(host: str, begun: int) -> None:
     def only(table: Table) -> Table:
         return AllVersions(guard_hosts(table, [host]), table)
 
@@ -416,7 +416,7 @@ class AllVersions:
         return (self._table if request.target == "/version" else self._guarded).find(request)
 
 
-async def test_at_most_so_many_calls_at_once_are_none_that_are_begun() -> None:
+async def test_a_concurrency_limit_disables_inline_calls() -> None:
     """With a concurrency limit, a call may have to queue, which requires a task."""
     async with running(concurrent_streams=1) as server:
         client = await server.client()
@@ -445,7 +445,7 @@ async def test_a_client_that_leaves_is_counted_once(autojump_clock: MockClock) -
         assert differences(before, server.counts())["Put"] == Counts(1, {Code.CANCELED: 1}, len(KEY), 0)
 
 
-async def test_a_stop_lets_a_begun_call_end(autojump_clock: MockClock) -> None:
+async def test_a_stop_lets_an_inline_call_finish(autojump_clock: MockClock) -> None:
     async with running() as server:
         idle, busy = await server.client(), await server.client()
         for client in (idle, busy):
@@ -462,7 +462,7 @@ async def test_a_stop_lets_a_begun_call_end(autojump_clock: MockClock) -> None:
         assert server.listener.status().connections == 0
 
 
-async def test_a_stop_abandons_a_begun_call_that_outlasts_its_grace(autojump_clock: MockClock) -> None:
+async def test_a_stop_abandons_an_inline_call_after_the_grace_period(autojump_clock: MockClock) -> None:
     async with running() as server:
         client = await server.client()
         await answered(server, client, put(), server.kv.wake)
@@ -492,7 +492,7 @@ async def test_a_stop_does_not_wait_for_a_client_that_does_not_read(autojump_clo
         assert server.listener.status().connections == 0
 
 
-async def test_a_client_that_ended_its_side_gets_the_whole_of_a_large_answer(autojump_clock: MockClock) -> None:
+async def test_a_half_closed_client_gets_a_complete_large_response(autojump_clock: MockClock) -> None:
     """The response is not truncated, however slowly the client reads."""
     async with running() as server:
         client = await server.client()

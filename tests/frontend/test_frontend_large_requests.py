@@ -9,7 +9,7 @@ import trio
 from trioetcd.frontend.large_requests import CONCURRENCY_MAX, decode_large
 
 
-async def test_a_few_are_decoded_at_a_time() -> None:
+async def test_concurrent_decoding_is_limited() -> None:
     running, seen = set[int](), list[int]()
 
     def steps(number: int) -> Generator[None, None, None]:

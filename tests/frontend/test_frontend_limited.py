@@ -43,7 +43,7 @@ async def test_calls_beyond_the_limit_wait_for_their_turn(nursery: trio.Nursery)
     assert slow.begun[2:] == ["third"]
 
 
-async def test_a_call_that_is_cancelled_gives_its_turn_back(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_call_releases_its_slot(nursery: trio.Nursery) -> None:
     slow = Slow()
     handler = LimitedHandler(slow, running=trio.Semaphore(1))
     with trio.CancelScope() as scope:

@@ -23,7 +23,7 @@ async def read_all(stream: trio.abc.Stream) -> bytes:
     return data
 
 
-async def test_more_than_the_most_wait_their_turn(autojump_clock, serve) -> None:
+async def test_connections_over_the_limit_wait(autojump_clock, serve) -> None:
     async with serve(connections_max=2) as server:
         clients = [server.client() for _ in range(3)]
         for client in clients[:2]:
@@ -37,7 +37,7 @@ async def test_more_than_the_most_wait_their_turn(autojump_clock, serve) -> None
         assert (await server.client().request("GET", "/version")).status == 200
 
 
-async def test_a_stop_lets_requests_end_and_idle_connections_go(
+async def test_a_stop_drains_requests_and_closes_idle_connections(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     async def slow() -> None:
@@ -67,7 +67,7 @@ async def test_a_stop_lets_requests_end_and_idle_connections_go(
     assert server.listener.closed
 
 
-async def test_a_stop_cancels_what_outlasts_its_grace(
+async def test_a_stop_cancels_requests_after_the_grace_period(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     member.services.kv.ranging = trio.sleep_forever
@@ -100,7 +100,7 @@ async def test_real_sockets(member: FakeMember) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ECONNABORTED])
-async def test_what_passes_does_not_end_the_listener(
+async def test_the_listener_survives_transient_errors(
     member: FakeMember, autojump_clock: trio.testing.MockClock, number: int
 ) -> None:
     class Poor(trio.abc.Listener[trio.abc.Stream]):
@@ -126,7 +126,7 @@ async def test_what_passes_does_not_end_the_listener(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_client_whose_connection_broke_before_it_is_served_ends_nothing(member: FakeMember) -> None:
+async def test_an_already_broken_connection_does_not_stop_the_listener(member: FakeMember) -> None:
     class Listener(trio.abc.Listener[trio.abc.Stream]):
         coming: list[trio.SocketStream]
 

@@ -23,7 +23,7 @@ async def busy_with_one_thing() -> None:
         await trio.lowlevel.checkpoint()
 
 
-async def test_the_stacks_are_those_of_the_event_loop() -> None:
+async def test_stacks_come_from_the_event_loop() -> None:
     before = signal.getsignal(signal.SIGPROF)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(busy_with_one_thing)

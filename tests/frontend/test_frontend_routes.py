@@ -68,7 +68,7 @@ async def test_other_spellings_of_a_path(autojump_clock, serve, target: str) -> 
     assert response.status == 200
 
 
-async def test_a_broken_percent_encoding_is_no_request(autojump_clock, serve) -> None:
+async def test_broken_percent_encoding_is_rejected(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n")
@@ -159,7 +159,7 @@ def test_listed_origins() -> None:
     assert dict(cors.fields({b"origin": b"http://good"}))[b"Access-Control-Allow-Origin"] == b"http://good"
 
 
-def test_a_path_with_a_slash_at_its_end_serves_what_is_below() -> None:
+def test_a_trailing_slash_route_serves_its_subpaths() -> None:
     handlers = {
         path: Fixed(Cors(), 200, TEXT_FIELDS, b"") for path in ("/v2/keys", "/v2/keys/", "/v2/keys/deep/", "/ui/")
     }
@@ -181,7 +181,7 @@ def test_a_path_with_a_slash_at_its_end_serves_what_is_below() -> None:
         assert found(target) not in handlers.values(), target
 
 
-def test_without_the_gateway_there_are_the_pages() -> None:
+def test_pages_are_served_without_the_gateway() -> None:
     paths = build_routes(member=FakeMember(), max_request_bytes=1000, has_gateway=False).paths
     assert {"/health", "/version", "/metrics"} <= set(paths)
     assert not any(path.startswith("/v3") for path in paths)

@@ -110,7 +110,7 @@ async def test_an_error_later_is_the_last_chunk(autojump_clock, serve, member: F
     ("path", "status", "code"),
     [("/v3/watch", 500, 2), ("/v3/lease/keepalive", 500, 2), ("/v3/maintenance/snapshot", 400, 3)],
 )
-async def test_a_first_request_that_is_no_json(autojump_clock, serve, path: str, status: int, code: int) -> None:
+async def test_invalid_json_in_the_first_request(autojump_clock, serve, path: str, status: int, code: int) -> None:
     text = "invalid character 'b' looking for beginning of object key string"
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{bad")
@@ -118,9 +118,7 @@ async def test_a_first_request_that_is_no_json(autojump_clock, serve, path: str,
     assert json.loads(response.body) == {"error": text, "code": code, "message": text}
 
 
-async def test_a_later_request_that_is_no_json_ends_the_reading_alone(
-    autojump_clock, serve, member: FakeMember
-) -> None:
+async def test_invalid_json_in_a_later_request_only_stops_reading(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE + b"{bad") as exchange:
         assert (await exchange.receive_head())[0] == 200
         assert await exchange.receive_some() == CREATED_LINE
@@ -149,7 +147,7 @@ async def test_keep_alives_are_answered_one_by_one_until_their_end(autojump_cloc
 @pytest.mark.parametrize(
     "body", [b'{"ID":"7"}', b'{"ID":"-1"}', b" {} \n", b'{"ID":7}{"ID":8}', b'{"ID":7}x', b"null", b"x"]
 )
-async def test_a_keep_alive_that_arrives_whole_is_answered_like_any(
+async def test_a_complete_keep_alive_gets_the_same_response(
     serve, version: bytes, body: bytes, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with serve(date=DateField(lambda: 0.0)) as server:
@@ -197,7 +195,7 @@ async def test_one_request_with_many_answers(autojump_clock, serve) -> None:
             ]
 
 
-async def test_a_stream_that_is_not_built_is_refused_by_name(autojump_clock, serve) -> None:
+async def test_an_unimplemented_stream_is_refused_by_name(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/election/observe", body=b"{}")
     assert response.status == 501
@@ -215,7 +213,7 @@ async def test_the_deadline_of_a_stream(serve, autojump_clock: trio.testing.Mock
 
 
 @pytest.mark.parametrize("time", [b"2S", b"-1S"])
-async def test_a_deadline_before_the_first_answer_is_told_as_by_a_unary_call(
+async def test_a_deadline_before_the_first_response_gives_a_unary_error(
     serve, autojump_clock: trio.testing.MockClock, time: bytes
 ) -> None:
     body = b"{}" if time == b"2S" else CREATE
@@ -224,9 +222,7 @@ async def test_a_deadline_before_the_first_answer_is_told_as_by_a_unary_call(
     assert (response.status, json.loads(response.body)["code"]) == (504, 4)
 
 
-async def test_a_client_that_asks_and_does_not_read_is_read_from_no_more(
-    autojump_clock, serve, member: FakeMember
-) -> None:
+async def test_reading_pauses_for_a_client_that_does_not_read(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
         await exchange.send(CREATE)
         await exchange.receive_head()

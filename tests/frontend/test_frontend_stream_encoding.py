@@ -23,7 +23,7 @@ KEEP_ALIVE = next(rpc for rpc in RPCS if rpc.name == "LeaseKeepAlive")
 
 
 @pytest.mark.parametrize("prev_kv", [False, True])
-def test_an_event_is_encoded_once_a_format(prev_kv: bool) -> None:
+def test_an_event_is_encoded_once_per_format(prev_kv: bool) -> None:
     event = put_event(b"a", b"1" * 200, m.KeyValue(key=b"a", value=b"0"))
     for delivery in (
         WatchDelivery(7, 3, events=(event,), prev_kv=prev_kv),
@@ -85,7 +85,7 @@ async def test_a_stream_runs_over_any_wire(member: FakeMember) -> None:
     assert calls.started_count == 3
 
 
-async def test_events_of_a_large_revision_are_encoded_before() -> None:
+async def test_events_of_a_large_revision_are_pre_encoded() -> None:
     events = tuple(SharedEvent(m.KeyValue(b"%d" % number, 0, 5), None) for number in range(2500))
     message = WatchMessage(m.ResponseHeader(revision=5), WatchDelivery(1, 5, events=events))
     assert is_large(message)

@@ -21,7 +21,7 @@ async def get(cluster: MemoryCluster, member: MemoryMember, path: str, token: st
     return response
 
 
-async def test_the_page_is_made_of_its_own_files_alone(autojump_clock: MockClock) -> None:
+async def test_the_page_uses_only_its_own_files(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_ui=True) as cluster:
         member = cluster.members[0]
         assert (await get(cluster, member, "/ui")).headers[b"location"] == b"/ui/"
@@ -41,14 +41,14 @@ async def test_the_page_is_made_of_its_own_files_alone(autojump_clock: MockClock
         assert (await get(cluster, member, "/ui/nope.js")).status == 404
 
 
-async def test_there_is_no_page_unless_it_is_asked_for(autojump_clock: MockClock) -> None:
+async def test_the_ui_is_off_by_default(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         for path in ("/ui", "/ui/", "/ui/overview"):
             response = await get(cluster, cluster.members[0], path)
             assert (response.status, b"--enable-ui" in response.body) == (404, True)
 
 
-async def test_one_member_tells_of_all(autojump_clock: MockClock) -> None:
+async def test_one_member_reports_on_all(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("key", "value")
@@ -69,7 +69,7 @@ async def test_one_member_tells_of_all(autojump_clock: MockClock) -> None:
         assert set(errors.values()) == {None}
 
 
-async def test_an_older_member_is_up_and_tells_nothing(autojump_clock: MockClock, monkeypatch) -> None:
+async def test_an_older_member_is_up_but_has_no_overview(autojump_clock: MockClock, monkeypatch) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
         monkeypatch.setattr("trioetcd.peer.overviews.OVERVIEW_PATH", "/members/unknown")
         overview = orjson.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)

@@ -62,7 +62,9 @@ async def test_bad_json(autojump_clock, serve) -> None:
         ("/v3/lock/lock", "Lock", "v3lockpb.Lock"),
     ],
 )
-async def test_what_is_not_built_is_refused_by_name(autojump_clock, serve, path: str, rpc: str, service: str) -> None:
+async def test_an_unimplemented_call_is_refused_by_name(
+    autojump_clock, serve, path: str, rpc: str, service: str
+) -> None:
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{}")
     assert response.status == 501
@@ -70,7 +72,7 @@ async def test_what_is_not_built_is_refused_by_name(autojump_clock, serve, path:
     assert json.loads(response.body) == {"error": text, "code": 12, "message": text}
 
 
-async def test_token_and_leader_are_read_from_the_fields(autojump_clock, serve, member: FakeMember) -> None:
+async def test_token_and_leader_are_read_from_headers(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for fields in (

@@ -88,7 +88,7 @@ async def test_an_idle_websocket_lives_on(serve, member: FakeMember, autojump_cl
         await websocket.aclose()
 
 
-async def test_a_message_beyond_the_bound_closes(autojump_clock, serve) -> None:
+async def test_an_oversized_message_closes_the_socket(autojump_clock, serve) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message(" " * 5_000_000)
@@ -97,7 +97,7 @@ async def test_a_message_beyond_the_bound_closes(autojump_clock, serve) -> None:
         assert caught.value.reason.code == 1009
 
 
-async def test_what_is_no_handshake(autojump_clock, serve) -> None:
+async def test_invalid_handshakes(autojump_clock, serve) -> None:
     upgrade = b"HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
     async with serve() as server:
         answer = await server.exchange(b"GET /v3/watch " + upgrade + b"\r\n")
@@ -127,7 +127,7 @@ async def test_fields_of_a_handshake(autojump_clock, serve, field: bytes) -> Non
         await stream.aclose()
 
 
-async def test_a_path_that_is_not_there(autojump_clock, serve) -> None:
+async def test_an_unknown_path(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(HANDSHAKE % b"/v3/nope" + b"\r\n")
         assert answer.partition(b"\r\n\r\n")[2] == b"\x81\x09Not Found"

@@ -35,7 +35,7 @@ def lines(tmp_path: Path) -> Lines:
     return Lines(tmp_path)
 
 
-def test_a_line_has_zaps_look(lines: Lines) -> None:
+def test_a_line_has_zaps_format(lines: Lines) -> None:
     lines.logger().bind(logger="raft", local_member_id="8e9e05c52164694d").info("elected leader", term=7)
     assert lines.take() == (
         '{"level":"info","ts":"2026-11-21T08:58:18.011Z","logger":"raft","msg":"elected leader",'
@@ -52,7 +52,7 @@ def test_levels_have_zaps_names(lines: Lines) -> None:
     assert [json.loads(line)["level"] for line in lines.take().splitlines()] == ["debug", "warn", "error", "fatal"]
 
 
-def test_what_is_below_the_level_is_not_written(lines: Lines) -> None:
+def test_lines_below_the_level_are_dropped(lines: Lines) -> None:
     log = lines.logger(level="warn")
     log.debug("a")
     log.info("b")
@@ -61,7 +61,7 @@ def test_what_is_below_the_level_is_not_written(lines: Lines) -> None:
     assert json.loads(lines.take())["msg"] == "c"
 
 
-def test_every_value_has_a_form(lines: Lines) -> None:
+def test_every_value_is_serializable(lines: Lines) -> None:
     lines.logger().info("x", key=b"\xffa", ids={2, 1}, path=Path("/p"), huge=2**70, text="\udcff", none=None)
     event = json.loads(lines.take())
     assert (event["key"], event["ids"], event["path"], event["none"]) == ("\\xffa", [1, 2], "/p", None)
@@ -78,7 +78,7 @@ def test_an_exception_is_one_field_of_one_line(lines: Lines) -> None:
     assert json.loads(line)["exception"].endswith("ValueError: bad")
 
 
-def test_lines_for_people(lines: Lines) -> None:
+def test_console_format(lines: Lines) -> None:
     lines.logger(format="console").bind(logger="raft").warning(
         "lost leader", term=7, why="no answer", peers=[1], to="a"
     )
@@ -103,7 +103,7 @@ def test_an_output_that_cannot_be_opened_is_refused(tmp_path: Path) -> None:
         open_sink([str(tmp_path / "none" / "log")])
 
 
-def test_a_log_file_is_its_owners_alone(lines: Lines) -> None:
+def test_a_log_file_is_owner_only(lines: Lines) -> None:
     assert lines.path.stat().st_mode & 0o777 == 0o600
 
 
@@ -123,7 +123,7 @@ def test_a_throttle_admits_one_in_an_interval_and_counts_the_rest() -> None:
     assert throttle.admit("a") is None
 
 
-def test_a_throttle_remembers_no_more_than_it_may() -> None:
+def test_a_throttles_memory_is_bounded() -> None:
     throttle = Throttle(interval_seconds=10, clock=lambda: 0.0, keys_max=2)
     assert [throttle.admit(key) for key in "abc"] == [0, 0, 0]
     assert throttle.admit("c") is None

@@ -30,7 +30,7 @@ def test_a_family_may_have_another_unit() -> None:
     assert 150 in samples.values()
 
 
-def test_a_page_is_told_of_the_buckets_that_are_used() -> None:
+def test_totals_include_only_used_buckets() -> None:
     histogram = Histogram(first_bound_seconds=0.032, bounds=3)
     assert histogram.totals()["buckets"] == []
     for seconds in (0.0005, 0.0011, 0.0012):

@@ -95,7 +95,7 @@ def test_names_and_types_are_etcds(metrics: Metrics, name: str, kind: str) -> No
     assert f"# TYPE {name} {kind}\n" in metrics.text().decode()
 
 
-def test_values_are_those_of_the_moment(metrics: Metrics, source: Source) -> None:
+def test_values_are_current(metrics: Metrics, source: Source) -> None:
     before = samples(metrics)
     assert before["etcd_server_has_leader"] == 0
     assert before["etcd_debugging_mvcc_compact_revision"] == -1
@@ -107,7 +107,7 @@ def test_values_are_those_of_the_moment(metrics: Metrics, source: Source) -> Non
     assert after["etcd_server_health_failures_total"] == 2  # the parser appends `_total`
 
 
-def test_who_and_which_version_are_labels(metrics: Metrics, source: Source) -> None:
+def test_member_id_and_version_are_labels(metrics: Metrics, source: Source) -> None:
     found = samples(metrics)
     assert found['etcd_server_id{server_id="8e9e05c52164694d"}'] == 1
     assert found['etcd_cluster_version{cluster_version="3.5"}'] == 1

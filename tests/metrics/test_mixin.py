@@ -64,7 +64,7 @@ def total(samples: Samples, name: str, labels: Mapping[str, str]) -> float:
     return sum(found)
 
 
-async def test_the_mixin_finds_what_it_reads_and_it_moves(autojump_clock: MockClock) -> None:
+async def test_the_mixins_metrics_exist_and_are_updated(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, metrics="extensive", snapshot_count=5) as cluster:
         leader = await cluster.wait_leader()
         client = leader.client

@@ -70,7 +70,7 @@ async def talk(under_test: Gateway, text: bytes = b"hello, all of you") -> bytes
     return received
 
 
-async def test_bytes_pass_both_ways_to_all_in_turn(autojump_clock: MockClock) -> None:
+async def test_bytes_are_relayed_round_robin(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         members = Members(nursery)
         under_test = gateway(members)
@@ -79,7 +79,7 @@ async def test_bytes_pass_both_ways_to_all_in_turn(autojump_clock: MockClock) ->
     assert members.served == {"a": 2, "b": 2, "c": 2}
 
 
-async def test_who_is_gone_is_passed_over_until_it_is_back(autojump_clock: MockClock) -> None:
+async def test_a_down_member_is_skipped_until_it_returns(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         members = Members(nursery)
         under_test = gateway(members)

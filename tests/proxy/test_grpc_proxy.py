@@ -68,7 +68,7 @@ async def values(session: WatchSession, count: int) -> list[bytes]:
     return found
 
 
-async def test_watches_of_the_same_keys_are_one(autojump_clock: MockClock) -> None:
+async def test_identical_watches_are_coalesced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services:
         first = await put(services, b"a", b"0")
         async with services.watches.open(ANYONE) as one, services.watches.open(ANYONE) as other:
@@ -104,7 +104,7 @@ async def test_watches_of_the_same_keys_are_one(autojump_clock: MockClock) -> No
         assert watchers(cluster) == 0
 
 
-async def test_a_watch_goes_on_when_its_member_dies(autojump_clock: MockClock) -> None:
+async def test_a_watch_survives_its_members_failure(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         session.handle(create())
         await receive(session)
@@ -117,7 +117,7 @@ async def test_a_watch_goes_on_when_its_member_dies(autojump_clock: MockClock) -
         assert await values(session, 9) == [b"%d" % number for number in range(9)]
 
 
-async def test_it_follows_the_members(autojump_clock: MockClock) -> None:
+async def test_the_proxy_follows_membership(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         nursery.start_soon(partial(upstream.follow_members, interval_seconds=1, log=null_logger()))
         services = ProxyServices(upstream=upstream, nursery=nursery)
@@ -135,7 +135,7 @@ async def test_it_follows_the_members(autojump_clock: MockClock) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_compacted_watch_says_so(autojump_clock: MockClock) -> None:
+async def test_a_compacted_watch_is_reported(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         for _ in range(5):
             newest = await put(services, b"a")
@@ -145,7 +145,7 @@ async def test_a_compacted_watch_says_so(autojump_clock: MockClock) -> None:
         assert (created.created, canceled.canceled, canceled.compact_revision) == (True, True, newest)
 
 
-async def test_a_watch_whose_token_has_expired_is_to_begin_anew(autojump_clock: MockClock) -> None:
+async def test_a_watch_with_an_expired_token_must_be_recreated(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, auth_token_ttl_seconds=2, bcrypt_cost=4) as cluster, proxy(cluster) as services:
         [member] = cluster.members
         await set_up(member)
@@ -222,7 +222,7 @@ async def test_serializable_reads_in_order(is_ordered: bool, revision: int, aske
             assert (found.header.revision, cluster.asked) == (revision, asked)
 
 
-async def test_clients_are_told_of_proxies_in_place_of_members(autojump_clock: MockClock) -> None:
+async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
 
         def registry(number: int, prefix: str = "proxies") -> Registry:
@@ -286,7 +286,7 @@ async def test_a_namespace(autojump_clock: MockClock) -> None:
         assert [kv.key for kv in everything.kvs] == [b"a"]
 
 
-async def test_errors_are_those_of_the_cluster(autojump_clock: MockClock) -> None:
+async def test_cluster_errors_are_relayed(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services:
         with pytest.raises(ApiError, match="etcdserver: requested lease not found"):
             await ask(services, "LeaseRevoke", m.LeaseRevokeRequest(ID=9))

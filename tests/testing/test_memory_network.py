@@ -15,7 +15,7 @@ async def connect(network):
     return client, await listener.accept(), listener
 
 
-async def test_bytes_arrive_in_order_and_the_end_too(autojump_clock) -> None:
+async def test_bytes_and_eof_arrive_in_order(autojump_clock) -> None:
     client, server, _ = await connect(MemoryNetwork())
     await client.send_all(b"one")
     await client.send_all(b"two")
@@ -90,7 +90,7 @@ async def test_urls_are_taken_once_and_free_again(autojump_clock) -> None:
     network.host("c").listen(URL)
 
 
-async def test_who_was_not_accepted_is_reset(autojump_clock) -> None:
+async def test_an_unaccepted_connection_is_reset(autojump_clock) -> None:
     network = MemoryNetwork()
     listener = network.listen("a", "http://a:1")
     client = await network.dial("b", "http://a:1")

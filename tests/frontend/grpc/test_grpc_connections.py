@@ -25,7 +25,7 @@ RANGE = "/etcdserverpb.KV/Range"
 WATCHES = "/etcdserverpb.Watch/Watch"
 
 
-async def test_a_stop_lets_calls_end_and_ends_streams(tcp: bool) -> None:
+async def test_a_stop_drains_calls_and_ends_streams(tcp: bool) -> None:
     member = FakeMember()
     may_end = trio.Event()
     member.services.kv.ranging = may_end.wait
@@ -49,7 +49,7 @@ async def test_a_stop_lets_calls_end_and_ends_streams(tcp: bool) -> None:
         await client.ended.wait()
 
 
-async def test_a_client_that_does_not_acknowledge_the_end_holds_up_a_stop_for_a_second(autojump_clock: object) -> None:
+async def test_an_unacknowledged_goaway_delays_a_stop_by_a_second(autojump_clock: object) -> None:
     async with serving(FakeMember()) as server:
         stream = await server.dial()
         await stream.send_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)))
@@ -61,7 +61,7 @@ async def test_a_client_that_does_not_acknowledge_the_end_holds_up_a_stop_for_a_
         assert 1 <= trio.current_time() - start < 1.5
 
 
-async def test_a_client_that_pings_too_often_is_sent_away(autojump_clock: object) -> None:
+async def test_a_client_that_pings_too_often_is_disconnected(autojump_clock: object) -> None:
     async with serving(FakeMember(), keepalive=Keepalive(min_seconds=5)) as server:
         polite, client = await server.client(), await server.client()
         for each in (polite, client):
@@ -80,7 +80,7 @@ async def test_a_client_that_pings_too_often_is_sent_away(autojump_clock: object
         assert client.goaways[0][1:] == (11, b"too_many_pings")
 
 
-async def test_a_silent_client_is_pinged_and_then_taken_for_gone(autojump_clock: object) -> None:
+async def test_a_silent_client_is_pinged_and_then_disconnected(autojump_clock: object) -> None:
     keepalive = Keepalive(interval_seconds=60, timeout_seconds=10)
     async with serving(FakeMember(), keepalive=keepalive) as server:
         client = await server.client()
@@ -96,7 +96,7 @@ async def test_a_silent_client_is_pinged_and_then_taken_for_gone(autojump_clock:
         assert trio.current_time() - start == pytest.approx(70, abs=1)
 
 
-async def test_a_preface_that_never_ends_is_given_up(autojump_clock: object) -> None:
+async def test_an_incomplete_preface_times_out(autojump_clock: object) -> None:
     async with serving(FakeMember()) as server:
         stream = await server.dial()  # type: ignore[misc] # an async function
         await stream.send_all(b"PRI * HT")
@@ -120,7 +120,7 @@ async def test_calls_above_the_limit_of_streams_are_refused(tcp: bool) -> None:
         await client.until(lambda: all(client.answers[call].has_ended for call in calls[:2]))
 
 
-async def test_a_broken_protocol_is_told_and_ends_the_connection(tcp: bool) -> None:
+async def test_a_protocol_error_is_reported_and_ends_the_connection(tcp: bool) -> None:
     async with serving(FakeMember(), tcp=tcp) as server:
         client = await server.client()
         await client.call(PUT, m.PutRequest(key=b"k"))
@@ -129,7 +129,7 @@ async def test_a_broken_protocol_is_told_and_ends_the_connection(tcp: bool) -> N
         assert client.goaways[0][1] == 6
 
 
-async def test_a_client_that_does_not_read_is_read_from_no_more(tcp: bool) -> None:
+async def test_reading_pauses_for_a_client_that_does_not_read(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         stream = await server.dial()  # type: ignore[misc] # an async function
@@ -144,7 +144,7 @@ async def test_a_client_that_does_not_read_is_read_from_no_more(tcp: bool) -> No
         await stream.aclose()
 
 
-async def test_requests_wait_while_a_client_leaves_its_answers(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.session.UNREAD_BYTES_MAX", 50_000)
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
@@ -202,7 +202,7 @@ class StoredKvs:
         yield [m.KeyValue(key=b"k", value=b"v" * 30_000)]
 
 
-async def test_large_answers_are_made_when_there_is_room(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.session.UNREAD_BYTES_MAX", 50_000)
     member, kvs = FakeMember(), StoredKvs()
 
@@ -246,7 +246,7 @@ async def test_a_half_sent_response_is_reset_if_a_snapshot_replaces_the_store(tc
         assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
-async def test_what_a_client_leaves_unread_is_freed_when_it_goes(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unread_responses_are_freed_on_disconnect(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     sessions: list[GrpcSession] = []
     make_session = GrpcServer.make_session
 
@@ -274,7 +274,7 @@ async def test_what_a_client_leaves_unread_is_freed_when_it_goes(tcp: bool, monk
         assert not session.is_busy
 
 
-async def test_who_has_read_all_is_served_while_memory_is_short(
+async def test_a_caught_up_client_is_served_under_memory_pressure(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)
@@ -292,7 +292,7 @@ async def test_who_has_read_all_is_served_while_memory_is_short(
         await slow.until(lambda: all(slow.answers[call].has_ended for call in [*calls, late]))
 
 
-async def test_events_that_an_idle_client_leaves_unread_count(
+async def test_unread_events_count_toward_the_memory_limit(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.server.ALL_UNREAD_BYTES_MAX", 100_000)
@@ -342,7 +342,7 @@ async def test_idle_connections_are_left_alone(
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["answered at once", "all woken in one turn"])
-async def test_large_answers_to_one_client_leave_others_their_turn(
+async def test_large_responses_do_not_starve_other_clients(
     tcp: bool, monkeypatch: pytest.MonkeyPatch, waits: bool
 ) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.session._OUTGOING_BYTES_MAX", 100_000)

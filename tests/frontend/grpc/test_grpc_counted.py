@@ -18,7 +18,7 @@ def lines_of(member: FakeMember, name: str, *labels: str) -> list[str]:
     ]
 
 
-async def test_versions_of_clients_are_told_apart(tcp: bool) -> None:
+async def test_client_versions_are_counted_separately(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()

@@ -26,7 +26,7 @@ def creation(key: bytes) -> m.WatchRequest:
     return m.WatchRequest(create_request=m.WatchCreateRequest(key=key))
 
 
-async def test_a_watch_tells_of_events_until_it_is_reset(tcp: bool) -> None:
+async def test_a_watch_sends_events_until_it_is_reset(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -107,7 +107,7 @@ async def test_a_snapshot_comes_in_pieces() -> None:
         assert answer.status == (0, "")
 
 
-async def test_a_request_that_is_none_ends_the_stream() -> None:
+async def test_an_invalid_request_ends_the_stream() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         answer = client.answers[await client.start(WATCHES, b"\x0a\x09x")]
@@ -116,7 +116,7 @@ async def test_a_request_that_is_none_ends_the_stream() -> None:
         assert answer.status[1].startswith("grpc: failed to unmarshal the received message: ")
 
 
-async def test_health_is_told_once_or_watched() -> None:
+async def test_health_is_checked_or_watched() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         answer = await client.call(CHECK, HealthCheckRequest())

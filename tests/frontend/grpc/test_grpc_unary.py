@@ -18,7 +18,7 @@ PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
 
 
-async def test_a_call_is_answered_with_head_message_and_trailers(tcp: bool) -> None:
+async def test_a_response_has_headers_message_and_trailers(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -32,7 +32,7 @@ async def test_a_call_is_answered_with_head_message_and_trailers(tcp: bool) -> N
         assert (calls.started_count, calls.handled_counts[0]) == (3, 3)
 
 
-async def test_metadata_tells_who_asks_and_for_what(tcp: bool) -> None:
+async def test_metadata_carries_token_and_require_leader(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client()
@@ -76,7 +76,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("name", REFUSALS)
-async def test_refusals_have_etcds_words(name: str) -> None:
+async def test_error_messages_match_etcd(name: str) -> None:
     path, messages, metadata, (code, text) = REFUSALS[name]
     async with serving(FakeMember()) as server:
         client = await server.client()
@@ -145,7 +145,7 @@ async def test_a_second_message_is_refused_before_more_come() -> None:
             assert client.answers[stream_id].status == (13, "a unary call requires exactly one request message, got 2")
 
 
-async def test_requests_that_are_not_whole_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_partial_requests_share_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.message_method._PARTIAL_BYTES_MAX", 10_000)
     async with serving(FakeMember()) as server:
         client = await server.client()
@@ -164,7 +164,7 @@ async def test_requests_that_are_not_whole_are_bounded_together(monkeypatch: pyt
         assert (await begin(900, bytes(899))).status == (8, "incomplete requests exceed 10000 bytes")
 
 
-async def test_a_deadline_that_is_none_is_refused_before_the_call() -> None:
+async def test_an_invalid_deadline_is_rejected_before_the_call() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -213,7 +213,7 @@ async def test_a_reset_cancels_the_call(tcp: bool) -> None:
         await ended.wait()
 
 
-async def test_a_learners_refusal_has_the_code_by_which_go_clients_ask_another_member(tcp: bool) -> None:
+async def test_a_learners_refusal_has_the_code_that_go_clients_retry(tcp: bool) -> None:
     async def refuse() -> None:
         raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
 

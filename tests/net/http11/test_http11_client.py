@@ -104,14 +104,14 @@ async def test_a_server_that_closes_in_the_middle(sent: bytes) -> None:
         await client.request("GET", "/")
 
 
-async def test_what_is_not_http_is_told_so() -> None:
+async def test_a_non_http_response_is_reported() -> None:
     client, server = make_pair()
     await server.send_all(b"SSH-2.0-OpenSSH_9.2\r\n\r\n")
     with pytest.raises(BadResponse, match=r"not HTTP/1\.1"):
         await client.request("GET", "/")
 
 
-async def test_informational_responses_are_passed_over() -> None:
+async def test_informational_responses_are_skipped() -> None:
     client, server = make_pair()
     await server.send_all(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
     assert (await client.request("POST", "/", body=b"x")).status == 200

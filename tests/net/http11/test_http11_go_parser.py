@@ -37,7 +37,7 @@ def reader(request: pytest.FixtureRequest) -> RequestReader:
         (CHUNKED[:-2] + b"Content-Length: 9\r\n\r\n1\r\nd\r\n0\r\n\r\n", "POST", "/", b"d"),
     ],
 )  # fmt: skip
-def test_what_is_taken(reader: RequestReader, data: bytes, method: str, target: str, body: bytes) -> None:
+def test_accepted_requests(reader: RequestReader, data: bytes, method: str, target: str, body: bytes) -> None:
     after = b"GET /after HTTP/1.1\r\nHost: a\r\n\r\n"
     first, second = read(reader, data + after)
     assert (first.method, first.target, first.body) == (method, target, body)
@@ -46,7 +46,7 @@ def test_what_is_taken(reader: RequestReader, data: bytes, method: str, target: 
 
 
 @pytest.mark.parametrize("size", [1, 7])
-def test_the_cuts_do_not_matter(reader: RequestReader, size: int) -> None:
+def test_chunk_boundaries_do_not_matter(reader: RequestReader, size: int) -> None:
     good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
     odd = b"FOO /odd HTTP/1.1\nHost: a\nContent-Length: 3\n\ndef"
     data = good + odd + good + CHUNKED.replace(b"POST", b"FOO") + b"2\r\ngh\r\n0\r\n\r\n" + good
@@ -58,7 +58,7 @@ def test_the_cuts_do_not_matter(reader: RequestReader, size: int) -> None:
     assert not reader.in_head
 
 
-def test_what_was_handed_out_is_not_handed_out_again(reader: RequestReader) -> None:
+def test_a_request_is_not_returned_twice(reader: RequestReader) -> None:
     good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
     [first] = read(reader, good + b"FOO /o")
     assert (first.target, first.body) == ("/good", b"abc")
@@ -89,7 +89,7 @@ def test_what_was_handed_out_is_not_handed_out_again(reader: RequestReader) -> N
         (LINE + HOST + b"\r\nGET / HTTP/2.0\r\nHost: a\r\n\r\n", UNSUPPORTED),
     ],
 )  # fmt: skip
-def test_what_is_refused(reader: RequestReader, data: bytes, text: str) -> None:
+def test_rejected_requests(reader: RequestReader, data: bytes, text: str) -> None:
     with pytest.raises(BadRequest) as caught:
         read(reader, data)
     assert caught.value.text == text
@@ -99,7 +99,7 @@ def test_what_is_refused(reader: RequestReader, data: bytes, text: str) -> None:
     "data",
     [b"hello\r\n", b"\r\n" + LINE, b"GET / HTTP/2.0\r\n", b"GET  / HTTP/1.1\r\n", b"GET /\r\n", b"GET /" + b"x" * 5000],
 )
-def test_what_is_no_http(reader: RequestReader, data: bytes) -> None:
+def test_non_http_input(reader: RequestReader, data: bytes) -> None:
     with pytest.raises(NotHttp):
         read(reader, data)
 
@@ -115,7 +115,7 @@ def test_what_is_no_http(reader: RequestReader, data: bytes) -> None:
         (b"1\r\na\r\n0\r\nA b\r\n\r\n", 'malformed MIME header: missing colon: "A b"'),
     ],
 )
-def test_what_is_wrong_with_a_body(reader: RequestReader, body: bytes, text: str) -> None:
+def test_invalid_bodies(reader: RequestReader, body: bytes, text: str) -> None:
     [request] = read(reader, CHUNKED)
     assert not request.complete
     reader.feed(body)
@@ -146,13 +146,13 @@ def test_a_blank_line_before_a_later_request_is_refused(reader: RequestReader, b
         read(reader, blank + LINE + HOST + b"\r\n")
 
 
-def test_http_1_0_knows_no_chunks(reader: RequestReader) -> None:
+def test_http_1_0_has_no_chunking(reader: RequestReader) -> None:
     head = CHUNKED.replace(b"HTTP/1.1", b"HTTP/1.0")
     [request] = read(reader, head)
     assert (request.version_1_0, request.complete, request.body) == (True, True, b"")
 
 
-def test_a_head_is_not_searched_anew_with_every_byte() -> None:
+def test_headers_are_not_rescanned_for_every_byte() -> None:
     """Rescanning a megabyte of headers for each arriving byte would block the event loop for minutes."""
     reader = make_reader("httptools", head_bytes_max=1 << 20)
     began = time.process_time()

@@ -23,7 +23,7 @@ def facts(request: Request) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_head_is_parsed_once(engine: Engine) -> None:
+def test_headers_are_parsed_once(engine: Engine) -> None:
     parsed = []
 
     def parse(head: bytes) -> Request:
@@ -55,13 +55,13 @@ def test_a_head_is_parsed_once(engine: Engine) -> None:
     ],
     ids=["close", "expect", "chunked", "old", "long", "upgrade"],
 )
-def test_what_is_out_of_the_ordinary_is_not_remembered(data: bytes) -> None:
+def test_unusual_headers_are_not_cached(data: bytes) -> None:
     known = HeaderCache()
     assert len(read(make_reader("httptools", header_cache=known), data)) == 1
     assert make_reader("httptools", header_cache=known).take_known(data) is None
 
 
-def test_a_known_request_is_taken_whole_and_alone() -> None:
+def test_the_cache_matches_exactly_one_complete_request() -> None:
     known = HeaderCache()
     reader = make_reader("httptools", header_cache=known)
     read(reader, post(b"four"))
@@ -76,7 +76,7 @@ def test_a_known_request_is_taken_whole_and_alone() -> None:
     assert reader.take_known(post(b"four")) is None, "it is within another"
 
 
-def test_a_known_head_within_a_body_is_body() -> None:
+def test_cached_headers_inside_a_body_stay_body() -> None:
     reader = make_reader("httptools")
     inner = post(b"inner")
     read(reader, inner)
@@ -88,7 +88,7 @@ def test_a_known_head_within_a_body_is_body() -> None:
     assert body_of(request) == inner
 
 
-def test_a_known_head_after_a_broken_message_is_not_served() -> None:
+def test_cached_headers_after_a_broken_message_are_not_served() -> None:
     reader = make_reader("httptools")
     read(reader, post(b"known"))
     reader.feed(b"no HTTP at all\r\n\r\n")
@@ -99,7 +99,7 @@ def test_a_known_head_after_a_broken_message_is_not_served() -> None:
         assert reader.take_known(post(b"known")) is None
 
 
-def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
+def test_pipelined_requests_are_not_cached_as_one() -> None:
     """Go accepts bare LF line endings, so the first CRLF CRLF here belongs to the second request."""
     known = HeaderCache()
     data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -109,7 +109,7 @@ def test_a_request_behind_another_one_is_not_taken_for_both() -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_what_others_sent_changes_no_refusal(engine: Engine) -> None:
+def test_a_cache_hit_does_not_change_errors(engine: Engine) -> None:
     """Only a connection's first line can indicate another protocol. A later bad line gets an HTTP error."""
     known = HeaderCache()
     for _ in range(2):
@@ -120,7 +120,7 @@ def test_what_others_sent_changes_no_refusal(engine: Engine) -> None:
             read(reader, post(b"x").replace(b"HTTP/1.1", b"HTTP/2.0"))
 
 
-def test_what_is_remembered_is_bounded() -> None:
+def test_the_cache_is_bounded() -> None:
     reader = make_reader("httptools")
     for number in range(HEADS_MAX + 1):
         assert len(read(reader, post(b"x", path=f"/{number}"))) == 1

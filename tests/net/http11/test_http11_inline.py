@@ -55,7 +55,7 @@ async def rig(reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]) 
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-async def test_the_task_goes_on_with_what_is_given_back(rig: Rig, *, is_late: bool) -> None:
+async def test_the_task_serves_a_handed_back_request(rig: Rig, *, is_late: bool) -> None:
     for _ in range(2):
         if is_late:
             call = await rig.begin_one()
@@ -70,7 +70,7 @@ async def test_the_task_goes_on_with_what_is_given_back(rig: Rig, *, is_late: bo
 
 
 @pytest.mark.parametrize("ends_first", [False, True])
-async def test_what_is_given_back_is_answered_to_a_client_that_ended_its_side(rig: Rig, *, ends_first: bool) -> None:
+async def test_a_handed_back_request_is_served_after_a_half_close(rig: Rig, *, ends_first: bool) -> None:
     call = await rig.begin_one()
     if ends_first:
         rig.peer.shutdown(socket.SHUT_WR)
@@ -81,7 +81,7 @@ async def test_what_is_given_back_is_answered_to_a_client_that_ended_its_side(ri
     assert await ends(rig)
 
 
-async def test_requests_behind_one_that_is_given_back_wait_for_it(rig: Rig) -> None:
+async def test_later_requests_wait_for_a_handed_back_one(rig: Rig) -> None:
     rig.handling = trio.Event()
     rig.send(post(b"back"))
     await wait_all_tasks_blocked()
@@ -94,7 +94,7 @@ async def test_requests_behind_one_that_is_given_back_wait_for_it(rig: Rig) -> N
 # -- the common case
 
 
-async def test_what_is_answered_at_once_needs_no_task(rig: Rig) -> None:
+async def test_an_immediate_response_needs_no_task(rig: Rig) -> None:
     rig.handling = trio.Event()  # block the connection's task
     for _ in range(3):
         assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -104,7 +104,7 @@ async def test_what_is_answered_at_once_needs_no_task(rig: Rig) -> None:
     assert rig.reader.calls.count == 0
 
 
-async def test_what_waits_is_answered_by_whoever_has_the_answer(rig: Rig) -> None:
+async def test_a_pending_request_is_answered_from_another_task(rig: Rig) -> None:
     call = await rig.begin_one()
     assert await rig.received() == b""
     assert rig.connection.phase is Phase.BUSY
@@ -116,7 +116,7 @@ async def test_what_waits_is_answered_by_whoever_has_the_answer(rig: Rig) -> Non
     assert call.abandoned == 0
 
 
-async def test_what_is_not_taken_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
+async def test_a_declined_request_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
     assert await rig.exchange(post(b"long")) == ok(b"long:long")
     assert rig.connection.requests_served == 3
     assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -130,7 +130,7 @@ async def test_what_is_not_taken_is_served_by_the_task_and_counted_once(rig: Rig
         (post(b"now", b"Connection: keep-alive", version=b"1.0"), b"Connection: keep-alive\r\n"),
     ],
 )
-async def test_what_may_end_the_connection_is_for_the_task(
+async def test_requests_that_may_close_use_the_task(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], request_bytes: bytes, extra: bytes
 ) -> None:
     for _ in range(2):  # the second connection sends headers that were seen before
@@ -140,7 +140,7 @@ async def test_what_may_end_the_connection_is_for_the_task(
         assert await ends(rig) is (b"keep-alive" not in extra)
 
 
-async def test_without_a_reader_all_is_for_the_task() -> None:
+async def test_without_a_reader_the_task_serves_all() -> None:
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(theirs, date=DATE)
     for _ in range(2):
@@ -192,7 +192,7 @@ async def test_an_answer_and_the_next_request_in_one_turn(
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
-async def test_pipelined_rubbish_is_refused_behind_the_answer(rig: Rig) -> None:
+async def test_pipelined_garbage_is_rejected_after_the_response(rig: Rig) -> None:
     call = await rig.begin_one()
     assert await rig.exchange(b"rub bish\r\n\r\n") == b""
     call.answer()
@@ -213,7 +213,7 @@ async def test_a_client_that_leaves_behind_a_pipelined_request_is_noticed(rig: R
     assert call.abandoned == 1
 
 
-async def test_pipelined_requests_that_were_read_by_who_looks_after_departures_are_served(
+async def test_pipelined_requests_read_by_the_disconnect_watcher_are_served(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
     call = await rig.begin_one()
@@ -244,7 +244,7 @@ async def test_a_request_that_fills_the_buffer(rig: Rig, autojump_clock: MockClo
 # -- batched responses
 
 
-async def test_answers_of_requests_that_waited_leave_together(
+async def test_responses_to_pending_requests_are_flushed_together(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]
 ) -> None:
     """Responses are sent even though the connections are blocked waiting for input."""
@@ -261,7 +261,7 @@ async def test_answers_of_requests_that_waited_leave_together(
 
 
 @pytest.mark.parametrize("body", [b"now", b"four", b"long"])
-async def test_a_request_that_comes_with_the_end(rig: Rig, body: bytes) -> None:
+async def test_a_request_that_arrives_with_eof(rig: Rig, body: bytes) -> None:
     rig.send(post(body))
     rig.peer.shutdown(socket.SHUT_WR)
     await wait_all_tasks_blocked()
@@ -272,7 +272,7 @@ async def test_a_request_that_comes_with_the_end(rig: Rig, body: bytes) -> None:
     assert [call.abandoned for call in rig.calls] == [0] * len(rig.calls)
 
 
-async def test_an_answer_that_is_under_way_when_the_client_ends_its_side(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_half_close_during_a_response(rig: Rig, autojump_clock: MockClock) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.2)
@@ -283,7 +283,7 @@ async def test_an_answer_that_is_under_way_when_the_client_ends_its_side(rig: Ri
     assert call.abandoned == 0
 
 
-async def test_an_end_while_a_request_waits_abandons_it(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_eof_abandons_a_pending_request(rig: Rig, autojump_clock: MockClock) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.3)
@@ -315,7 +315,7 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
     return ours, theirs
 
 
-async def test_an_answer_to_a_client_that_left_hurts_nobody(rig: Rig) -> None:
+async def test_responding_after_a_disconnect_is_harmless(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.peer.close()
     call.answer()  # before the server notices the close
@@ -326,7 +326,7 @@ async def test_an_answer_to_a_client_that_left_hurts_nobody(rig: Rig) -> None:
 # -- closing by the server
 
 
-async def test_a_cancelled_connection_abandons_once_what_waits(rig: Rig) -> None:
+async def test_cancellation_abandons_a_pending_request_once(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.scope.cancel()
     assert await ends(rig)
@@ -335,7 +335,7 @@ async def test_a_cancelled_connection_abandons_once_what_waits(rig: Rig) -> None
     assert call.abandoned == 1
 
 
-async def test_a_cancelled_connection_abandons_once_what_waits_before_another(rig: Rig) -> None:
+async def test_cancellation_abandons_a_pending_request_once_when_pipelined(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.send(post(b"now"))
     await wait_all_tasks_blocked()
@@ -354,7 +354,7 @@ async def test_an_answer_in_the_turn_of_a_cancellation_arrives(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("pipelined", [b"", post(b"now")])
-async def test_finish_lets_the_one_that_waits_be_the_last(rig: Rig, pipelined: bytes) -> None:
+async def test_finish_makes_the_pending_request_the_last(rig: Rig, pipelined: bytes) -> None:
     call = await rig.begin_one()
     rig.connection.finish()
     rig.send(pipelined)
@@ -411,7 +411,7 @@ async def test_nothing_is_begun_while_an_answer_waits_for_the_client(rig: Rig) -
 
 
 @pytest.mark.parametrize("ending", ["the client ends its side", "finish"])
-async def test_a_large_answer_is_not_cut_short_by_the_end(rig: Rig, autojump_clock: MockClock, ending: str) -> None:
+async def test_a_large_response_is_not_truncated_by_eof(rig: Rig, autojump_clock: MockClock, ending: str) -> None:
     """Closing waits a limited time for the client to read the response."""
     call = await rig.begin_one()
     if ending == "finish":
@@ -427,7 +427,7 @@ async def test_a_large_answer_is_not_cut_short_by_the_end(rig: Rig, autojump_clo
 
 
 @pytest.mark.parametrize("gives_up", ["the client", "the server"])
-async def test_an_answer_that_is_never_read_keeps_nobody(rig: Rig, autojump_clock: MockClock, gives_up: str) -> None:
+async def test_a_never_read_response_ends_the_connection(rig: Rig, autojump_clock: MockClock, gives_up: str) -> None:
     call = await rig.begin_one()
     call.answer(b"l" * LARGE)
     rig.peer.shutdown(socket.SHUT_WR)
@@ -455,7 +455,7 @@ async def test_a_connection_that_idles_after_a_begun_request_is_ended(
     assert await ends(rig)
 
 
-async def test_a_head_that_drips_after_a_begun_request_is_ended(
+async def test_slow_headers_after_an_inline_request_time_out(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))

@@ -48,7 +48,9 @@ def written(target: str, body: bytes | list[bytes]) -> bytes:
 
 @pytest.mark.parametrize("engine", ENGINES)
 @given(sent=requests, cuts=st.sets(st.integers(1, 600), max_size=8))
-def test_the_cuts_do_not_matter(engine: Engine, sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]) -> None:
+def test_chunk_boundaries_do_not_matter(
+    engine: Engine, sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]
+) -> None:
     data = b"".join(written(target, body) for target, body in sent)
     reader = make_reader(engine)
     received = []

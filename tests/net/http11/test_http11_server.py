@@ -115,7 +115,7 @@ async def test_pipelined_requests_are_answered_in_order(engine: Engine) -> None:
     assert await peer.received() == expected(b"/path") + expected(b"/2") + expected(b"/3")
 
 
-async def test_a_bad_request_behind_good_ones_waits_for_its_turn(engine: Engine) -> None:
+async def test_a_bad_request_after_good_ones_waits_for_its_turn(engine: Engine) -> None:
     peer = Peer(engine)
     await peer.send(GET + b"nonsense\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -193,7 +193,7 @@ async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked(engine: Engine) 
     assert await peer.connection.next_request() is None
 
 
-async def test_connection_close_is_kept_to(engine: Engine) -> None:
+async def test_connection_close_is_honored(engine: Engine) -> None:
     peer = Peer(engine)
     await peer.send(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" + GET)
     assert await peer.connection.next_request() is not None
@@ -230,7 +230,7 @@ async def test_expect_continue_is_answered_when_the_body_is_wanted(engine: Engin
     assert await peer.received() == expected(b"")
 
 
-async def test_a_body_that_was_promised_and_not_wanted_ends_the_connection(engine: Engine) -> None:
+async def test_responding_before_100_continue_closes_the_connection(engine: Engine) -> None:
     peer = Peer(engine)
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -239,7 +239,7 @@ async def test_a_body_that_was_promised_and_not_wanted_ends_the_connection(engin
     assert await peer.connection.next_request() is None
 
 
-async def test_an_unread_body_is_passed_over(engine: Engine) -> None:
+async def test_an_unread_body_is_skipped(engine: Engine) -> None:
     peer = Peer(engine)
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\nabcd")
     assert await peer.connection.next_request() is not None
@@ -298,7 +298,7 @@ async def test_a_body_in_many_pieces_is_put_together_as_they_come(engine: Engine
         (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 70_000 + b"\r\n", 431),
     ],
 )
-async def test_what_is_not_http_is_refused(engine: Engine, data: bytes, status: int) -> None:
+async def test_invalid_http_is_rejected(engine: Engine, data: bytes, status: int) -> None:
     peer = Peer(engine, Limits(head_bytes_max=65_536))
     await peer.send(data)
     with pytest.raises(BadRequest) as caught:
@@ -307,7 +307,7 @@ async def test_what_is_not_http_is_refused(engine: Engine, data: bytes, status: 
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"])
-async def test_what_is_no_http_at_all_is_not_answered(engine: Engine, data: bytes) -> None:
+async def test_non_http_input_gets_no_response(engine: Engine, data: bytes) -> None:
     peer = Peer(engine)
     await peer.send(data)
     with pytest.raises(NotHttp):
@@ -338,7 +338,7 @@ async def test_the_client_leaves_in_the_middle(engine: Engine) -> None:
         await peer.connection.read_body(8)
 
 
-async def test_an_upgrade_that_is_not_ours_is_passed_over(engine: Engine) -> None:
+async def test_an_unknown_upgrade_is_ignored(engine: Engine) -> None:
     peer = Peer(engine)
     head = (
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
@@ -351,7 +351,7 @@ async def test_an_upgrade_that_is_not_ours_is_passed_over(engine: Engine) -> Non
     assert await peer.connection.next_request() is not None
 
 
-async def test_a_websocket_handshake_is_given_away_with_what_followed(engine: Engine) -> None:
+async def test_a_websocket_upgrade_detaches_with_buffered_data(engine: Engine) -> None:
     peer = Peer(engine)
     head = b"GET /v3/watch HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n\r\n"
     await peer.send(head + b"\x81\x00")
@@ -367,7 +367,7 @@ async def test_a_websocket_handshake_is_given_away_with_what_followed(engine: En
     assert await peer.received() == b"answer"
 
 
-async def test_head_requests_get_the_head_alone(engine: Engine) -> None:
+async def test_head_requests_get_only_headers(engine: Engine) -> None:
     peer = Peer(engine)
     await peer.send(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -410,7 +410,7 @@ async def guarded(peer: Peer, handler: Callable[[], Awaitable[None]]) -> AsyncIt
         nursery.cancel_scope.cancel()
 
 
-async def test_slow_heads_and_idle_connections_are_ended(engine: Engine, autojump_clock: MockClock) -> None:
+async def test_slow_headers_and_idle_connections_time_out(engine: Engine, autojump_clock: MockClock) -> None:
     peer = Peer(engine, Limits(head_seconds=10, idle_seconds=60))
 
     async def answer() -> None:
@@ -437,7 +437,7 @@ async def test_slow_heads_and_idle_connections_are_ended(engine: Engine, autojum
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["idle", "its request waits"])
-async def test_connections_to_which_nothing_happens_are_left_alone(
+async def test_quiet_connections_are_not_polled(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, waits: bool
 ) -> None:
     looks = 0
@@ -468,7 +468,7 @@ async def test_connections_to_which_nothing_happens_are_left_alone(
         assert ended.is_set()
 
 
-async def test_connections_that_time_out_together_are_ended_few_at_a_time(autojump_clock: MockClock) -> None:
+async def test_simultaneous_timeouts_are_handled_in_batches(autojump_clock: MockClock) -> None:
     ended_in: Counter[int] = Counter()  # closes per event loop iteration
     turn = 0
 
@@ -507,7 +507,7 @@ async def test_a_client_that_leaves_cancels_the_request_that_waits(engine: Engin
         assert ended.is_set()
 
 
-async def test_what_arrives_while_a_request_waits_is_served_after_it(engine: Engine, autojump_clock: MockClock) -> None:
+async def test_data_received_during_a_request_is_served_after_it(engine: Engine, autojump_clock: MockClock) -> None:
     peer = Peer(engine)
 
     async def slow() -> None:
@@ -564,7 +564,7 @@ async def test_a_request_that_comes_while_its_reader_changes_is_served(engine: E
         assert await connection.next_request() is not None
 
 
-async def test_a_body_that_drips_is_given_up(engine: Engine, autojump_clock: MockClock) -> None:
+async def test_a_slow_body_times_out(engine: Engine, autojump_clock: MockClock) -> None:
     peer = Peer(engine, Limits(head_seconds=10, body_bytes_per_second_min=1024))
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n")
     assert await peer.connection.next_request() is not None

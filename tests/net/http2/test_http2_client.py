@@ -58,7 +58,7 @@ def cut(data: bytes, random: Random) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_requests_of_any_size_come_back(seed: int) -> None:
+def test_requests_of_any_size_round_trip(seed: int) -> None:
     random = Random(seed)
     client, server = ClientConnection(), Echo(random, window=random.choice([1_000, 65_535, 1 << 20]))
     bodies = [random.randbytes(random.choice([0, 5, 20_000, 100_000, 300_000])) for _ in range(8)]
@@ -89,7 +89,7 @@ def opened(*frames: bytes) -> tuple[ClientConnection, list[ClientStream]]:
     return client, client.receive(b"".join(frames))
 
 
-def test_a_server_that_goes_says_which_requests_it_has_not_looked_at() -> None:
+def test_goaway_identifies_unprocessed_requests() -> None:
     client, news = opened(f.goaway(1, f.ErrorCode.NO_ERROR))
     assert [(stream.id, stream.is_untouched) for stream in news] == [(3, True)]
     assert not client.can_open
@@ -117,7 +117,7 @@ def test_a_limit_of_streams_is_kept() -> None:
         (f.settings({}) + f.frame(f.HEADERS, f.END_HEADERS, 1, b"\xff\xff\xff\xff\xff"), ""),
     ],
 )
-def test_what_is_no_http2_ends_the_connection(data: bytes, says: str) -> None:
+def test_non_http2_input_ends_the_connection(data: bytes, says: str) -> None:
     client = ClientConnection()
     assert client.receive(data) == []
     assert client.fault is not None
@@ -125,7 +125,7 @@ def test_what_is_no_http2_ends_the_connection(data: bytes, says: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_responses_that_are_alike_keep_apart(seed: int) -> None:
+def test_similar_responses_are_not_mixed_up(seed: int) -> None:
     random = Random(seed)
     client = ClientConnection()
     client.receive(f.settings({}))
@@ -156,7 +156,7 @@ def test_responses_that_are_alike_keep_apart(seed: int) -> None:
     assert not client.streams
 
 
-def test_padding_counts_as_data_that_was_taken() -> None:
+def test_padding_is_credited_to_the_window() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"", ends=True, is_fully_read=False)
     client.take_output()
@@ -175,7 +175,7 @@ def window_of(output: bytes, stream: ClientStream) -> int:
     return sum(int.from_bytes(part[:4]) for part in output.split(head)[1:])
 
 
-def test_a_server_that_sends_more_than_it_may_is_left() -> None:
+def test_exceeding_the_window_is_a_flow_control_error() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"", ends=True, is_fully_read=False)
     piece = f.frame(f.DATA, 0, stream.id, bytes(f.FRAME_BYTES_MAX))
@@ -193,7 +193,7 @@ def test_a_header_block_may_be_empty() -> None:
     assert client.fault is None
 
 
-def test_equal_blocks_are_not_taken_for_the_same_while_there_is_a_table() -> None:
+def test_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
     larger_table, added = b"\x20\x3f\xe1\x1f", b"\x40\x01a\x01%d"  # table size 0, then 4096; an indexed field
     newest = b"\xbe"
     client, _ = opened()
@@ -206,7 +206,7 @@ def test_equal_blocks_are_not_taken_for_the_same_while_there_is_a_table() -> Non
     assert told == [{b"a": b"0"}, {b"a": b"1"}]
 
 
-def test_a_window_that_shrinks_below_what_was_sent_holds_an_end_back_for_nothing() -> None:
+def test_an_empty_end_stream_is_sent_despite_a_negative_window() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"12345", ends=False, is_fully_read=True)
     client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: 0}))

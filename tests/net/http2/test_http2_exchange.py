@@ -41,7 +41,7 @@ def test_a_whole_request_is_one_event_and_its_answer_one_piece() -> None:
     assert pair.server.streams == {}
 
 
-def test_fields_and_the_varying_one() -> None:
+def test_headers_and_the_varying_field() -> None:
     pair = Pair(echo)
     for deadline in ("1S", "2S"):
         pair.request(b"x", token="abc", deadline=deadline)
@@ -59,7 +59,7 @@ def test_fields_and_the_varying_one() -> None:
     assert second.head.first(b"token") == b"abc"
 
 
-def test_repeated_blocks_are_told_once() -> None:
+def test_repeated_blocks_are_indexed() -> None:
     pair = Pair()
     sizes = []
     for number in range(4):
@@ -138,7 +138,7 @@ def test_whole_requests_of_several_frames_are_credited_when_answered() -> None:
     assert len(pair.answers()) == 40
 
 
-def test_what_is_not_taken_is_not_credited_and_no_more_than_the_window_comes() -> None:
+def test_unconsumed_data_is_not_credited_and_stays_within_the_window() -> None:
     pair = Pair()
     pair.exchange()
     stream_id = pair.client.get_next_available_stream_id()
@@ -175,7 +175,7 @@ def test_a_large_response_waits_for_the_clients_windows() -> None:
     assert pair.answers() == dict.fromkeys(streams, body)
 
 
-def test_a_larger_initial_window_lets_streams_go_on() -> None:
+def test_a_larger_initial_window_resumes_streams() -> None:
     def serve(server: ServerConnection, event: Event) -> None:
         if isinstance(event, Stream):
             server.respond(event, HEAD, bytes(60_000), TRAILERS)
@@ -190,7 +190,7 @@ def test_a_larger_initial_window_lets_streams_go_on() -> None:
     assert pair.answers() == {stream_id: bytes(60_000)}
 
 
-def test_a_stream_of_answers_is_told_when_it_may_go_on() -> None:
+def test_a_drained_stream_is_reported() -> None:
     pair = Pair()
     stream_id = pair.request()
     pair.exchange()
@@ -210,7 +210,7 @@ def test_a_stream_of_answers_is_told_when_it_may_go_on() -> None:
     assert len(pair.answers()[stream_id]) == 70_005
 
 
-def test_an_answer_before_the_end_of_the_request_tells_that_nobody_wants_the_rest() -> None:
+def test_an_early_response_resets_the_stream_with_no_error() -> None:
     pair = Pair()
     stream_id = pair.client.get_next_available_stream_id()
     pair.client.send_headers(stream_id, REQUEST)
@@ -223,7 +223,7 @@ def test_an_answer_before_the_end_of_the_request_tells_that_nobody_wants_the_res
     assert reset.error_code == ErrorCode.NO_ERROR
 
 
-def test_a_reset_is_told_and_lets_the_rest_of_the_answer_go() -> None:
+def test_a_reset_is_reported_and_drops_the_unsent_response() -> None:
     pair = Pair()
     stream_id = pair.request(b"x")
     pair.exchange()
@@ -238,7 +238,7 @@ def test_a_reset_is_told_and_lets_the_rest_of_the_answer_go() -> None:
     assert not pair.server.output
 
 
-def test_a_ping_is_answered_now_and_then_or_at_once_while_data_waits_for_a_window() -> None:
+def test_ping_acks_are_delayed_unless_data_waits_for_a_window() -> None:
     pair = Pair()
     stream_id = pair.request()
     pair.client.ping(b"the 1st.")
@@ -267,7 +267,7 @@ def test_a_ping_is_answered_now_and_then_or_at_once_while_data_waits_for_a_windo
     assert len(pair.events(h2.events.PingAckReceived)) == 5, "one is held, not two"
 
 
-def test_the_ping_by_which_go_measures_is_answered_later_unless_data_waits_for_a_window() -> None:
+def test_gos_bdp_ping_ack_is_delayed_unless_data_waits_for_a_window() -> None:
     pair = Pair()
     pair.request()
     pair.client.ping(bytes((2, 4, 16, 16, 9, 14, 7, 7)))
@@ -287,7 +287,7 @@ def test_the_ping_by_which_go_measures_is_answered_later_unless_data_waits_for_a
     assert len(pair.events(h2.events.PingAckReceived)) == 2
 
 
-def test_pings_are_told_where_nothing_was_sent_between() -> None:
+def test_pings_without_traffic_in_between_are_counted() -> None:
     pair = Pair(echo)
     pair.exchange()
     for number in range(3):
@@ -337,7 +337,7 @@ def test_streams_above_the_limit_are_refused() -> None:
     assert pair.client.remote_settings.max_concurrent_streams == 2
 
 
-def test_an_end_in_order_serves_what_was_begun() -> None:
+def test_a_graceful_goaway_serves_open_streams() -> None:
     pair = Pair()
     first = pair.request(b"1")
     pair.exchange()
@@ -361,7 +361,7 @@ def test_an_end_in_order_serves_what_was_begun() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_however_the_input_is_cut_the_answers_are_the_same(seed: int) -> None:
+def test_responses_do_not_depend_on_how_input_is_split(seed: int) -> None:
     random = Random(seed)
     received: dict[int, bytes] = {}
 
@@ -402,7 +402,7 @@ def test_however_the_input_is_cut_the_answers_are_the_same(seed: int) -> None:
     assert pair.server.fault is None
 
 
-def test_a_second_connection_finds_the_heads_of_the_first() -> None:
+def test_connections_share_the_header_cache() -> None:
     from trioetcd.net.http2 import HeaderBlockCache
 
     heads = HeaderBlockCache()

@@ -114,7 +114,7 @@ STREAM_FAULTS = {
 
 
 @pytest.mark.parametrize("name", STREAM_FAULTS)
-def test_a_fault_of_a_stream_ends_that_alone(name: str) -> None:
+def test_a_stream_error_ends_only_its_stream(name: str) -> None:
     frames, code = STREAM_FAULTS[name]
     server, events = opened(frames)
     assert server.fault is None
@@ -126,7 +126,7 @@ def test_a_fault_of_a_stream_ends_that_alone(name: str) -> None:
     assert isinstance(stream, Stream)
 
 
-def test_what_is_no_http2_is_told_so() -> None:
+def test_non_http2_input_is_reported() -> None:
     server = make_server()
     assert server.receive(b"GET / HTTP/1.1\r\n") == []
     assert goaway_code(server) == E.PROTOCOL_ERROR
@@ -138,13 +138,13 @@ def test_settings_come_first() -> None:
     assert goaway_code(server) == E.PROTOCOL_ERROR
 
 
-def test_unknown_frames_and_settings_are_passed_over() -> None:
+def test_unknown_frames_and_settings_are_ignored() -> None:
     server, events = opened(f.frame(0x16, 0xFF, 3, b"abc"), f.frame(f.SETTINGS, 0, 0, b"\0\x77" + bytes(4)), headers(1))
     assert len(events) == 1
     assert server.fault is None
 
 
-def test_data_that_was_on_its_way_when_we_reset_its_stream_is_passed_over() -> None:
+def test_data_in_flight_for_a_reset_stream_is_ignored() -> None:
     server, [stream] = opened(headers(1, end=False))
     assert isinstance(stream, Stream)
     server.reset(stream, E.CANCEL)
@@ -154,7 +154,7 @@ def test_data_that_was_on_its_way_when_we_reset_its_stream_is_passed_over() -> N
     assert server.fault is None
 
 
-def test_trailers_that_do_not_end_are_a_fault_behind_a_reset_too() -> None:
+def test_trailers_without_end_stream_are_an_error_after_a_reset_too() -> None:
     server, [stream] = opened(headers(1, end=False))
     assert isinstance(stream, Stream)
     server.reset(stream, E.CANCEL)
@@ -220,7 +220,7 @@ def test_frames_that_carry_nothing_are_limited(chore: bytes) -> None:
     assert goaway_code(server) == E.ENHANCE_YOUR_CALM
 
 
-def test_the_cache_of_heads_is_bounded() -> None:
+def test_the_header_cache_is_bounded() -> None:
     heads = HeaderBlockCache()
     for number in range(5000):
         heads.find(block(("n", str(number))))
@@ -229,7 +229,7 @@ def test_the_cache_of_heads_is_bounded() -> None:
     assert len(heads) == 4096
 
 
-def test_bytes_that_look_like_the_varying_field_inside_a_value_are_no_field() -> None:
+def test_the_varying_field_is_not_matched_inside_a_value() -> None:
     heads = HeaderBlockCache(varying=b"deadline")
     mark = b"\x40\x08deadline\x02"  # the encoded prefix of the field
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"

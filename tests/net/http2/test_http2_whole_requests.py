@@ -30,7 +30,7 @@ def opened(streams_max: int = 2) -> ServerConnection:
         request(3, block(("content-length", "9"))),
     ],
 )
-def test_does_not_answer_what_breaks_the_rules(frames: bytes) -> None:
+def test_invalid_requests_get_a_reset_or_goaway(frames: bytes) -> None:
     server = opened()
     server.receive(frames)
     kinds = {kind for kind, _, _, _ in split(server.take_output())}

@@ -51,7 +51,7 @@ async def test_the_next_connection_is_waited_for(nursery: trio.Nursery) -> None:
         await accepted[0].aclose()
 
 
-async def test_closing_ends_the_wait_and_what_was_not_handed_out() -> None:
+async def test_closing_drops_uncollected_connections() -> None:
     listener, (host, port) = await make_listener()
     clients = [await trio.open_tcp_stream(host, port) for _ in range(3)]
     taken = await listener.accept()
@@ -83,7 +83,7 @@ class Failing(trio.abc.Listener[trio.abc.Stream]):
 
 
 @pytest.mark.parametrize("name", ["EHOSTUNREACH", "ETIMEDOUT", "EPERM", "ENETDOWN", "ENOPROTOOPT", "EMFILE"])
-async def test_what_befalls_one_connection_does_not_end_the_listener(autojump_clock: MockClock, name: str) -> None:
+async def test_a_connection_error_does_not_stop_the_listener(autojump_clock: MockClock, name: str) -> None:
     reported: list[OSError] = []
     await accept(Failing(getattr(errno, name)), report=reported.append)
     assert [error.errno for error in reported] == [getattr(errno, name)]

@@ -46,12 +46,12 @@ def poll(machine: Machine) -> BusyPoll:
     return BusyPoll(stopwatch=lambda: machine.now, is_processor_scarce=machine.review)
 
 
-def test_it_ends_when_its_time_is_over(machine: Machine, poll: BusyPoll) -> None:
+def test_polling_stops_at_its_time_limit(machine: Machine, poll: BusyPoll) -> None:
     assert machine.looks(poll) == 21
     assert machine.looks(poll, seconds_max=1.0) == ITERATIONS_MAX
 
 
-def test_a_busy_neighbour_ends_it_for_a_while(machine: Machine, poll: BusyPoll) -> None:
+def test_cpu_contention_pauses_polling(machine: Machine, poll: BusyPoll) -> None:
     machine.yield_seconds = 0.003
     assert machine.looks(poll) == 0
     machine.yield_seconds = 0.0
@@ -70,7 +70,7 @@ def test_a_busy_neighbour_ends_it_for_a_while(machine: Machine, poll: BusyPoll) 
     assert machine.looks(poll) > 0
 
 
-def test_a_neighbour_that_stays_is_disturbed_ever_less(machine: Machine, poll: BusyPoll) -> None:
+def test_lasting_contention_backs_off_exponentially(machine: Machine, poll: BusyPoll) -> None:
     pauses = []
     machine.yield_seconds = 0.003
     for _ in range(7):
@@ -86,7 +86,7 @@ def test_a_neighbour_that_stays_is_disturbed_ever_less(machine: Machine, poll: B
     assert pauses == [1, 2, 4, 8, 16, 32, 32]
 
 
-def test_a_quota_ends_it_as_long_as_it_stands(machine: Machine, poll: BusyPoll) -> None:
+def test_a_cpu_quota_suspends_polling(machine: Machine, poll: BusyPoll) -> None:
     machine.is_scarce = True
     for _ in range(5):
         assert machine.looks(poll) == 0
@@ -96,5 +96,5 @@ def test_a_quota_ends_it_as_long_as_it_stands(machine: Machine, poll: BusyPoll) 
     assert machine.looks(poll) == 21
 
 
-def test_it_can_be_switched_off(machine: Machine) -> None:
+def test_polling_can_be_disabled(machine: Machine) -> None:
     assert machine.looks(BusyPoll(stopwatch=lambda: machine.now, is_enabled=False)) == 0

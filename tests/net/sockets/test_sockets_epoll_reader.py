@@ -64,7 +64,7 @@ async def test_data_wakes_the_reader(stream: LeanSocketStream, peer: socket.sock
     assert received == [b"hello"]
 
 
-async def test_what_came_while_nobody_waited_is_there_for_the_next_read(
+async def test_data_received_while_idle_is_kept_for_the_next_read(
     stream: LeanSocketStream, peer: socket.socket
 ) -> None:
     with trio.fail_after(5):
@@ -81,7 +81,7 @@ async def test_more_than_a_buffer_is_read_without_another_edge(stream: LeanSocke
     assert [len(piece) for piece in pieces] == [30, 30, 30, 10]
 
 
-async def test_an_end_that_came_with_the_last_data_is_seen(stream: LeanSocketStream, peer: socket.socket) -> None:
+async def test_eof_with_the_last_data_is_seen(stream: LeanSocketStream, peer: socket.socket) -> None:
     peer.sendall(b"last words")
     peer.shutdown(socket.SHUT_WR)
     with trio.fail_after(5):
@@ -90,9 +90,7 @@ async def test_an_end_that_came_with_the_last_data_is_seen(stream: LeanSocketStr
         assert await stream.receive_some() == b""
 
 
-async def test_an_end_that_comes_alone_wakes_the_reader(
-    stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery
-) -> None:
+async def test_eof_alone_wakes_the_reader(stream: LeanSocketStream, peer: socket.socket, nursery: trio.Nursery) -> None:
     async def leave() -> None:
         await wait_all_tasks_blocked()
         peer.close()
@@ -121,7 +119,7 @@ async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.
         await stream.receive_some()
 
 
-async def test_a_descriptor_that_is_used_again_begins_anew(reader: EpollReader) -> None:
+async def test_a_reused_descriptor_starts_fresh(reader: EpollReader) -> None:
     """A closed socket's readiness must not carry over to a new socket with the same descriptor."""
     for _ in range(3):
         ours, theirs = socket.socketpair()
@@ -163,9 +161,7 @@ async def test_many_sockets_at_once(reader: EpollReader) -> None:
         theirs.close()
 
 
-async def test_a_request_does_not_wait_for_turns_behind_sockets_that_have_ended(
-    reader: EpollReader, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_closed_sockets_do_not_delay_a_request(reader: EpollReader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(epoll_reader, "_EVENTS_MAX", 4)
     served = trio.Event()
 
@@ -193,7 +189,7 @@ async def test_a_request_does_not_wait_for_turns_behind_sockets_that_have_ended(
 
 
 @pytest.mark.parametrize("is_waiting", [True, False])
-async def test_what_follows_an_urgent_byte_is_read(
+async def test_data_after_an_urgent_byte_is_read(
     reader: EpollReader, nursery: trio.Nursery, *, is_waiting: bool
 ) -> None:
     """A read stops before urgent data, and epoll reports no further edge."""
@@ -240,7 +236,7 @@ def gathering(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(EpollReader, "is_gathering", lambda _: True)
 
 
-async def test_answers_gather_while_three_connections_are_served(
+async def test_responses_are_batched_while_three_connections_are_busy(
     reader: EpollReader, autojump_clock: trio.testing.MockClock
 ) -> None:
     connections = pairs(reader, 3)
@@ -270,7 +266,7 @@ def pairs(reader: EpollReader, count: int) -> list[tuple[LeanSocketStream, socke
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_gathered_answers_leave_in_the_next_turn(reader: EpollReader) -> None:
+async def test_batched_responses_are_sent_next_turn(reader: EpollReader) -> None:
     connections = pairs(reader, 3)
     for number, (stream, theirs) in enumerate(connections):
         answer = b"answer %d" % number
@@ -306,7 +302,7 @@ class Answering:
 
 
 @pytest.mark.parametrize(("clients", "expected"), [(1, ["left", "answered"]), (3, ["answered"] * 3 + ["left"] * 3)])
-async def test_a_lone_answer_leaves_at_once_and_those_of_a_burst_at_its_end(
+async def test_a_single_response_is_sent_immediately_and_a_burst_at_its_end(
     reader: EpollReader, clients: int, expected: list[str]
 ) -> None:
     log: list[str] = []
@@ -337,7 +333,7 @@ async def test_answers_of_one_connection_stay_in_order(reader: EpollReader) -> N
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_closing_sends_what_is_gathered(reader: EpollReader) -> None:
+async def test_closing_flushes_batched_data(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     stream.send_soon(b"last words")
     await stream.aclose()
@@ -371,7 +367,7 @@ async def test_a_client_that_reads_slowly_gets_the_rest(reader: EpollReader) -> 
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_a_client_that_left_hurts_nobody(reader: EpollReader) -> None:
+async def test_a_disconnected_client_is_harmless(reader: EpollReader) -> None:
     (gone, theirs), (stream, other) = pairs(reader, 2)
     theirs.close()
     gone.send_soon(b"to nobody")
@@ -385,7 +381,7 @@ async def test_a_client_that_left_hurts_nobody(reader: EpollReader) -> None:
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_closing_a_full_connection_can_be_given_up(reader: EpollReader) -> None:
+async def test_closing_a_full_connection_can_be_cancelled(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     while stream.send_nowait(b"f" * 4096):
         pass
@@ -413,7 +409,7 @@ async def test_a_read_that_is_cancelled_before_it_waited_loses_nothing(
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_what_is_gathered_leaves_before_the_end(reader: EpollReader) -> None:
+async def test_batched_data_is_sent_before_eof(reader: EpollReader) -> None:
     """A server that rejects a request body closes the connection immediately after responding."""
     ((stream, theirs),) = pairs(reader, 1)
     stream.send_soon(b"last words")
@@ -469,7 +465,7 @@ async def test_the_rest_of_a_large_answer_is_not_copied_for_each_piece_of_it(rea
     theirs.close()
 
 
-async def test_what_is_sent_whole_while_the_socket_is_full_stays_in_order(reader: EpollReader) -> None:
+async def test_sends_to_a_full_socket_stay_in_order(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     filled = 0
     while sent := stream.send_nowait(b"f" * 4096):
@@ -523,7 +519,7 @@ class Brisk:
             seen = self.served
 
 
-async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of_the_scheduler() -> None:
+async def test_a_single_fast_client_is_served_without_a_scheduler_turn() -> None:
     moments = count()
     requests_a_turn = 4
     reader = EpollReader.create(
@@ -541,7 +537,7 @@ async def test_a_lone_client_that_asks_again_at_once_is_served_without_a_turn_of
     assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "and everybody else has a turn now and then"
 
 
-async def test_nothing_is_lingered_for_while_a_request_waits_for_others(reader: EpollReader) -> None:
+async def test_no_busy_polling_while_a_request_is_pending(reader: EpollReader) -> None:
     reader.calls.count += 1
     brisk = Brisk(reader, requests=100)
     await brisk.run()

@@ -23,7 +23,7 @@ class Sender:
         self.is_finished = True
 
 
-async def test_a_whole_group_leaves_while_more_answers_are_made() -> None:
+async def test_a_full_group_is_flushed_early() -> None:
     outbox = Outbox()
     watcher, *answered = (Sender() for _ in range(41))
     answered[3].is_full = True
@@ -41,7 +41,7 @@ async def test_a_whole_group_leaves_while_more_answers_are_made() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_answers_to_a_burst_leave_at_its_end() -> None:
+async def test_a_burst_is_flushed_at_its_end() -> None:
     outbox = Outbox()
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)

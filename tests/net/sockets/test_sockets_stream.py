@@ -17,7 +17,7 @@ async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
     return LeanSocketStream.take_over(trio.SocketStream(ours)), trio.SocketStream(theirs)
 
 
-async def test_bytes_both_ways_and_the_end() -> None:
+async def test_bytes_both_ways_and_eof() -> None:
     lean, plain = await open_pair()
     async with lean, plain:
         await plain.send_all(b"ping")
@@ -51,7 +51,7 @@ async def test_a_full_socket_makes_send_all_wait() -> None:
     assert received == data
 
 
-async def test_a_broken_and_a_closed_connection_are_told_apart() -> None:
+async def test_broken_and_closed_connections_are_distinguished() -> None:
     lean, plain = await open_pair()
     await plain.aclose()
     with pytest.raises(trio.BrokenResourceError):
@@ -63,7 +63,7 @@ async def test_a_broken_and_a_closed_connection_are_told_apart() -> None:
         await lean.receive_some()
 
 
-async def test_closing_wakes_who_waits() -> None:
+async def test_closing_wakes_waiters() -> None:
     lean, plain = await open_pair()
 
     async def wait() -> None:
@@ -116,7 +116,7 @@ async def test_a_refused_upload_still_reads_its_answer() -> None:
             assert answer.endswith(b"too much")
 
 
-async def test_the_rest_of_what_is_peeked_at_may_come_later(autojump_clock: object) -> None:
+async def test_peeked_data_may_arrive_in_parts(autojump_clock: object) -> None:
     ours, theirs = await open_pair()
     async with ours, theirs, trio.open_nursery() as nursery:
         await theirs.send_all(b"PR")

@@ -160,7 +160,7 @@ async def test_any_host_is_served_over_tls(network: SecureNetwork, authority: Au
         await client.put("key", "value")
 
 
-async def test_what_tls_may_is_not_remembered_for_clear_text(authority: Authority) -> None:
+async def test_plaintext_does_not_reuse_a_cached_tls_handler(authority: Authority) -> None:
     """TLS and plaintext requests have identical headers, and handlers are cached by header."""
     own = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     (below,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -189,7 +189,7 @@ async def test_what_tls_may_is_not_remembered_for_clear_text(authority: Authorit
         nursery.cancel_scope.cancel()
 
 
-async def test_the_client_says_what_does_not_fit(network: SecureNetwork, authority: Authority) -> None:
+async def test_the_client_explains_tls_mismatches(network: SecureNetwork, authority: Authority) -> None:
     async with MemoryCluster(1):
         (endpoint,) = network.endpoints
         mine = tls_of(authority)
@@ -224,7 +224,7 @@ async def test_https_to_a_port_in_clear_text_is_named(authority: Authority, *, s
 
 @pytest.mark.parametrize("transport", ["auto", "json", "grpc"])
 @pytest.mark.parametrize("speaks_tls", [True, False])
-async def test_the_other_scheme_is_named_at_once(
+async def test_a_wrong_scheme_is_reported_immediately(
     authority: Authority, *, speaks_tls: bool, transport: Transport
 ) -> None:
     """This includes a server that closes the connection silently, as etcd does."""
@@ -274,7 +274,7 @@ async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -
 
 
 @pytest.mark.parametrize("scheme", ["unix", "unixs"])
-async def test_a_member_at_a_path(authority: Authority, tmp_path: Path, scheme: str) -> None:
+async def test_a_member_on_a_unix_socket(authority: Authority, tmp_path: Path, scheme: str) -> None:
     server = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     url = f"{scheme}://{tmp_path}/socket"
     (listener,) = await TcpNetwork(tls=server).listen([parse_url(url)])

@@ -42,7 +42,7 @@ def load(pair: KeyPair) -> None:
     ],
     ids=["byte order mark", "UTF-16", "CRLF", "text around"],
 )
-def test_harmless_ways_to_save_it(pair: KeyPair, saved: object) -> None:
+def test_harmless_format_variants_load(pair: KeyPair, saved: object) -> None:
     for file in pair:
         file.path.write_bytes(saved(file.path.read_text()))  # type: ignore[operator] # a test parameter
     load(pair)
@@ -55,7 +55,7 @@ def test_key_and_certificates_in_one_file_in_any_order(pair: KeyPair, authority:
         load(KeyPair(pair.certificate, NamedFile("--key-file", pair.certificate.path)))
 
 
-def test_what_cannot_be_used_is_named_with_what_was_expected(pair: KeyPair, authority: Authority) -> None:
+def test_an_unusable_file_is_reported_with_what_was_expected(pair: KeyPair, authority: Authority) -> None:
     certificate, key = pair
     private = load_pem_private_key(key.path.read_bytes(), None)
     parsed = x509.load_pem_x509_certificate(certificate.path.read_bytes())
@@ -93,7 +93,7 @@ def test_what_cannot_be_used_is_named_with_what_was_expected(pair: KeyPair, auth
         read_key(NamedFile("--key-file", key.path.parent), Path.read_bytes)
 
 
-def test_an_authority_that_cannot_be_read(pair: KeyPair, tmp_path: Path) -> None:
+def test_an_unreadable_ca_file(pair: KeyPair, tmp_path: Path) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     ca.path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     with pytest.raises(BadFile, match=re.escape(f"{ca} cannot be used: it contains a malformed certificate")):

@@ -111,13 +111,13 @@ async def test_a_client_certificate_is_asked_for_and_names_the_user(authority: A
         await stream.aclose()
 
 
-async def test_a_certificate_of_another_authority_is_refused(authority: Authority, tmp_path: Path) -> None:
+async def test_a_certificate_from_another_ca_is_refused(authority: Authority, tmp_path: Path) -> None:
     other = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
     config = TlsConfig(own=authority.issue("localhost"), trusted_ca=authority.file)
     assert "is not accepted" in await accepts(config, client_context(authority, other.issue("x")))
 
 
-async def test_an_authority_is_trusted_without_the_one_that_signed_it(authority: Authority, tmp_path: Path) -> None:
+async def test_an_intermediate_ca_is_trusted_without_its_root(authority: Authority, tmp_path: Path) -> None:
     signed = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA).create_child_ca(), tmp_path)
     config = TlsConfig(own=authority.issue("localhost"), trusted_ca=signed.file)
     assert await accepts(config, client_context(authority, signed.issue("x"))) == ""
@@ -149,7 +149,7 @@ async def test_a_rule_that_cannot_take_effect_is_reported(authority: Authority, 
     assert serving(replace(config, trusted_ca=authority.file))[1].text == ""
 
 
-async def test_members_come_from_where_their_certificate_says(authority: Authority) -> None:
+async def test_a_peers_address_must_match_its_certificate(authority: Authority) -> None:
     config = TlsConfig(own=authority.issue("localhost"), trusted_ca=authority.file, checks_address=True)
     for hosts in (["127.0.0.1"], ["10.0.0.1", "localhost"], ["a@example.org"]):
         assert not await accepts(config, client_context(authority, authority.issue(*hosts)))
@@ -157,7 +157,7 @@ async def test_members_come_from_where_their_certificate_says(authority: Authori
     assert "does not match the peer's address 127.0.0.1" in refusal
 
 
-async def test_a_certificate_with_names_that_are_none_is_refused(authority: Authority) -> None:
+async def test_a_certificate_with_invalid_names_is_refused(authority: Authority) -> None:
     """A CA may sign malformed names without validating them. Such a certificate must not crash a member."""
     own = authority.issue("localhost")
     network = client_context(authority, authority.issue("10.0.0.0/8"))
@@ -205,9 +205,7 @@ def revocation_list(*revoked: Path) -> x509.CertificateRevocationList:
 
 
 @pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER])
-async def test_what_was_revoked_is_refused_from_then_on(
-    authority: Authority, tmp_path: Path, encoding: Encoding
-) -> None:
+async def test_a_revoked_certificate_is_refused(authority: Authority, tmp_path: Path, encoding: Encoding) -> None:
     revoked = NamedFile("--peer-crl-file", tmp_path / "crl")
     revoked.path.write_bytes(revocation_list().public_bytes(encoding))
     own, client = authority.issue("localhost"), authority.issue("a@example.org", name="gone")
@@ -220,7 +218,7 @@ async def test_what_was_revoked_is_refused_from_then_on(
     assert "revoked: common name 'gone'" in lines.text
 
 
-async def test_files_are_read_anew_when_they_change(authority: Authority, tmp_path: Path) -> None:
+async def test_files_are_reloaded_when_they_change(authority: Authority, tmp_path: Path) -> None:
     own = authority.issue("localhost", name="first", into=tmp_path)
     server, lines = serving(TlsConfig(own=own))
 
@@ -250,7 +248,7 @@ async def test_files_are_read_anew_when_they_change(authority: Authority, tmp_pa
 
 
 @pytest.mark.parametrize("flaw", ["a letter", "a lost end"])
-async def test_a_damaged_file_of_authorities_ends_nothing(authority: Authority, tmp_path: Path, flaw: str) -> None:
+async def test_a_damaged_ca_file_is_not_fatal(authority: Authority, tmp_path: Path, flaw: str) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     good = authority.file.path.read_bytes()
     ca.path.write_bytes(good)
@@ -307,7 +305,7 @@ async def test_a_file_that_could_not_be_read_is_tried_again(
     assert value.current() == b"third"
 
 
-async def test_http_in_clear_text_is_told_so(authority: Authority) -> None:
+async def test_plaintext_http_gets_an_explanation(authority: Authority) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
     await client.send_all(b"GET /version HTTP/1.1\r\n\r\n")
@@ -347,7 +345,7 @@ async def test_where_http_and_https_share_a_port_the_first_byte_has_a_deadline(
             await open_accepted(ours, listener=listener)
 
 
-async def test_who_connects_and_leaves_is_not_worth_a_warning(authority: Authority) -> None:
+async def test_an_immediate_disconnect_logs_no_warning(authority: Authority) -> None:
     server, lines = serving(TlsConfig(own=authority.issue("localhost")))
     client, accepted = await connected()
     await client.aclose()

@@ -54,9 +54,7 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
 
 
 @pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
-async def test_what_is_sent_arrives_though_the_socket_is_full(
-    authority: Authority, size: int, connector: SecureConnector
-) -> None:
+async def test_data_arrives_despite_a_full_socket(authority: Authority, size: int, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     data = random.Random(size).randbytes(size)
     for sender, receiver in ((client, server), (server, client)):
@@ -70,9 +68,7 @@ async def test_what_is_sent_arrives_though_the_socket_is_full(
     await server.aclose()
 
 
-async def test_a_send_that_does_not_wait_takes_what_fits_and_goes_on_where_it_was(
-    authority: Authority, connector: SecureConnector
-) -> None:
+async def test_a_non_blocking_send_is_partial_and_resumes(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     data = random.Random(7).randbytes(6_000_000)
     sent = 0
@@ -103,7 +99,7 @@ async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority,
     await server.aclose()
 
 
-async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority, connector: SecureConnector) -> None:
+async def test_peeking_consumes_nothing(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"PRI * and the rest")
     assert await server.peek(4) == b"PRI "
@@ -113,7 +109,7 @@ async def test_a_look_at_the_first_bytes_takes_nothing_away(authority: Authority
     await server.aclose()
 
 
-async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connector: SecureConnector) -> None:
+async def test_eof_without_close_notify_is_eof(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"last words")
     client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # close without a TLS close_notify
@@ -123,7 +119,7 @@ async def test_an_end_without_a_goodbye_is_an_end(authority: Authority, connecto
     await client.aclose()
 
 
-async def test_one_side_ends_and_still_reads(authority: Authority, connector: SecureConnector) -> None:
+async def test_a_half_closed_side_still_reads(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"x" * 20_000)
     assert await server.receive_some(5) == b"x" * 5  # the remaining bytes stay buffered
@@ -136,7 +132,7 @@ async def test_one_side_ends_and_still_reads(authority: Authority, connector: Se
     await server.aclose()
 
 
-async def test_what_comes_with_the_end_of_the_handshake_is_read(authority: Authority) -> None:
+async def test_data_sent_with_the_end_of_the_handshake_is_read(authority: Authority) -> None:
     """The first request is sent before the server has read the end of the handshake."""
     reader = EpollReader.create()
     if reader is None:
