@@ -57,9 +57,10 @@ class Operations(Faults):
         """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
         other = self._random.choice(self._cluster.others(member) or [member])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
             if self._random.random() < 0.25:  # the snapshot then changes the membership too
+                seconds = max(seconds, 1.5)
                 nursery.start_soon(self._random.choice([self.add_member, self.remove_member]), other, seconds)
+            nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
             await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
@@ -105,8 +106,8 @@ class Operations(Faults):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._separate, [leader, follower], 3)
             nursery.start_soon(self._write_steadily, leader, 8, 0.1)
-            await trio.sleep(self._random.choice([0, 0.25]))
-            await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4)
+            await trio.sleep(self._random.uniform(0.1, 0.4))
+            await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4.5)
 
     async def renew_late(self, member: MemoryMember, _: float) -> None:
         """Renew a lease through every member just as the leader proposes its expiry."""

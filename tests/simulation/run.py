@@ -17,7 +17,7 @@ from tests.simulation.clients import PASSWORD, Clients
 from tests.simulation.health import Health
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
-from tests.simulation.operations import Operations
+from tests.simulation.operations import MEMBERS_MAX, Operations
 from tests.simulation.system import Latency, simulated_system
 from tests.simulation.watchers import Watcher
 from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
@@ -120,6 +120,17 @@ class _Simulation:
             assert not waiting & previous, f"a lagging watcher is not being served: {waiting}"
             previous = waiting
 
+    async def _fail_if_peers_are_stale(self) -> None:
+        """A member's peers must follow its applied membership. A restart or another change would hide this bug."""
+        while True:
+            await trio.sleep(0.3)
+            for member in self._cluster.running:
+                machine, peers = member.parts.machine, member.parts.driver._transport._peers
+                listed = {one.id for one in machine.members.members()}
+                if member.id in listed and machine.applied.index > MEMBERS_MAX:  # until then, flags name the peers
+                    actual = {member.id, *(peer_id for peer_id, peer in peers.items() if peer.is_member)}
+                    assert actual == listed, f"a member has the wrong peers: {member.name}: {actual}, not {listed}"
+
     async def _set_up(self) -> None:
         cluster = self._cluster
         for member in cluster.members:
@@ -144,6 +155,7 @@ class _Simulation:
         async with trio.open_nursery() as watching:
             watching.start_soon(watchers[0].run_resuming, [member.client_url for member in cluster.members])
             watching.start_soon(self._fail_if_a_watcher_is_forgotten)
+            watching.start_soon(self._fail_if_peers_are_stale)
             for watcher in watchers[1:]:
                 watching.start_soon(watcher.run)
             async with trio.open_nursery() as traffic:
@@ -229,7 +241,7 @@ class _Simulation:
         with trio.move_on_after(10):
             while any(self._leftovers()):  # noqa: ASYNC110 # no event covers all of them
                 await trio.sleep(0.1)
-        assert not any(self._leftovers()), f"resources are left over: {list(self._leftovers())}"
+        assert not any(self._leftovers()), f"resources leaked: {list(self._leftovers())}"
         for member in cluster.members:
             machine = member.parts.machine
             keys = {kv.key: kv for kv in machine.store.range(m.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
@@ -243,14 +255,12 @@ class _Simulation:
         for member in self._cluster.members:
             parts = member.parts
             proposals, applier, log = parts.proposals.status(), parts.applier.status(), parts.driver.status()
-            peers = {peer_id for peer_id, peer in parts.driver._transport._peers.items() if peer.is_member}
             amounts = {
                 "proposals": proposals.waiting + proposals.in_flight,
                 "apply queue": applier.queued + applier.waiting,
                 "watch streams": parts.machine.watch_hub.status().streams,
                 "write buffer": parts.machine.engine.weight,
                 "compaction": parts.machine.store.compaction.is_pending,
-                "peer list": peers != {one.id for one in self._cluster.others(member)},
                 "Raft log": log.last_index - log.snapshot_index > member.config.snapshot_count,
             }
             yield from (f"{name} of {member.name}" for name, amount in amounts.items() if amount)

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from tests.simulation.__main__ import attempt, reduce_schedule
+from tests.simulation.health import Health
+from tests.simulation.model import Model
+from tests.simulation.monitor import Monitor
 from tests.simulation.mutants import mutate
 from tests.simulation.operations import Operations
 from tests.simulation.planted_bugs import BUGS
 from tests.simulation.run import run_world
 from tests.simulation.world import KINDS, LIMITS, Fault, draw_world
+from trioetcd.raft.types import Message, MessageType
+from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
@@ -52,6 +58,17 @@ def test_a_failure_is_reduced_to_the_fault_that_causes_it(monkeypatch):
     error = attempt(world)
     assert isinstance(error, AssertionError)
     assert reduce_schedule(world, error).schedule == {1: schedule[1]}
+
+
+@pytest.mark.parametrize(("term", "is_bounded"), [(2, True), (3, False)])
+async def test_only_a_repeated_election_suspends_the_latency_bound(autojump_clock, term, is_bounded):
+    monitor = Monitor(Model())
+    health = Health(draw_world(1), MemoryCluster(), monitor)
+    voter = SimpleNamespace(local=SimpleNamespace(member_id=1))
+    monitor._on_send(None, voter, [Message(MessageType.VOTE_RESP, to=2, term=term, reject=True)])
+    assert (health.deadline("", trio.current_time()) is not None) == is_bounded
+    await health.wait_recovered()
+    assert health.deadline("", trio.current_time()) is not None
 
 
 def test_every_fault_kind_is_implemented():

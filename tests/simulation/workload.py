@@ -19,7 +19,8 @@ ALL_KEYS = {"key": b"k/", "range_end": b"k0"}
 BULK_KEYS = [b"w/%02d" % number for number in range(48)]
 """Written and deleted in groups that are large enough for the algorithms meant for large ranges."""
 TTL_SECONDS_MAX = 3
-_GUEST_SPANS = [(KEYS[0], b""), (KEYS[0], KEYS[2]), (KEYS[2], KEYS[4]), (KEYS[1], b"\0")]
+_GUEST_SPANS = [(KEYS[0], b""), (KEYS[1], KEYS[2]), (KEYS[2], KEYS[4]), (KEYS[3], b"\0")]
+"""Their starts differ. Otherwise a grant may be added to an earlier one instead of replacing it, as in etcd."""
 _FILTERS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 _FIELDS = {
     m.RangeRequest: "request_range",
@@ -201,7 +202,10 @@ class Workload:
 
     async def _guest_request(self) -> None:
         choice = self._random.choice
-        key, (start, end) = choice([KEYS[0], choice(KEYS)]), choice([*_GUEST_SPANS, (KEYS[0], KEYS[3])])
+        key, (start, end) = (
+            choice([KEYS[0], choice(KEYS)]),
+            choice([*_GUEST_SPANS, (KEYS[0], KEYS[1]), (KEYS[1], KEYS[3])]),
+        )
         part = choice(
             [
                 self.put(key),
