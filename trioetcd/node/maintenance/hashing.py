@@ -13,7 +13,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.node.slicing import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.hash import HashKv, hash_in_slices
+from trioetcd.storage.mvcc.hash import HashKv, RevisionUnwritten, hash_in_slices
 
 _POLL_SECONDS: Final = 0.02
 
@@ -33,7 +33,7 @@ async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool =
             store = machine.store
             compute = store.compaction_hashes.for_revision if for_clients else partial(hash_in_slices, store)
             return await run_slices(compute(revision))
-        except EngineClosed:
+        except (EngineClosed, RevisionUnwritten):
             await trio.lowlevel.checkpoint()
 
 

@@ -30,6 +30,10 @@ _HASHES_KEPT: Final = 10
 """The same number as in etcd."""
 
 
+class RevisionUnwritten(Exception):
+    """The revision is applied, but a large deletion has not reached the engine yet. Retry once it has."""
+
+
 class HashKv(NamedTuple):
     """A hash, with the revision and compact revision at which it was computed."""
 
@@ -71,13 +75,14 @@ class CompactionHashes:
         return True
 
     def for_revision(self, revision: int) -> Steps[HashKv]:
-        """Return the hash for a HashKV request (0 or less means the latest). Raises COMPACTED or FUTURE_REV."""
+        """Return the hash for a HashKV request (0 or less means the latest). Raises like `hash_in_slices`."""
         while revision in self._due:
+            _require_written(self._store, revision)
             self.step()
             yield
         if revision in self._hashes:
             return self._hashes[revision]
-        revision = yield from _wait_written(self._store, revision)
+        revision = _resolve(self._store, revision)
         return (yield from _hash(self._store, revision, self._store.compact_revision))
 
 
@@ -87,20 +92,23 @@ def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
     The result depends only on replicated state and is unaffected by writes between slices. For compatibility with older
     releases, it includes tombstones at the compact revision, which etcd omits.
 
-    Raises FUTURE_REV, or COMPACTED if the revision is compacted before hashing finishes.
+    Raises `RevisionUnwritten`, FUTURE_REV, or COMPACTED if the revision is compacted before hashing finishes.
     """
-    revision = yield from _wait_written(store, revision)
+    revision = _resolve(store, revision)
     return (yield from _hash(store, revision, store.compact_revision, counts_last_deletion=True))
 
 
-def _wait_written(store: Versions, revision: int) -> Steps[int]:
-    """Resolve the requested revision and wait until the engine has all of its records."""
+def _resolve(store: Versions, revision: int) -> int:
     if revision <= 0:
         return store.written_revision
     store.check_revision(revision)
-    while store.written_revision < revision <= store.revision:
-        yield
+    _require_written(store, revision)
     return revision
+
+
+def _require_written(store: Versions, revision: int) -> None:
+    if store.written_revision < revision:
+        raise RevisionUnwritten  # yielding until it is written would spin for as long as the disk is stalled
 
 
 def _hash(
