@@ -155,6 +155,26 @@ async def test_progress_notifications_reach_watches_that_asked_and_were_idle(aut
             assert sorted(response.watch_id for response in await drain(stream)) == notified
 
 
+async def test_progress_never_goes_back_after_a_move_to_a_lagging_member(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3) as cluster, proxied(cluster) as proxy:
+        first, lagging, last = cluster.members
+        await (await cluster.wait_leader()).client.call(m.MoveLeaderRequest(targetID=last.id))
+        async with proxy.stream(create(progress_notify=True)) as stream:
+            await drain(stream)
+            lagging.stall_disk()
+            try:
+                await first.client.put("unwatched", "1")
+                stream.send(PROGRESS)
+                assert [response.header.revision for response in await drain(stream)] == [2]
+                await first.kill()
+                await trio.sleep(2)
+                assert lagging.parts.machine.watch_hub.status().watchers == 1
+                list(lagging.parts.machine.watch_hub.notify_progress())
+                assert await drain(stream) == []
+            finally:
+                lagging.release_disk()
+
+
 async def test_large_responses_are_fragmented_on_request(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1, max_request_bytes=300_000) as cluster,

@@ -196,6 +196,8 @@ class WatchSession:
         for watcher in self._watchers.values():
             if watcher.broadcast is None or watcher.broadcast.id is None or watcher.next_revision > header.revision + 1:
                 return False
+        for watcher in self._watchers.values():  # so that a lagging member cannot report an earlier revision later
+            watcher.next_revision = header.revision + 1
         self._respond(header, WatchDelivery(INVALID_ID, header.revision))
         return True
 
