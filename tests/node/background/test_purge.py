@@ -30,7 +30,7 @@ class Segments(Files):
         self.removed: list[str] = []
         self.marker = WalSnapshot()
 
-    give_up = Files.purge
+    untrack_oldest = Files.purge
 
     def remove(self, names: Sequence[str]) -> None:
         self.removed += names

@@ -31,7 +31,7 @@ class Machine:
     def is_large(self, _: Proposal) -> bool:
         return False
 
-    def apply(self, run: list[Committed], tell: object) -> None:
+    def apply(self, run: list[Committed], on_results: object) -> None:
         self.runs.append(len(run))
         self.applied = AppliedPosition(run[-1].index, run[-1].term)
 
@@ -137,10 +137,10 @@ class SlicedMachine(Machine):
     def is_large(self, proposal: Proposal) -> bool:
         return proposal.id == 2
 
-    def apply_in_slices(self, entry: Committed, *, tell: Callable[..., None]) -> Iterator[None]:
+    def apply_in_slices(self, entry: Committed, *, on_results: Callable[..., None]) -> Iterator[None]:
         self.applied = AppliedPosition(entry.index, entry.term)
         yield
-        tell(2, [None])
+        on_results(2, [None])
 
 
 async def test_a_large_entry_is_applied_between_batches(nursery: trio.Nursery) -> None:
