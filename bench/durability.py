@@ -1,16 +1,14 @@
 """Checks that every acknowledged write survives `kill -9`, with and without losing the page cache.
 
-All members are killed at a seeded random time while many connections write. `bench.page_cache` simulates the loss of
-the page cache.
+All members are killed at a seeded random time while many connections write. `tests.harness.page_cache` simulates
+the loss of the page cache.
 """
 
 from __future__ import annotations
 
 import base64
 import itertools
-import os
 import random
-import struct
 import tempfile
 import threading
 import time
@@ -26,12 +24,12 @@ from bench.measure import BenchError
 from bench.options import Options
 from bench.requests import VALUE_BYTES, b64, http_request, put
 from tests.harness.calls import call, wait_leader
+from tests.harness.page_cache import lose_database_tail
 from tests.harness.servers import Server, cluster_of, running, trioetcd_command
 
 CONNECTIONS = 64
 PAGE_KEYS = 5_000
 KILL_AFTER_SECONDS = (0.5, 2.0)
-SYNCED = struct.Struct("<QQ")  # The synced position in LevelDB's log; see trioetcd/storage/engine/leveldb_log.py.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,23 +148,10 @@ def stored(server: Server) -> Iterator[tuple[int, bytes]]:
         start = kvs[-1][0] + b"\0"
 
 
-def lose_database_tail(data_dir: Path) -> int:
-    """Truncate LevelDB's log files to their synced length, as a power loss would. Return the bytes lost."""
-    folder, lost = data_dir / "member" / "db", 0
-    synced = folder / "SYNCED"
-    number, size = SYNCED.unpack_from(synced.read_bytes()) if synced.exists() else (0, 0)
-    for path in folder.glob("*.log"):
-        if int(path.stem) >= number:
-            kept = min(path.stat().st_size, size if int(path.stem) == number else 0)
-            lost += path.stat().st_size - kept
-            os.truncate(path, kept)
-    return lost
-
-
 def _under_page_cache(server: Server) -> Server:
     plain = trioetcd_command()
     assert list(server.command[: len(plain)]) == plain, f"expected {plain} and flags, got {server.command}"
-    return replace(server, command=[plain[0], "-m", "bench.page_cache", *server.command[len(plain) :]])
+    return replace(server, command=[plain[0], "-m", "tests.harness.page_cache", *server.command[len(plain) :]])
 
 
 def _kill_later(writer: Writer, seconds: float, servers: Sequence[Server]) -> None:

@@ -13,9 +13,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from bench.durability import Case, lose_database_tail, request_of, run_case, value_of
+from bench.durability import Case, request_of, run_case, value_of
 from bench.generator import response_end
-from bench.page_cache import WriteBackFileSystem
+from tests.harness.page_cache import WriteBackFileSystem, lose_database_tail
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember

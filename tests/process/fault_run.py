@@ -19,13 +19,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
-from bench.durability import lose_database_tail
-from bench.requests import b64
 from tests.harness.calls import call, wait_for, wait_leader
 from tests.harness.certificates import Certificates
+from tests.harness.page_cache import lose_database_tail
 from tests.harness.programs import program
 from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import START_SECONDS_MAX, Server, ServerError, cluster_of, running, trioetcd_command
+from tests.process.client import b64
 from tests.process.fault_run_system import Relays, filled, small_disk
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
@@ -94,7 +94,7 @@ class ProcessFaults:
     def lose_page_cache(self, server: Server, seconds: float) -> None:
         """Restart all members with a page cache of their own, and then cut their power together."""
         for one in self._servers:
-            one.use_program([sys.executable, "-m", "bench.page_cache"])
+            one.use_program([sys.executable, "-m", "tests.harness.page_cache"])
         self.kill_all(server, 0)
         self.wait_ready()
         time.sleep(1 + seconds)
@@ -152,13 +152,13 @@ def inject_faults(faults: ProcessFaults, servers: list[Server], seconds: float, 
 def upgrade(faults: ProcessFaults, servers: list[Server]) -> None:
     """Upgrade one member at a time, and check that the data written by the old release survives."""
     for number in range(OLD_KEYS):
-        call(servers[0], "/v3/kv/put", {"key": b64(b"old/%d" % number)})
+        call(servers[0], "/v3/kv/put", {"key": b64(f"old/{number}")})
     for server in servers:
         time.sleep(2)
         server.use_program(trioetcd_command())
         faults.stop(server, 0)
         faults.wait_ready()
-        found = call(server, "/v3/kv/range", {"key": b64(b"old/"), "range_end": b64(b"old0")})
+        found = call(server, "/v3/kv/range", {"key": b64("old/"), "range_end": b64("old0")})
         assert len(found["kvs"]) == OLD_KEYS, f"{server.name} lost keys in the upgrade"
 
 
@@ -207,7 +207,7 @@ def run(folder: Path, *, seconds: float, seed: int, upgrade_from: str | None = N
     if upgrade_from != "0.1.0":  # it has no TLS, and no gRPC either: the client uses the members that are upgraded
         certificates.secure(servers)
     relays = Relays(servers)
-    for server in servers:  # `bench.page_cache` accepts only this form of a flag
+    for server in servers:  # `tests.harness.page_cache` accepts only this form of a flag
         server.command = [f"{one}=true" if one.endswith("cert-auth") else one for one in server.command]
     if upgrade_from is not None:
         release = earlier_command(extract_earlier_version(folder / "release", upgrade_from))

@@ -1,13 +1,14 @@
-"""A member for which `kill -9` acts as a power failure: `python -m bench.page_cache FLAGS`.
+"""A member for which `kill -9` acts as a power failure: `python -m tests.harness.page_cache FLAGS`.
 
 The WAL and snapshots go through a file system that buffers writes in this process until they are synced. LevelDB
-bypasses it, so `bench.durability` truncates LevelDB's log after the kill. Directory entries always survive here;
+bypasses it, so `lose_database_tail` truncates LevelDB's log after the kill. Directory entries always survive here;
 `trioetcd.testing.disk` simulates their loss.
 """
 
 from __future__ import annotations
 
 import os
+import struct
 import sys
 from collections import defaultdict
 from dataclasses import replace
@@ -23,6 +24,7 @@ from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
 from trioetcd.storage.filesystem import File, OsFileSystem
 
+SYNCED = struct.Struct("<QQ")  # The synced position in LevelDB's log; see trioetcd/storage/engine/leveldb_log.py.
 Write: TypeAlias = tuple[int, bytes]
 
 
@@ -86,6 +88,19 @@ class WriteBackFile:
 
     def close(self) -> None:
         self._file.close()
+
+
+def lose_database_tail(data_dir: Path) -> int:
+    """Truncate LevelDB's log files to their synced length, as a power loss would. Return the bytes lost."""
+    folder, lost = data_dir / "member" / "db", 0
+    synced = folder / "SYNCED"
+    number, size = SYNCED.unpack_from(synced.read_bytes()) if synced.exists() else (0, 0)
+    for path in folder.glob("*.log"):
+        if int(path.stem) >= number:
+            kept = min(path.stat().st_size, size if int(path.stem) == number else 0)
+            lost += path.stat().st_size - kept
+            os.truncate(path, kept)
+    return lost
 
 
 async def run_with_page_cache(
