@@ -351,9 +351,10 @@ def test_a_missing_last_segment_is_refused() -> None:
     log.close()
     *_, before, last = segments(fs)
     note = WAL / "newest"
+    intact = fs.content(note)
     fs.flip_bit(note, 3)
     WriteAheadLog.open(fs=fs, directory=WAL, start=START)[0].close()
-    fs.flip_bit(note, 3)
+    fs.overwrite(note, 0, intact)
     fs.unlink(last)
     assert refused(fs, f"this segment is missing .the last is {before.name}").file.name.startswith(last.name[:16])
 
@@ -432,6 +433,29 @@ def test_data_of_a_failed_sync_is_rewritten_at_the_next_start() -> None:
     fs.crash(Random(0), CrashMode.DROP)
     _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     assert contents.entries == entries(1, 6)
+
+
+@pytest.mark.parametrize("after", range(1, 8))  # every sync in the creation of the first two segments
+def test_a_failed_sync_loses_no_entry_that_is_written_after_a_restart(after: int) -> None:
+    fs = MemoryFileSystem()
+    fs.fail_sync(after=after)
+
+    def fill_a_segment() -> None:
+        log = created(fs)
+        for index in (1, 2, 3):
+            log.append(None, [entry(index, size=1900)])
+        log.sync()
+
+    with pytest.raises(DiskFailure):
+        fill_a_segment()
+    if not WriteAheadLog.exists(fs, WAL):
+        created(fs)
+    log, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
+    last = entry(len(contents.entries) + 1)
+    log.append(None, [last])
+    log.sync()
+    fs.crash(Random(0), CrashMode.DROP)
+    assert WriteAheadLog.open(fs=fs, directory=WAL, start=START)[1].entries == [*contents.entries, last]
 
 
 def test_create_open_and_purge_failures_are_disk_failures() -> None:

@@ -342,8 +342,14 @@ class WriteAheadLog:
         return file
 
     def _resume(self, reader: SegmentReader) -> None:
-        file = self._fs.open(reader.path)
-        self._file, self._position, self._crc, self._seed = file, reader.end, reader.crc, reader.seed
+        self._position, self._crc, self._seed = reader.end, reader.crc, reader.seed
+        if not reader.durable:
+            # No record shows that the segment's creation finished. If its directory sync failed, another sync need not
+            # persist its name, and a power loss would take all later entries with it. So create it again.
+            self._new = _NewSegment(self._names[-1], bytearray(reader.data[: reader.end]))
+            self._create_segment()
+            return
+        file = self._file = self._fs.open(reader.path)
         # After a failed fsync, the page cache can hold clean pages that never reached the disk, so a successful read
         # does not prove durability. Rewrite everything not known to be synced, and zero out the torn tail.
         torn_bytes = reader.torn.size_bytes if reader.torn is not None else 0
