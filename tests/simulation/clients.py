@@ -18,6 +18,7 @@ from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.channel import STALE_TOKEN, Channel
 from trioetcd.client.transport.methods import METHODS
+from trioetcd.node.background import compaction
 from trioetcd.node.consensus.proposals import DROPPED
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -147,6 +148,9 @@ class Clients:
             self.counts["with a latency bound"] += 1
             if isinstance(request, m.LeaseKeepAliveRequest):
                 deadline += 0.5  # renewing an expired lease waits for its revocation
+            if isinstance(request, m.CompactionRequest) and request.physical:
+                # Compaction pauses after each slice, which may be one record. It passes over them up to four times.
+                deadline += 4 * len(self._model.events) * compaction.PAUSE_SECONDS
             if isinstance(error, EtcdError) or trio.current_time() > deadline:
                 raise AssertionError(
                     f"a healthy quorum did not serve a request in time: {type(request).__name__} to {route} "
