@@ -8,7 +8,9 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -19,6 +21,8 @@ from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.testing.disk import MemoryFileSystem
+from trioetcd.testing.engines import MemoryEngineFolder
 
 
 @pytest.fixture
@@ -190,7 +194,9 @@ def test_an_installation_file_by_file_is_finished_after_a_crash_at_any_step(
 
 OVERLAY = """
 import sys
+from contextlib import closing
 from pathlib import Path
+from random import Random
 from tests.storage.test_engine_folder import LevelEngineFolder, OsFileSystem, null_logger, receive_whole, value_in_use
 folder = LevelEngineFolder(directory=Path(sys.argv[1]), filesystem=OsFileSystem(), log=null_logger())
 assert value_in_use(folder) == b"of the image"
@@ -230,3 +236,21 @@ def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
         text=True,
     )
     assert done.stdout == f"{errno.EXDEV}\n", "the test is about directories that cannot be renamed"
+
+
+@pytest.mark.parametrize("is_simulated", [False, True])
+def test_the_first_engine_received_for_an_index_is_kept(tmp_path: Path, is_simulated: bool) -> None:
+    """Two snapshots of one index can differ in their compacted history, and the first may already have been scanned."""
+    if is_simulated:
+        filesystem = MemoryFileSystem()
+        filesystem.make_directory(tmp_path)
+        folder = MemoryEngineFolder(filesystem=filesystem, directory=tmp_path, random=Random(0))
+    else:
+        folder = LevelEngineFolder(directory=tmp_path, filesystem=OsFileSystem(), log=null_logger())
+    for value in (b"first", b"second"):
+        receiver = folder.receive(7)
+        receiver.feed(b"".join(stream_of(value)))
+        receiver.finish()
+    folder.swap_in(7)
+    with closing(folder.open(create=False)) as engine:
+        assert {value for _, value in engine.range(b"", None)} == {b"first"}

@@ -136,7 +136,9 @@ class MemoryEngineFolder:
         self._filesystem.sync_directory(self._directory)
 
     def put_aside(self, path: Path, store: _Store) -> None:
-        """Durably link a store to `path`."""
+        """Durably link a store to `path`. As in `LevelEngineFolder`, a store that is already there is kept."""
+        if self._filesystem.exists(path):
+            return
         self._stores_made += 1
         self._stores[self._stores_made] = store
         part = path.with_suffix(".part")
