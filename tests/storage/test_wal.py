@@ -365,6 +365,43 @@ def test_a_missing_segment_is_refused() -> None:
     assert refused(fs, "the segment before it is missing").file == segments(fs)[1]
 
 
+@pytest.mark.parametrize("marked", [False, True])
+def test_a_missing_segment_is_refused_even_if_a_later_segment_has_the_marker(marked: bool) -> None:
+    """A member that is slow to apply writes the marker long after the entry."""
+    fs = filled()
+    log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
+    log.save_snapshot(WalSnapshot(10, 1))
+    fs.unlink(segments(fs)[1])
+    assert read_markers(fs, WAL) == [WalSnapshot(10, 1)]
+    with pytest.raises(WalDamage, match="the segment before it is missing"):
+        WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(10, 1) if marked else START)
+
+
+def test_a_purged_segment_that_reappears_after_a_power_loss_is_ignored_and_purged_again() -> None:
+    fs, snapshot = filled(), WalSnapshot(240, 1)
+    oldest = segments(fs)[0]
+    log, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
+    log.save_snapshot(snapshot)
+    log.release_to(240)
+    fs.fail_sync()
+    with pytest.raises(DiskFailure, match="purging"):
+        log.remove(log.untrack_oldest(1))
+
+    def restart_and_purge() -> None:
+        assert read_markers(fs, WAL) == [snapshot]
+        log, recovered = WriteAheadLog.open(fs=fs, directory=WAL, start=snapshot)
+        assert recovered.entries == contents.entries[240:]
+        log.release_to(240)
+        log.remove(log.untrack_oldest(1))
+
+    restart_and_purge()
+    remaining = segments(fs)
+    fs.crash(Random(0), CrashMode.DROP)
+    assert segments(fs) == [oldest, *remaining]
+    restart_and_purge()
+    assert segments(fs) == remaining
+
+
 def test_a_truncated_segment_is_refused() -> None:
     for position in (0, -1):
         fs = filled()

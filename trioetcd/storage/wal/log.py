@@ -160,7 +160,7 @@ class WriteAheadLog:
 
     @staticmethod
     def exists(fs: FileSystem, directory: Path) -> bool:
-        """Return whether the directory contains a WAL. Raises `WalDamage` if a segment is missing."""
+        """Return whether the directory contains a WAL. Raises `WalDamage` if its newest segment is missing."""
         return bool(list_segments(fs, directory))
 
     def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:

@@ -20,6 +20,7 @@ from trioetcd.storage.wal.segment import (
     SegmentName,
     SegmentReader,
     TornTail,
+    after_last_gap,
     list_segments,
     read_segments,
     segments_from,
@@ -44,6 +45,9 @@ def read_log(
     if not needed:
         what = f"the log begins with {names[0]}" if names else "there is no segment"
         raise WalDamage(directory, 0, f"{what}; the snapshot at index {start.index} needs an earlier segment")
+    if (intact := after_last_gap(needed)) != needed:
+        before = needed[-len(intact) - 1]
+        raise WalDamage(directory / str(intact[0]), 0, f"the segment before it is missing (the last is {before})")
     replay = _Replay(start)
     for reader in read_segments(fs, directory, needed):
         replay.take_segment(reader)
@@ -58,7 +62,7 @@ def read_markers(fs: FileSystem, directory: Path) -> list[WalSnapshot]:
     """
     markers: list[WalSnapshot] = []
     commit = 0
-    for reader in read_segments(fs, directory, list_segments(fs, directory)):
+    for reader in read_segments(fs, directory, after_last_gap(list_segments(fs, directory))):
         commit = reader.head.hard_state.commit
         for record in reader:
             if record.type is RecordType.MARKER:

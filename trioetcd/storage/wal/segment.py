@@ -46,17 +46,27 @@ class TornTail(NamedTuple):
 
 
 def list_segments(fs: FileSystem, directory: Path) -> list[SegmentName]:
-    """Return the segment names in order. Raises `WalDamage` if there is a gap or the newest segment is missing."""
+    """Return the segment names in order. Raises `WalDamage` if the newest segment is missing."""
     matches = (_NAME.fullmatch(name) for name in fs.list_directory(directory))
     names = [SegmentName(int(match[1], 16), int(match[2], 16)) for match in matches if match]
-    for before, after in pairwise(names):
-        if after.sequence != before.sequence + 1:
-            raise WalDamage(directory / str(after), 0, f"the segment before it is missing (the last is {before})")
     newest = read_newest(fs, directory)
     if newest > (names[-1].sequence if names else 0):
         last = f"the last is {names[-1]}" if names else "there is none"
         raise WalDamage(directory / f"{newest:016x}-*.wal", 0, f"this segment is missing ({last})")
     return names
+
+
+def after_last_gap(names: list[SegmentName]) -> list[SegmentName]:
+    """Return the consecutive segments at the end of `names`.
+
+    A gap is harmless if recovery starts after it. A purged segment can reappear after a power loss, if the directory
+    sync that followed its deletion failed.
+    """
+    start = 0
+    for position, (before, after) in enumerate(pairwise(names), 1):
+        if after.sequence != before.sequence + 1:
+            start = position
+    return names[start:]
 
 
 def segments_from(names: list[SegmentName], index: int) -> list[SegmentName]:
