@@ -17,6 +17,7 @@ import trio
 from trioetcd import __version__
 from trioetcd.cli.commands import product_name
 from trioetcd.cli.process import UMASK
+from trioetcd.cli.process.allocator import tune_allocator
 from trioetcd.cli.process.log_control import handle_log_signals, tend_log_files
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.cli.process.systemd import ServiceManager
@@ -54,6 +55,7 @@ class Run(Protocol):
 def serve_production(flags: Mapping[str, str], *, run: Run | None = None) -> int:
     """Run a member in the production environment and return the exit code."""
     raise_descriptor_limit()
+    tune_allocator(os.environ)
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type] # prevents a slow, unneeded import by structlog
     return serve_member(flags, os.environ, run=run or run_production_member)
 
