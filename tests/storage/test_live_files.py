@@ -1,4 +1,4 @@
-"""Writeback starts while a table grows, and files that LevelDB deletes are closed in another thread."""
+"""Writeback starts while a table grows, and files that LevelDB deletes are released in another thread."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Never
 import pytest
 
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb, live_files
-from trioetcd.storage.engine.live_files import CHECK_INTERVAL_BYTES, HELD_MAX, LiveFiles
+from trioetcd.storage.engine.live_files import CHECK_INTERVAL_BYTES, LiveFiles
 from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 
 
@@ -48,6 +48,13 @@ def descriptors(directory: Path) -> list[str]:
         with suppress(FileNotFoundError):  # the listing's own descriptor
             targets.append(link.readlink())
     return sorted(target.name for target in targets if target.parent == directory)
+
+
+def held(directory: Path) -> list[str]:
+    """Return the files in a directory that this process has open, or mapped without access rights."""
+    mappings = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_text().splitlines()]
+    paths = [Path(fields[5]) for fields in mappings if len(fields) == 6 and fields[1].startswith("---")]
+    return sorted(descriptors(directory) + [path.name for path in paths if path.parent == directory])
 
 
 def test_each_part_of_a_table_is_written_back_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
@@ -90,7 +97,7 @@ def test_a_table_removed_meanwhile_is_skipped(
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
     assert begun == []
-    assert descriptors(tmp_path) == []
+    assert held(tmp_path) == []
 
 
 def test_removed_files_are_held_until_released(tmp_path: Path) -> None:
@@ -98,17 +105,17 @@ def test_removed_files_are_held_until_released(tmp_path: Path) -> None:
         make(tmp_path / name)
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
-    assert descriptors(tmp_path) == ["000003.log", "000004.ldb"]
+    assert held(tmp_path) == ["000003.log", "000004.ldb"]
     assert files.release_removed() is None
     (tmp_path / "000003.log").unlink()
     let_time_pass(tmp_path)
-    assert descriptors(tmp_path) == ["000003.log (deleted)", "000004.ldb"]
+    assert held(tmp_path) == ["000003.log (deleted)", "000004.ldb"]
     close = files.release_removed()
     assert close is not None
     close()
-    assert descriptors(tmp_path) == ["000004.ldb"]
+    assert held(tmp_path) == ["000004.ldb"]
     files.close()
-    assert descriptors(tmp_path) == []
+    assert held(tmp_path) == []
 
 
 def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
@@ -119,7 +126,7 @@ def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
     (tmp_path / "000004.ldb").write_bytes(b"x")
     os.utime(tmp_path, ns=(changed_ns, changed_ns))
     files.note_written(CHECK_INTERVAL_BYTES)
-    assert descriptors(tmp_path) == ["000003.log", "000004.ldb"]
+    assert held(tmp_path) == ["000003.log", "000004.ldb"]
     files.close()
 
 
@@ -132,7 +139,7 @@ def test_released_files_that_are_still_open_are_closed_at_the_end(tmp_path: Path
     close = files.release_removed()
     assert close is not None
     files.close()
-    assert descriptors(tmp_path) == []
+    assert held(tmp_path) == []
     close()  # finds nothing to do
 
 
@@ -142,7 +149,7 @@ def test_running_out_of_descriptors_is_tolerated(tmp_path: Path, monkeypatch: py
 
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
         level.write([(b"k", b"v" * CHECK_INTERVAL_BYTES)])
-        assert descriptors(tmp_path / "db")
+        assert held(tmp_path / "db")
         monkeypatch.setattr(live_files.os, "listdir", refuse)
         monkeypatch.setattr(live_files.os, "open", refuse)
         let_time_pass(tmp_path / "db")
@@ -160,22 +167,39 @@ def test_compaction_output_is_held_without_another_write(tmp_path: Path) -> None
         let_time_pass(tmp_path / "db")
         level.release_removed()
         names = {path.name for path in (tmp_path / "db").iterdir() if path.suffix in (".ldb", ".log")}
-        assert names <= set(descriptors(tmp_path / "db"))
+        assert names <= set(held(tmp_path / "db"))
 
 
-def test_only_the_newest_files_are_held(tmp_path: Path) -> None:
+def test_old_tables_are_held_while_leveldb_deletes_them(tmp_path: Path) -> None:
+    """Otherwise LevelDB frees their blocks while it holds the mutex that every read needs."""
+    directory = tmp_path / "db"
+    with closing(LevelEngine.open(directory, create=True)) as level:
+        for number in range(50):
+            level.write([(b"r%06d" % number, b"v")])
+            level.flush()
+    with closing(LevelEngine.open(directory, create=False)) as level:
+        tables = {path.name for path in directory.glob("*.ldb")}
+        assert len(tables) >= 50
+        assert tables.isdisjoint(descriptors(directory))
+        level.compact()
+        assert {f"{name} (deleted)" for name in tables} <= set(held(directory))
+    assert held(directory) == []
+
+
+def test_only_the_newest_files_are_held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live_files, "HELD_MAX", 32)
     files = LiveFiles(tmp_path)
-    for number in range(999_990, 999_990 + HELD_MAX + 5):
+    for number in range(999_990, 999_990 + 37):
         make(tmp_path / f"{number:06d}.ldb")
         files.note_written(CHECK_INTERVAL_BYTES)
-    assert len(descriptors(tmp_path)) == HELD_MAX + 5  # until they are released
+    assert len(held(tmp_path)) == 37  # until they are released
     close = files.release_removed()
     assert close is not None
     close()
-    held = descriptors(tmp_path)
-    assert len(held) == HELD_MAX
-    assert "999995.ldb" in held
-    assert "999994.ldb" not in held
+    names = held(tmp_path)
+    assert len(names) == 32
+    assert "999995.ldb" in names
+    assert "999994.ldb" not in names
     files.close()
 
 
@@ -189,7 +213,7 @@ def test_a_directory_that_is_gone_leaves_nothing_held(tmp_path: Path) -> None:
     close = files.release_removed()
     assert close is not None
     close()
-    assert descriptors(directory) == []
+    assert held(directory) == []
 
 
 def test_writeback_starts_for_tables_under_load(
@@ -204,7 +228,7 @@ def test_writeback_starts_for_tables_under_load(
                 close()
     assert {Path(name).suffix for name, _, _ in begun} == {".ldb"}
     assert all(size > 0 for _, _, size in begun)
-    assert descriptors(tmp_path / "db") == []
+    assert held(tmp_path / "db") == []
 
 
 def test_an_engine_that_is_received_holds_no_removed_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -216,6 +240,6 @@ def test_an_engine_that_is_received_holds_no_removed_files(tmp_path: Path, monke
     with source.view() as view:
         for piece in write_engine(view):
             receiver.feed(piece)
-            assert len(descriptors(tmp_path / "db")) <= HELD_MAX + 10  # including some that LevelDB holds
+            assert sum(name.endswith("(deleted)") for name in held(tmp_path / "db")) <= 20
     receiver.finish()
-    assert descriptors(tmp_path / "db") == []
+    assert held(tmp_path / "db") == []

@@ -1,4 +1,4 @@
-"""Closes the engine's deleted files in a thread, because freeing their cached pages would block the event loop."""
+"""Releases the engine's deleted files in a thread, because freeing their space would block the event loop."""
 
 from __future__ import annotations
 

@@ -90,6 +90,7 @@ class LevelEngine:
         self._database = database
         self._failure: EngineDamage | None = None
         self._files = LiveFiles(path)
+        self._files.hold_existing()
         self.cuts = cuts
 
     @classmethod
