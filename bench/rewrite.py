@@ -53,7 +53,8 @@ async def _run(leader: Server, servers: Sequence[Server], keys: int, soak_second
         await _settle(pids)
         written, cpu, deadline = written_bytes(pids), sum(map(cpu_seconds, pids)), time.monotonic() + soak_seconds
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_probe, leader, latencies)
+            for server in servers:
+                nursery.start_soon(_probe, server, latencies)
             for rounds in itertools.count(1):
                 has_space = await _put_all(client, random.sample(range(keys), keys // ROUNDS), random)
                 reported = await client.status()
@@ -131,7 +132,7 @@ ROWS = (
     ("final database size, MiB", "size_final", "{:.0f}"),
     ("peak anonymous memory in the first half, MiB", "memory_early", "{:.0f}"),
     ("peak anonymous memory in the second half, MiB", "memory_late", "{:.0f}"),
-    ("slowest serializable read, ms", "pause", "{:.0f}"),
+    ("slowest serializable read on any member, ms", "pause", "{:.0f}"),
 )
 
 
