@@ -23,7 +23,9 @@ from trioetcd.storage.engine import Engine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
-PIECE_BYTES: Final = 128 << 20  # about a second's work
+PIECE_BYTES: Final = 32 << 20
+"""LevelDB unmaps a piece's old tables while reads wait for its mutex. For 128 MiB, that can take over 100 ms."""
+
 CHECK_SECONDS: Final = 1.0
 OBSOLETE_BYTES_MIN: Final = 4 << 20
 
