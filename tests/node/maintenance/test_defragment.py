@@ -76,6 +76,30 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
+async def test_a_pass_waits_for_a_compaction_that_starts_during_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The scan for the compaction's hash would keep every replaced table on disk."""
+    monkeypatch.setattr(defragment, "PIECE_BYTES", 500_000)
+    machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=200_000))
+    for number in range(3000):
+        do(machine, m.PutRequest(key=b"%d" % (number % 1500), value=bytes(1000)))
+    machine.engine.settle()
+    was_compacting = []
+
+    def rewrite_piece(*_) -> None:
+        was_compacting.append(machine.store.compaction.is_pending)
+        if len(was_compacting) == 1:
+            trio.from_thread.run_sync(do, machine, m.CompactionRequest(revision=machine.store.revision))
+
+    monkeypatch.setattr(machine.engine, "compact", rewrite_piece)
+    with closing(machine):
+        async with running_defragmenter(machine, []) as defragmenter:
+            await defragmenter.defragment()
+    assert len(was_compacting) > 3
+    assert not any(was_compacting)
+
+
 async def test_space_is_reclaimed_automatically_once_half_is_unused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:

@@ -24,7 +24,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
 PIECE_BYTES: Final = 32 << 20
-"""LevelDB unmaps a piece's old tables while reads wait for its mutex. For 128 MiB, that can take over 100 ms."""
+"""Pieces are small because reads wait for LevelDB's mutex while it unmaps a piece's old tables."""
 
 CHECK_SECONDS: Final = 1.0
 OBSOLETE_BYTES_MIN: Final = 4 << 20
@@ -89,9 +89,11 @@ class Defragmenter:
 
     async def _reclaim(self) -> None:
         machine = self._machine
-        await self._wait_compacted(machine.store.compact_revision)
         start, last = 0, machine.store.revision
         while start <= last:
+            # A compaction scans the engine for its hash, and LevelDB keeps every table that is replaced during a scan.
+            # Without this wait, the disk would hold the data three times, and reads would stall when the scan ends.
+            await self._wait_compacted(machine.store.compact_revision)
             end = piece_end(machine.engine, start, last)
             while machine.store.compaction.delete_obsolete(end):
                 await self._write_behind.flush()
