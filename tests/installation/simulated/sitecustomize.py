@@ -31,7 +31,8 @@ is_hidden = re.compile("|".join(LINUX_ONLY + (UNIX_ONLY if PLATFORM == "win32" e
 def load_libc(name, **options):
     if PLATFORM == "win32":
         raise TypeError("LoadLibrary() argument 1 must be str, not None")
-    return types.SimpleNamespace(signal=ctypes.CDLL(name, **options).signal)
+    library = ctypes.CDLL(name, **options)
+    return types.SimpleNamespace(signal=library.signal, mmap=library.mmap, munmap=library.munmap)
 
 
 def full_fsync(descriptor, command, *args):
