@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
+
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
@@ -36,15 +39,21 @@ from trioetcd.storage.slices import Steps, Unfinished
 from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
+Read = m.RangeRequest | m.TxnRequest
+
+CATCH_UP_SECONDS: Final = 1.0
+"""How long a serializable read waits for a revision. It must get a response even if the member has no quorum."""
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "the quota check may need to raise an alarm"
+_MAY_LAG: Final = "the revision may be committed but not applied here yet"
 
 
 class KvService:
     """Serves reads from the local store and replicates writes through Raft.
 
-    The `begin_*` and `finish_*` methods are the inline forms of frequent calls (see `node.calls.TwoSteps`).
+    The `begin_*` and `finish_*` methods are the inline forms of frequent calls (see `node.calls.TwoSteps`). A call
+    that must wait before it can begin raises `WouldBlock`. Its async form then waits, and passes `has_waited`.
     """
 
     def __init__(
@@ -75,14 +84,41 @@ class KvService:
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
         """Read a key range. The read is linearizable unless `serializable` is set."""
         context = context._replace(encoding=None)  # callers may need decoded key-values
-        return await run_steps(self.begin_range, self.finish_range, request, context)
+        await self._catch_up(request)
+        return await run_steps(partial(self.begin_range, has_waited=True), self.finish_range, request, context)
 
-    def begin_range(self, request: m.RangeRequest, _: CallContext, waiter: Waiter) -> bool:
+    def begin_range(self, request: m.RangeRequest, _: CallContext, waiter: Waiter, *, has_waited: bool = False) -> bool:
         check_range(request)
-        if request.serializable or self._reads.may_read_now():
+        return self._begin_read(request, waiter, serializable=request.serializable, has_waited=has_waited)
+
+    def _begin_read(self, request: Read, waiter: Waiter, *, serializable: bool, has_waited: bool) -> bool:
+        if serializable:
+            if not has_waited and self._is_ahead(request):
+                raise WouldBlock(_MAY_LAG)
+            return False
+        if self._reads.may_read_now():
             return False
         self._reads.join(waiter)
         return True
+
+    async def _catch_up(self, request: Read) -> None:
+        """Before a serializable read at a revision that is not applied here, try to catch up with the leader.
+
+        A client that balances its calls may have got the revision from another member a moment ago, as Go's STM does.
+        If this member cannot catch up, the read itself reports the future revision.
+        """
+        if self._is_ahead(request):
+            with trio.move_on_after(CATCH_UP_SECONDS), suppress(ApiError):
+                await self._reads.wait_linearizable()
+
+    def _is_ahead(self, request: Read) -> bool:
+        """Return whether `request` is a serializable read at a revision that this member has not applied."""
+        if isinstance(request, m.RangeRequest):
+            return request.serializable and request.revision > self._machine.store.revision
+        return is_serializable(request) and any(
+            op.request_range is not None and self._is_ahead(op.request_range)
+            for op in (*request.success, *request.failure)
+        )
 
     def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
         self._authenticator.check_read(context, request)
@@ -153,12 +189,12 @@ class KvService:
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
         await self._check_quota(request)
-        return await run_steps(partial(self.begin_put, has_capacity=True), self.finish_put, request, context)
+        return await run_steps(partial(self.begin_put, has_waited=True), self.finish_put, request, context)
 
     def begin_put(
-        self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
+        self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
     ) -> bool:
-        if self._quota.is_nearly_full and not has_capacity:
+        if self._quota.is_nearly_full and not has_waited:
             raise WouldBlock(_MAY_BE_FULL)
         check_put(request)
         self._proposals.enqueue(self._authenticator.request(request, context), waiter)
@@ -210,12 +246,13 @@ class KvService:
     async def txn(self, request: m.TxnRequest, context: CallContext) -> m.TxnResponse:
         """Execute a transaction atomically. Read-only transactions bypass the Raft log."""
         await self._check_quota(request)
-        return await run_steps(partial(self.begin_txn, has_capacity=True), self.finish_txn, request, context)
+        await self._catch_up(request)
+        return await run_steps(partial(self.begin_txn, has_waited=True), self.finish_txn, request, context)
 
     def begin_txn(
-        self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
+        self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
     ) -> bool:
-        if self._quota.is_nearly_full and not has_capacity:
+        if self._quota.is_nearly_full and not has_waited:
             raise WouldBlock(_MAY_BE_FULL)
         depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):
@@ -224,10 +261,7 @@ class KvService:
             self._quota.check_alarm(request)
             self._proposals.enqueue(self._authenticator.request(request, context), waiter)
             return True
-        if is_serializable(request) or self._reads.may_read_now():
-            return False
-        self._reads.join(waiter)
-        return True
+        return self._begin_read(request, waiter, serializable=is_serializable(request), has_waited=has_waited)
 
     def finish_txn(
         self, request: m.TxnRequest, context: CallContext, applied: m.TxnResponse | Unfinished[m.TxnResponse] | None

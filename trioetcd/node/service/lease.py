@@ -63,12 +63,12 @@ class LeaseService:
         """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""
         if self._quota.is_nearly_full:
             await self._quota.admit(request)
-        return await run_steps(partial(self.begin_grant, has_capacity=True), self.finish_grant, request, context)
+        return await run_steps(partial(self.begin_grant, has_waited=True), self.finish_grant, request, context)
 
     def begin_grant(
-        self, request: m.LeaseGrantRequest, context: CallContext, waiter: Waiter, *, has_capacity: bool = False
+        self, request: m.LeaseGrantRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
     ) -> bool:
-        if not has_capacity and self._quota.is_nearly_full:
+        if not has_waited and self._quota.is_nearly_full:
             raise WouldBlock("the quota check may need to raise an alarm")
         granted = m.LeaseGrantRequest(
             TTL=max(request.TTL, self._ttl_seconds_min), ID=request.ID or self._random.getrandbits(63) or 1

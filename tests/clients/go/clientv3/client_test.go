@@ -37,12 +37,7 @@ func secured(t *testing.T) *tls.Config {
 
 func connect(t *testing.T) (*clientv3.Client, context.Context) {
 	t.Helper()
-	return connectTo(t, endpoints(t)...)
-}
-
-func connectTo(t *testing.T, urls ...string) (*clientv3.Client, context.Context) {
-	t.Helper()
-	client, err := clientv3.New(clientv3.Config{Endpoints: urls, DialTimeout: 5 * time.Second, TLS: secured(t)})
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints(t), DialTimeout: 5 * time.Second, TLS: secured(t)})
 	must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	t.Cleanup(func() {

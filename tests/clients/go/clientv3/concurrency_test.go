@@ -86,15 +86,8 @@ func TestSTM(t *testing.T) {
 		_, err := client.Put(ctx, account(number), "100")
 		must(t, err)
 	}
-	// STM follows its first read with serializable reads at the same revision. Another member may not have applied that
-	// revision yet, so each transfer stays on one member.
-	var members []*clientv3.Client
-	for _, endpoint := range endpoints(t) {
-		member, _ := connectTo(t, endpoint)
-		members = append(members, member)
-	}
-	move := func(member *clientv3.Client, from, to string) error {
-		_, err := concurrency.NewSTM(member, func(stm concurrency.STM) error {
+	move := func(from, to string) error {
+		_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
 			source, _ := strconv.Atoi(stm.Get(from))
 			target, _ := strconv.Atoi(stm.Get(to))
 			stm.Put(from, strconv.Itoa(source-1))
@@ -106,7 +99,7 @@ func TestSTM(t *testing.T) {
 	var movers sync.WaitGroup
 	for number := range transfers {
 		movers.Go(func() {
-			if err := move(members[number%len(members)], account(number), account(number+1+number%3)); err != nil {
+			if err := move(account(number), account(number+1+number%3)); err != nil {
 				t.Error(err)
 			}
 		})
