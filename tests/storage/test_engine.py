@@ -5,6 +5,7 @@ from __future__ import annotations
 import resource
 import stat
 from contextlib import closing
+from itertools import islice
 from pathlib import Path
 from random import Random
 from threading import Thread
@@ -251,6 +252,23 @@ def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tup
         engine.compact(*bounds)
         assert engine.size_bytes() < 80_000
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
+
+
+def test_a_long_scan_of_a_view_does_not_keep_replaced_tables(tmp_path: Path) -> None:
+    pairs = [(b"%05d" % number + suffix, bytes(200)) for number in range(5000) for suffix in (b"", b"\0")]
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        engine.write(pairs)
+        engine.compact()
+        size_bytes = engine.size_bytes()
+        with engine.view() as view:
+            scan = view.range(pairs[1][0], pairs[-1][0])
+            found = [next(scan)]
+            engine.write([(b"04000", None), (b"04000-new", b"")])
+            engine.compact()
+            found += islice(scan, 5000)
+            engine.flush()  # LevelDB deletes unused tables after its next flush or merge
+            assert engine.size_bytes() < 1.2 * size_bytes
+            assert [*found, *scan] == pairs[1:-1]
 
 
 def test_files_are_checked_during_a_compaction(tmp_path: Path) -> None:

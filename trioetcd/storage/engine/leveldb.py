@@ -26,8 +26,9 @@ import os
 import re
 import shutil
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -53,6 +54,7 @@ BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
 """The file that names the manifest; without it there is no database."""
 
+_PAIRS_PER_ITERATOR: Final = 2048
 _LAST: Final = b"\xff" * 16
 _LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of LevelDB's property "sstables"
 
@@ -325,7 +327,15 @@ class LevelView:
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        return _iterate(self._path, self._snapshot, start, end, fill_cache=False)
+        # An iterator keeps every table that is replaced while it is open, which can double the disk use during a backup.
+        # The snapshot alone keeps no files, so the scan can continue with a new iterator.
+        while True:
+            with closing(_iterate(self._path, self._snapshot, start, end, fill_cache=False)) as pairs:
+                yield from islice(pairs, _PAIRS_PER_ITERATOR)
+                pair = next(pairs, None)
+            if pair is None:
+                return
+            start = pair[0]
 
     def close(self) -> None:
         self._snapshot.close()
@@ -408,7 +418,7 @@ def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffe
 
 def _iterate(
     path: Path, source: Any, start: bytes, end: bytes | None, *, fill_cache: bool
-) -> Iterator[tuple[bytes, bytes]]:
+) -> Generator[tuple[bytes, bytes], None, None]:
     if end is not None and start >= end:
         return
     try:
