@@ -76,10 +76,10 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
-async def test_a_pass_waits_for_a_compaction_that_starts_during_it(
+async def test_a_compaction_that_starts_during_a_pass_does_not_delay_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The scan for the compaction's hash would keep every replaced table on disk."""
+    """Frequent compactions of a large store would starve the pass, and the disk would fill up."""
     monkeypatch.setattr(defragment, "PIECE_BYTES", 500_000)
     machine = StateMachine.open(engine=LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=200_000))
     for number in range(3000):
@@ -90,14 +90,15 @@ async def test_a_pass_waits_for_a_compaction_that_starts_during_it(
     def rewrite_piece(*_) -> None:
         was_compacting.append(machine.store.compaction.is_pending)
         if len(was_compacting) == 1:
+            machine.store.compaction.is_paused = True
             trio.from_thread.run_sync(do, machine, m.CompactionRequest(revision=machine.store.revision))
 
     monkeypatch.setattr(machine.engine, "compact", rewrite_piece)
-    with closing(machine):
+    with closing(machine), trio.fail_after(20):
         async with running_defragmenter(machine, []) as defragmenter:
             await defragmenter.defragment()
     assert len(was_compacting) > 3
-    assert not any(was_compacting)
+    assert all(was_compacting[1:])
 
 
 async def test_space_is_reclaimed_automatically_once_half_is_unused(

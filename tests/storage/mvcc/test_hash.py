@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import hash_in_slices
 from trioetcd.storage.slices import SliceSize, run_to_completion
@@ -71,6 +73,28 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     assert store.hash_kv(18).compact_revision == 18, "members compare the state alone"
     restarted = StateMachine.open(engine=machine.engine).store
     assert run_to_completion(restarted.compaction_hashes.for_revision(18)) == restarted.hash_kv(18) == store.hash_kv(18)
+
+
+def test_space_is_reclaimed_while_a_compaction_computes_its_hash(tmp_path) -> None:
+    engine = LevelEngine.open(tmp_path / "db", create=True)
+    with closing(StateMachine.open(engine=engine, slice_size=SliceSize(keys=5))) as machine:
+        store = machine.store
+        do(machine, *(m.PutRequest(key=b"k%d" % (number % 50), value=bytes(10_000)) for number in range(200)))
+        do(machine, m.CompactionRequest(revision=191))
+        while store.compaction_hashes.step() or store.compaction.step():
+            pass
+        expected = store.hash_kv(201)
+        do(machine, m.CompactionRequest(revision=201))
+        engine.compact()
+        assert store.compaction_hashes.step()
+
+        assert store.compaction.delete_obsolete(201)
+        engine.compact()
+        assert all(store.compaction_hashes.step() for _ in range(8))
+        engine.flush()  # LevelDB deletes unused tables after its next flush or merge
+
+        assert engine.size_bytes() < 700_000
+        assert run_to_completion(store.compaction_hashes.for_revision(201)) == expected
 
 
 def test_the_hashes_of_the_last_compactions_are_kept(machine: StateMachine) -> None:

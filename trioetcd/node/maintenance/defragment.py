@@ -89,11 +89,9 @@ class Defragmenter:
 
     async def _reclaim(self) -> None:
         machine = self._machine
+        await self._wait_compacted(machine.store.compact_revision)
         start, last = 0, machine.store.revision
         while start <= last:
-            # A compaction scans the engine for its hash, and LevelDB keeps every table that is replaced during a scan.
-            # Without this wait, the disk would hold the data three times, and reads would stall when the scan ends.
-            await self._wait_compacted(machine.store.compact_revision)
             end = piece_end(machine.engine, start, last)
             while machine.store.compaction.delete_obsolete(end):
                 await self._write_behind.flush()

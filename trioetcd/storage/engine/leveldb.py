@@ -26,9 +26,9 @@ import os
 import re
 import shutil
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import closing, suppress
-from itertools import islice
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -38,6 +38,7 @@ from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_tab
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
 from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch
+from trioetcd.storage.engine.scans import scan_in_pieces
 from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
@@ -327,15 +328,8 @@ class LevelView:
         return value
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        # An iterator keeps every table that is replaced while it is open, which can double the disk use during a backup.
-        # The snapshot alone keeps no files, so the scan can continue with a new iterator.
-        while True:
-            with closing(_iterate(self._path, self._snapshot, start, end, fill_cache=False)) as pairs:
-                yield from islice(pairs, _PAIRS_PER_ITERATOR)
-                pair = next(pairs, None)
-            if pair is None:
-                return
-            start = pair[0]
+        scan_from = partial(_iterate, self._path, self._snapshot, end=end, fill_cache=False)
+        return scan_in_pieces(scan_from, start, _PAIRS_PER_ITERATOR)
 
     def close(self) -> None:
         self._snapshot.close()
@@ -418,7 +412,7 @@ def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffe
 
 def _iterate(
     path: Path, source: Any, start: bytes, end: bytes | None, *, fill_cache: bool
-) -> Generator[tuple[bytes, bytes], None, None]:
+) -> Iterator[tuple[bytes, bytes]]:
     if end is not None and start >= end:
         return
     try:

@@ -122,7 +122,9 @@ def _hash(
     crc = google_crc32c.extend(0, _BUCKET)
     counted: list[tuple[bytes, bytes]] = []
     count = read_bytes = 0
-    for pair in store.records(0, revision):
+    # A compaction waits for its own hash, so no record that counts can be deleted meanwhile. Other hashes may be
+    # overtaken by a compaction, and need one consistent iterator.
+    for pair in store.records_in_pieces(revision) if is_compacting else store.records(0, revision):
         record, raw = pair
         rev = revision_of_record(record)
         if main_of(rev) > compacted or (

@@ -16,6 +16,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.containers import SortedKeys
 from trioetcd.storage.engine import Engine, View
 from trioetcd.storage.engine.protocol import LargeBatch
+from trioetcd.storage.engine.scans import scan_in_pieces
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.compaction import Compaction
@@ -47,6 +48,7 @@ from trioetcd.storage.writes import PendingWrites
 _PENDING_COST: Final = 32
 """Deletions up to 1/32 of a slice are never deferred, because each pending deletion slows down every lookup."""
 SMALL_DELETION_KEYS: Final = SLICE_SIZE.deletions // _PENDING_COST
+_SLICES_PER_ITERATOR: Final = 2
 
 
 Change = tuple[m.KeyValue, int]
@@ -292,6 +294,11 @@ class Versions:
         This bypasses `PendingWrites`, so do not call it while changes are unflushed.
         """
         return self._engine.range(first_record_of(first), first_record_of(last + 1))
+
+    def records_in_pieces(self, last: int) -> Iterator[tuple[bytes, bytes]]:
+        """Like `records` from the first revision, but records that are deleted during the scan may be missing."""
+        end, pairs_max = first_record_of(last + 1), _SLICES_PER_ITERATOR * self.slice_size.keys
+        return scan_in_pieces(lambda start: self._engine.range(start, end), first_record_of(0), pairs_max)
 
     # -- compaction
 
