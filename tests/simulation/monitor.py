@@ -135,8 +135,8 @@ class Monitor:
 
         return patch.object(owner, name, wrapper)
 
-    def _on_put(self, *_: object, has_capacity: bool = False) -> None:
-        self.note("put served by a task" if has_capacity else "put served inline")
+    def _on_put(self, *_: object, has_waited: bool = False) -> None:
+        self.note("put served by a task" if has_waited else "put served inline")
 
     def _on_expiry(self, _: object, expiry: LeaseExpiry, *__: object) -> None:
         self.note("lease expiring", expiry._leadership.member_id)
