@@ -1,3 +1,3 @@
 """An etcd-compatible cluster member and its client, as Trio programs."""
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

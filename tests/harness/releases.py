@@ -14,6 +14,7 @@ from tests.harness.tiers import Unavailable
 RELEASES = {
     "0.1.0": "bfd669ab1e15a7cdba2d6dda00bcb44dd83291bc",
     "0.2.0": "b92d9dc3b80a4eb488d361f6be80507045d0b457",
+    "0.3.0": "b3427592c13c8cdaa39c9e30a7c9617e22e08444",
 }
 
 _MAIN = "import runpy, sys; sys.path.insert(0, {tree!r}); runpy.run_module('trioetcd', run_name='__main__')"
