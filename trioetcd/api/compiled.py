@@ -29,16 +29,25 @@ class Compiled(dict[type, Callable[..., Any]]):
         self._names_of = names_of
 
     def __missing__(self, cls: type) -> Callable[..., Any]:
+        # Other threads must not see a function before all the functions that it calls are bound. There is no lock,
+        # which a fork could leave acquired: threads that race each compile a complete set, and either set will do.
+        unpublished: dict[type, Callable[..., Any]] = {}
+        function = self._compile(cls, unpublished)
+        self.update(unpublished)
+        return function
+
+    def _compile(self, cls: type, unpublished: dict[type, Callable[..., Any]]) -> Callable[..., Any]:
+        if known := unpublished.get(cls) or self.get(cls):
+            return known
         namespace: dict[str, Any] = {"cls": cls, **self._names, **self._names_of(cls)}
         source = "\n".join(self._source(cls))
         exec(compile(source, f"<{self._kind} of {cls.__name__}>", "exec"), namespace)  # noqa: S102 # our own source
-        function: Callable[..., Any] = namespace["run"]
-        self[cls] = function
+        unpublished[cls] = namespace["run"]  # before the nested classes, which may refer back to this one
         for spec in fields_of(cls):
             if spec.message is not None:
                 nested = spec.message()
-                namespace[f"run_{nested.__name__}"] = self[nested]
-        return function
+                namespace[f"run_{nested.__name__}"] = self._compile(nested, unpublished)
+        return unpublished[cls]
 
 
 def unset(spec: FieldSpec) -> str:

@@ -90,7 +90,7 @@ def _write_header(header: m.ResponseHeader, parts: list[str]) -> None:
 
 
 def _learn_origin(cluster_id: int, member_id: int, raft_term: int) -> tuple[str, str]:
-    if len(_origins) == _ORIGINS_MAX:
+    if len(_origins) >= _ORIGINS_MAX:
         _origins.clear()
     fields = (("cluster_id", cluster_id), ("member_id", member_id))
     before = "{" + "".join(f'"{name}":"{value}",' for name, value in fields if value)

@@ -52,13 +52,19 @@ class _Shapes(dict[type, go_json.Shape]):
     """Caches the JSON shape of each message class."""
 
     def __missing__(self, cls: type) -> go_json.Shape:
-        shape = self[cls] = go_json.Shape()
+        shape = self[cls] = _shape_of(cls, {})  # published when complete, or another thread would skip fields
+        return shape
+
+
+def _shape_of(cls: type, started: dict[type, go_json.Shape]) -> go_json.Shape:
+    if cls not in started:
+        shape = started[cls] = go_json.Shape()
         for spec in fields_of(cls):
             inner = go_json.Shape() if spec.repeated else None
             if spec.message is not None:
-                inner = self[spec.message()]
+                inner = _shape_of(spec.message(), started)
             shape[spec.name.encode()] = shape[spec.camel_name.encode()] = inner
-        return shape
+    return started[cls]
 
 
 _SHAPES: Final = _Shapes()

@@ -1,0 +1,62 @@
+"""Codecs are built on first use, and no thread ever sees one that is incomplete."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from trioetcd.api import messages as m
+from trioetcd.api.compiled import Compiled
+from trioetcd.api.json_codec import exact
+from trioetcd.api.schema import fields_of
+
+
+def nested_names(cls):
+    """Generate a function that returns the functions of the nested messages."""
+    yield f"def run(): return [{', '.join(f'run_{s.message().__name__}' for s in fields_of(cls) if s.message)}]"
+
+
+def test_a_second_thread_gets_a_complete_function_during_the_first_compilation():
+    second = []
+
+    def source(cls):
+        if cls is m.RequestOp and not second:
+            second.append(None)
+            with ThreadPoolExecutor() as pool:
+                second.extend(pool.submit(compiled.__getitem__, m.TxnRequest).result()())
+        return nested_names(cls)
+
+    compiled = Compiled("test", source, {})
+    assert len(compiled[m.TxnRequest]()) == len(second[1:]) == 3
+
+
+def test_an_interrupted_compilation_leaves_nothing_behind():
+    interrupts = [KeyboardInterrupt()]
+
+    def source(cls):
+        if cls is m.RequestOp and interrupts:
+            raise interrupts.pop()
+        return nested_names(cls)
+
+    compiled = Compiled("test", source, {})
+    with pytest.raises(KeyboardInterrupt):
+        compiled[m.TxnRequest]
+    assert len(compiled[m.TxnRequest]()) == 3
+
+
+def test_a_second_thread_decodes_every_field_while_the_first_builds_a_json_shape(monkeypatch):
+    text = b'{"success": [{"requestPut": {"key": "YQ=="}}]}'
+    second = []
+
+    def pause(cls):
+        if cls is m.Compare and not second:
+            second.append(None)
+            with ThreadPoolExecutor() as pool:
+                second.append(pool.submit(exact.decode_checked, m.TxnRequest, text, 0).result())
+        return fields_of(cls)
+
+    monkeypatch.setattr(exact, "_SHAPES", type(exact._SHAPES)())  # as in a new process
+    monkeypatch.setattr(exact, "fields_of", pause)
+    expected = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(key=b"a"))])
+    assert exact.decode_checked(m.TxnRequest, text, 0) == second[1] == expected
