@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 import pytest
@@ -60,6 +61,14 @@ class Blocking:
 
 Flavor = Trio | Asyncio | Blocking
 FLAVORS = {"trio": Trio(), "asyncio": Asyncio(), "blocking": Blocking()}
+
+
+def for_each_client(test: Callable[..., Any]) -> Callable[..., None]:
+    def run(**arguments: Any) -> None:
+        arguments["flavor"].run(partial(test, **arguments))
+
+    run.__signature__ = inspect.signature(test)
+    return pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))(run)
 
 
 class AsyncSyntax:

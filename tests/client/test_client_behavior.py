@@ -4,18 +4,16 @@
 
 from __future__ import annotations
 
-import inspect
 import pickle
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import pytest
 
-from tests.client.flavors import FLAVORS, Flavor
+from tests.client.flavors import Flavor, for_each_client
 from trioetcd import client as core
 from trioetcd.client import LeaseLost, aio, blocking, delete_op, put_op
 from trioetcd.testing.server import MemoryServer
@@ -40,14 +38,6 @@ def etcd() -> Iterator[MemoryServer]:
 def cluster() -> Iterator[MemoryServer]:
     with MemoryServer(3) as server:
         yield server
-
-
-def for_each_client(test: Callable[..., Any]) -> Callable[..., None]:
-    def run(**arguments: Any) -> None:
-        arguments["flavor"].run(partial(test, **arguments))
-
-    run.__signature__ = inspect.signature(test)
-    return pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))(run)
 
 
 @for_each_client

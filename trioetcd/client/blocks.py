@@ -1,13 +1,15 @@
-"""Support for the client's `async with` blocks: background tasks, and the leases that a block depends on."""
+"""Support for the client's `async with` blocks: background tasks, reads that end with a block, and held leases."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 import trio
+
+T = TypeVar("T")
 
 
 class HeldLease(Protocol):
@@ -48,6 +50,50 @@ async def background() -> AsyncIterator[trio.Nursery]:
         error = sole_error(group)
     if error is not None:
         raise error
+
+
+class Closed(RuntimeError):
+    """An object was used after its block had exited."""
+
+
+class Reads:
+    """Runs the reads of a stream one at a time, and ends them when its block exits, even in tasks outside the block."""
+
+    def __init__(self, name: str) -> None:
+        self.is_closed = False
+        self._name = name
+        self._turn = trio.Lock()
+        self._running = trio.CancelScope()
+
+    async def run(self, read: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `read`. Raises Closed if the stream is closed first."""
+        try:
+            self._turn.acquire_nowait()  # saves a checkpoint, as `read` has its own
+        except trio.WouldBlock:
+            await self._turn.acquire()
+        try:
+            if not self.is_closed:
+                with trio.CancelScope() as self._running:
+                    return await read()
+        finally:
+            self._turn.release()
+        await trio.lowlevel.checkpoint()
+        raise Closed(f"this {self._name} is closed")
+
+    async def next(self, read: Callable[[], Awaitable[T]]) -> T:
+        """Like `run`, for `__anext__`: closing the stream ends the iteration."""
+        try:
+            return await self.run(read)
+        except Closed:
+            raise StopAsyncIteration from None
+
+    async def aclose(self) -> None:
+        """Cancel the running read and wait for it to exit, so that it cannot reconnect. Do not call this in a read."""
+        self.is_closed = True
+        self._running.cancel()
+        with trio.CancelScope(shield=True):
+            async with self._turn:
+                pass
 
 
 class Tasks:
