@@ -314,6 +314,10 @@ class RawNode:
         return self._core.transferee != NO_NODE
 
     @property
+    def commit_index(self) -> int:
+        return self._core.log.committed
+
+    @property
     def last_index(self) -> int:
         """The index of the last entry, durable or not."""
         return self._core.log.last_index()

@@ -34,6 +34,9 @@ _Reads = deque[tuple[Waiter, float]]
 class ReadIndexSource(Protocol):
     """The part of the Raft core that provides read indexes."""
 
+    @property
+    def commit_index(self) -> int: ...
+
     def read_index(self, context: bytes) -> None:
         """Request a read index. Unless the request is lost, a `ReadState` with the same context follows."""
 
@@ -106,11 +109,17 @@ class LinearizableReads:
     def may_read_now(self) -> bool:
         """Return whether a local read is linearizable without a ReadIndex round.
 
-        This holds for a leader that is the only voter, because it applies every write before acknowledging it. It must
-        first apply an entry from its current term, which covers all writes acknowledged before a restart.
+        This holds for a leader that is the only voter and has applied everything that it has committed. Otherwise a
+        learner may already have applied a later write, or its own promotion. The commit index is known only once an
+        entry from the current term is applied.
         """
-        leadership = self._leadership
-        return leadership.is_leader and self._applied.applied_term == leadership.term and self._membership.is_only_voter
+        leadership, applied = self._leadership, self._applied
+        return (
+            self._membership.is_only_voter
+            and leadership.is_leader
+            and applied.applied_term == leadership.term
+            and applied.applied_index >= self._core.commit_index
+        )
 
     async def wait_linearizable(self) -> None:
         """Wait until a read of the local state is linearizable.
