@@ -6,8 +6,21 @@ hooks: [docs/mkdocs_hooks.py]
 extra_css: [docs/site.css]
 
 theme:
-  name: readthedocs
-  highlightjs: false # it is loaded from a CDN
+  name: material
+  font: false # web fonts are loaded from another host
+  features:
+    - content.code.copy
+    - content.tabs.link # choosing a client in one example selects it in all of them
+    - navigation.footer
+    - navigation.sections
+    - search.highlight
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
 
 validation:
   omitted_files: warn
@@ -17,8 +30,9 @@ validation:
 
 markdown_extensions:
   - toc: {permalink: true}
-  - pymdownx.highlight: {noclasses: true}
+  - pymdownx.highlight
   - pymdownx.superfences
+  - pymdownx.tabbed: {alternate_style: true}
 
 plugins:
   - search
@@ -37,8 +51,20 @@ plugins:
 
 nav:
   - Overview: README.md
-  - Getting started:
-      - docs/INSTALLATION.md
+  - docs/INSTALLATION.md
+  - Python:
+      - docs/CLIENT.md
+      - docs/RECIPES.md
+      - docs/PYTEST.md
+      - docs/EMBEDDING.md
+      - examples/README.md
+  - API reference:
+      - Modules: docs/API.md
+      - docs/reference/client.md
+      - docs/reference/messages.md
+      - docs/reference/server.md
+      - docs/reference/testing.md
+  - Server:
       - docs/GUARANTEES.md
       - docs/DIFFERENCES.md
   - Operations:
@@ -54,18 +80,6 @@ nav:
       - docs/KUBERNETES.md
       - docs/PROXY.md
       - docs/V2.md
-  - Python:
-      - docs/CLIENT.md
-      - docs/RECIPES.md
-      - docs/PYTEST.md
-      - docs/EMBEDDING.md
-      - examples/README.md
-  - API reference:
-      - Modules: docs/API.md
-      - docs/reference/client.md
-      - docs/reference/messages.md
-      - docs/reference/server.md
-      - docs/reference/testing.md
   - Development:
       - CONTRIBUTING.md
       - docs/ARCHITECTURE.md
