@@ -12,6 +12,7 @@
     ├─ Unauthenticated      AuthFailed
     ├─ PermissionDenied
     ├─ LeaseLost
+    ├─ LockTimeout
     ├─ Unimplemented
     └─ ProtocolError
 
@@ -125,6 +126,13 @@ class LeaseLost(EtcdError):
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.NOT_FOUND, message)
+
+
+class LockTimeout(EtcdError):
+    """The lock was still held by another client when the timeout expired."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Code.DEADLINE_EXCEEDED, message)
 
 
 class Unimplemented(EtcdError):

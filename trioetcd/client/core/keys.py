@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
+from collections.abc import Mapping
 from enum import IntEnum
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
 
+T = TypeVar("T")
 E = TypeVar("E", bound=IntEnum)
 
 Text = bytes | str
@@ -84,3 +87,21 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     if prefix:
         return start or b"\0", prefix_end(start)
     return start, b"" if range_end is None else to_bytes(range_end)
+
+
+class TextMapping(Mapping[bytes, bytes]):
+    """A mapping of bytes whose keys may also be given as text."""
+
+    @abstractmethod
+    def __getitem__(self, key: Text) -> bytes: ...
+
+    @overload
+    def get(self, key: Text, /) -> bytes | None: ...
+    @overload
+    def get(self, key: Text, default: T) -> bytes | T: ...
+    def get(self, key: Text, default: object = None) -> object:
+        """Return the value of a key, or `default` if the key does not exist."""
+        try:
+            return self[key]
+        except KeyError:
+            return default
