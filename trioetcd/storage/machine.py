@@ -267,7 +267,7 @@ class StateMachine:
 
     def _finish_deletions(self) -> WriteSteps:
         store, writes, size = self.store, self._writes, self._slice_size.keys
-        is_more = True
+        is_more, backlog = True, math.inf
         while is_more:
             yield from self._engine.flush(_FLUSH_STEP_KEYS)  # the large batch must not overtake earlier entries
             batch = self._engine.large_batch()
@@ -283,7 +283,8 @@ class StateMachine:
             writes.forget()
             self.written, store.unwritten_from = position, revision + 1
             self.watch_hub.written()
-            is_more = self._has_work_left() or len(writes) > size
+            # Another round is useful only while the backlog shrinks, which steady writes can prevent.
+            is_more, backlog = self._has_work_left() or size < len(writes) < backlog, len(writes)
         store.end_deletion()
 
     def _has_work_left(self) -> bool:

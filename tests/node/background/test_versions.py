@@ -20,7 +20,8 @@ class Asked:
     def __init__(self) -> None:
         self.versions: list[str] = []
 
-    async def submit(self, request: Any) -> None:
+    async def submit(self, request: Any, *, bounded: bool = True) -> None:
+        assert not bounded, "a queue that clients keep full would reject every attempt"
         self.versions.append(request.op.version)
 
 

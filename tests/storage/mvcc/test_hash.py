@@ -41,10 +41,24 @@ def test_large_values_make_slices_of_their_own() -> None:
     assert len(list(hash_in_slices(machine.store))) == 5
 
 
-def test_a_concurrent_compaction_fails_the_hash(machine: StateMachine) -> None:
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_concurrent_compaction_does_not_change_the_hash(machine: StateMachine, is_empty: bool) -> None:
+    if is_empty:
+        do(machine, m.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    expected, steps = machine.store.hash_kv(), hash_in_slices(machine.store)
+    next(steps)
+    do(machine, m.PutRequest(key=b"new"))
+    do(machine, m.CompactionRequest(revision=15 if is_empty else machine.store.revision))
+    for _ in range(10):
+        machine.store.compaction.step()
+    assert run_to_completion(steps) == expected
+
+
+def test_a_hash_fails_once_it_has_delayed_a_compaction_for_too_long(machine: StateMachine) -> None:
     steps = hash_in_slices(machine.store, 15)
     next(steps)
     do(machine, m.CompactionRequest(revision=16))
+    machine.store.compaction.finish()
     with pytest.raises(ApiError) as caught:
         next(steps)
     assert caught.value == ApiError.of(ErrorKind.COMPACTED)

@@ -54,7 +54,7 @@ class Compactor:
         """Hash or compact one slice of keys, and return whether more work remains."""
         store, durations = self._machine.store, self._durations
         started, finished = durations.clock(), store.compaction.finished_revision
-        if store.compaction_hashes.step():
+        if store.compaction_hashes.step(store.compaction.target()):
             durations.compaction_db_pause.observe(durations.clock() - started)
             return True
         if not store.compaction.is_pending:

@@ -55,7 +55,7 @@ class VersionMonitor:
         if current is not None and not _is_higher(decided, current):
             return
         try:
-            await self._proposals.submit(RaftRequest(ClusterVersionSet(version=decided)))
+            await self._proposals.submit(RaftRequest(ClusterVersionSet(version=decided)), bounded=False)
         except ApiError as error:
             self._log.warning("failed to set the cluster version", version=decided, error=error.message)
         else:

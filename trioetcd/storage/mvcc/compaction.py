@@ -43,8 +43,8 @@ class Compaction:
         self.kept_revision = NEVER
         """The index is still complete from this revision on."""
         self.finished_revision = NEVER  # <= kept_revision <= revision
-        self.is_awaited: Callable[[], bool] = _no_readers
-        """Returns True while a watcher still needs the history from `kept_revision` on."""
+        self.is_awaited: Callable[[int], bool] = _no_readers
+        """Returns True while a watcher still needs history that a compaction at the given revision would drop."""
         self.is_paused = False
         """True while a large deletion is unfinished, and the index and the engine lack its tombstones."""
         self.obsolete = ObsoleteRecords()
@@ -55,6 +55,7 @@ class Compaction:
         self._dropped: deque[int] = deque()  # revisions that have left the index and are not yet in `obsolete`
         self._holds: list[int] = []  # the compact revision at the start of each `held` block
         self._held_steps = 0
+        self._target = NEVER
 
     @property
     def is_pending(self) -> bool:
@@ -65,6 +66,15 @@ class Compaction:
     def is_recovering(self) -> bool:
         """True until the list of obsolete records has been rebuilt after opening the engine."""
         return self.finished_revision < self._opened_revision
+
+    def target(self) -> int:
+        """Return the revision that `step` works toward.
+
+        It advances only once it is reached. Otherwise, a stream of compactions could postpone them all indefinitely.
+        """
+        if self._target <= self.finished_revision:
+            self._target = self.revision
+        return self._target
 
     @contextmanager
     def held(self) -> Iterator[None]:
@@ -102,8 +112,8 @@ class Compaction:
         if self.finished_revision == self.kept_revision:
             self._held_steps += 1
             holds = self._holds if self._held_steps <= HELD_STEPS_MAX else ()
-            revision = min((held for held in holds if held >= self.kept_revision), default=self.revision)
-            if revision <= self.kept_revision or self.is_awaited():
+            revision = min([self.target(), *(held for held in holds if held >= self.kept_revision)])
+            if revision <= self.kept_revision or self.is_awaited(revision):
                 return True
             self._begin(revision)
         bytes_end = self.dropped_bytes + _STEP_BYTES
@@ -142,7 +152,7 @@ class Compaction:
             pass
 
 
-def _no_readers() -> bool:
+def _no_readers(_: int) -> bool:
     return False
 
 

@@ -13,6 +13,7 @@ Compacting at a revision therefore changes its hash, but members that compact at
 
 from __future__ import annotations
 
+import math
 from collections.abc import Generator
 from itertools import chain
 from typing import Final, NamedTuple
@@ -54,12 +55,17 @@ class CompactionHashes:
     def schedule(self, revision: int, compacted: int) -> None:
         """Schedule hashing for a compaction at `revision`. `compacted` is the previous compact revision."""
         self._due[revision] = compacted
+        _, *waiting = self._due  # the first may be in progress
+        if len(waiting) > _HASHES_KEPT:
+            del self._due[waiting[0]]  # the later hashes would evict it anyway
 
-    def step(self) -> bool:
-        """Hash one slice, or return False if no work remains. Compaction must not remove records until then."""
+    def step(self, revision_max: float = math.inf) -> bool:
+        """Hash one slice, or return False if no work remains up to `revision_max`, which may then be compacted."""
         if not self._due:
             return False
         revision, compacted = next(iter(self._due.items()))
+        if revision > revision_max:
+            return False
         if self._store.written_revision < revision:
             return True  # a large deletion is still being written to the engine
         if self._steps is None:
@@ -82,8 +88,7 @@ class CompactionHashes:
             yield
         if revision in self._hashes:
             return self._hashes[revision]
-        revision = _resolve(self._store, revision)
-        return (yield from _hash(self._store, revision, self._store.compact_revision))
+        return (yield from _hash_retained(self._store, revision, counts_last_deletion=False))
 
 
 def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
@@ -92,10 +97,15 @@ def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
     The result depends only on replicated state and is unaffected by writes between slices. For compatibility with older
     releases, it includes tombstones at the compact revision, which etcd omits.
 
-    Raises `RevisionUnwritten`, FUTURE_REV, or COMPACTED if the revision is compacted before hashing finishes.
+    Raises `RevisionUnwritten`, FUTURE_REV or COMPACTED. Like a read, it delays later compactions for a limited time.
     """
+    return _hash_retained(store, revision, counts_last_deletion=True)
+
+
+def _hash_retained(store: Versions, revision: int, *, counts_last_deletion: bool) -> Steps[HashKv]:
     revision = _resolve(store, revision)
-    return (yield from _hash(store, revision, store.compact_revision, counts_last_deletion=True))
+    with store.compaction.held():
+        return (yield from _hash(store, revision, store.compact_revision, counts_last_deletion=counts_last_deletion))
 
 
 def _resolve(store: Versions, revision: int) -> int:
@@ -123,7 +133,7 @@ def _hash(
     counted: list[tuple[bytes, bytes]] = []
     count = read_bytes = 0
     # A compaction waits for its own hash, so no record that counts can be deleted meanwhile. Other hashes may be
-    # overtaken by a compaction, and need one consistent iterator.
+    # overtaken once their hold expires, and need one consistent iterator.
     for pair in store.records_in_pieces(revision) if is_compacting else store.records(0, revision):
         record, raw = pair
         rev = revision_of_record(record)
@@ -139,7 +149,7 @@ def _hash(
             counted.clear()
             count = read_bytes = 0
             yield
-            if store.compact_revision > revision and not is_compacting:
+            if store.compaction.kept_revision > (revision if any_kept else compacted) and not is_compacting:
                 raise ApiError.of(ErrorKind.COMPACTED)
     return HashKv(_extend(crc, counted), revision, compacted)
 

@@ -67,7 +67,8 @@ class WatchHub:
         self._streams: dict[Receiver, None] = {}
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}  # in the order in which they are served
-        self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up; served first
+        self._keeping_up: dict[Watcher, None] = {}  # unsynced watchers whose clients keep up
+        self._prefers_keeping_up = False  # alternates, so that neither kind of watcher starves the other
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
         self.wake: Callable[[], None] = _ignore
@@ -163,14 +164,15 @@ class WatchHub:
                     watcher.next_revision = max(watcher.next_revision, revision)
                     self._unsynced[watcher] = self._keeping_up[watcher] = None
 
-    def _awaits_history(self) -> bool:
-        """Return whether compaction must wait for unsynced watchers whose clients are keeping up.
+    def _awaits_history(self, revision: int) -> bool:
+        """Return whether a compaction must wait for watchers that need its history and whose clients keep up.
 
-        If all their queues are full, they become ordinary unsynced watchers that compaction may cancel.
+        The previous values of the events at `revision` are part of that history. If the queues of all these watchers
+        are full, they become ordinary unsynced watchers that compaction may cancel.
         """
-        if any(watcher.stream.has_capacity for watcher in self._keeping_up):
+        if any(one.next_revision <= revision and one.stream.has_capacity for one in self._keeping_up):
             return True
-        self._keeping_up.clear()
+        self._keeping_up = {one: None for one in self._keeping_up if one.next_revision > revision}
         return False
 
     def written(self) -> None:
@@ -219,7 +221,7 @@ class WatchHub:
         skipped; `wake` is called when a queue has capacity again.
         """
         yield from self._cancel_compacted()
-        ready = self._ready(self._keeping_up) or self._ready(self._unsynced)
+        ready = self._next_batch()
         if not ready:
             return False
         first = min(watcher.next_revision for watcher in ready)
@@ -237,9 +239,19 @@ class WatchHub:
                 self._synced.add(watcher)
             else:
                 self._unsynced[watcher] = None  # move to the back, for round-robin fairness
+                if watcher in self._keeping_up:
+                    self._keeping_up[watcher] = self._keeping_up.pop(watcher)
         if self._progress_requested:
             self._send_progress()
         return any(map(self._is_ready, self._unsynced))
+
+    def _next_batch(self) -> list[Watcher]:
+        """Choose watchers of one kind, because a replay starts at the oldest revision that any of them needs."""
+        self._prefers_keeping_up = not self._prefers_keeping_up
+        others = (one for one in self._unsynced if one not in self._keeping_up)
+        if self._prefers_keeping_up:
+            return self._ready(self._keeping_up) or self._ready(others)
+        return self._ready(others) or self._ready(self._keeping_up)
 
     def _is_ready(self, watcher: Watcher) -> bool:
         """Return whether the watcher's queue has capacity and its next revision is in the engine."""
