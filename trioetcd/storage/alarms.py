@@ -13,6 +13,9 @@ from trioetcd.storage.writes import PendingWrites
 
 _TYPE_BYTES: Final = 1
 _TYPES: Final = frozenset((int(m.AlarmType.NOSPACE), int(m.AlarmType.CORRUPT)))
+_MANUAL: Final = b"manual"
+"""The stored value of an alarm that a client raised. Older releases and etcd do not record this, so it must never
+affect the result of an entry or a hash."""
 
 
 class Alarms(Component):
@@ -20,10 +23,10 @@ class Alarms(Component):
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
-        self._raised: dict[tuple[int, int], None] = {}  # (alarm, member ID)
-        for key, _ in engine.range(ALARM_PREFIX, prefix_end(ALARM_PREFIX)):
+        self._raised: dict[tuple[int, int], bool] = {}  # whether it is manual, by alarm and member ID
+        for key, value in engine.range(ALARM_PREFIX, prefix_end(ALARM_PREFIX)):
             prefix = key[: len(ALARM_PREFIX) + _TYPE_BYTES]
-            self._raised[prefix[-1], unsigned_id(prefix, key)] = None
+            self._raised[prefix[-1], unsigned_id(prefix, key)] = value == _MANUAL
         self._refresh()
         self.changes = {
             m.AlarmRequest: self._handle,
@@ -33,7 +36,7 @@ class Alarms(Component):
 
     def _handle(self, request: m.AlarmRequest) -> m.AlarmResponse:
         if request.action == m.AlarmAction.ACTIVATE:
-            return m.AlarmResponse(alarms=self.activate(request.memberID, request.alarm))
+            return m.AlarmResponse(alarms=self.activate(request.memberID, request.alarm, is_manual=True))
         if request.action == m.AlarmAction.DEACTIVATE:
             return m.AlarmResponse(alarms=self.deactivate(request.memberID, request.alarm))
         return m.AlarmResponse(alarms=self.get(request.alarm))
@@ -58,12 +61,16 @@ class Alarms(Component):
     def is_raised(self, member_id: int, alarm: int) -> bool:
         return (alarm, member_id) in self._raised
 
-    def activate(self, member_id: int, alarm: int) -> list[m.AlarmMember]:
+    def raised_by_members(self, alarm: int) -> list[int]:
+        """Return the member IDs of the active alarms of one type, except for those that a client raised."""
+        return sorted(one for (kind, one), is_manual in self._raised.items() if kind == alarm and not is_manual)
+
+    def activate(self, member_id: int, alarm: int, *, is_manual: bool = False) -> list[m.AlarmMember]:
         """Activate an alarm if it is not already active. NONE and unknown types are ignored."""
         if alarm not in _TYPES:
             return []
-        self._raised[alarm, member_id] = None
-        self._writes.put(self._key(member_id, alarm), b"")
+        is_manual = self._raised[alarm, member_id] = is_manual or self._raised.get((alarm, member_id), False)
+        self._writes.put(self._key(member_id, alarm), _MANUAL if is_manual else b"")
         self._refresh()
         return [m.AlarmMember(memberID=member_id, alarm=alarm)]
 

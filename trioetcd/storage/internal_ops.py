@@ -59,7 +59,7 @@ class DowngradeSet:
 
 @message("trioetcd.storage.AlarmRaised")
 class AlarmRaised:
-    """Activates a member's own alarm, without a permission check."""
+    """Activates an alarm that a member has detected, without a permission check."""
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)
@@ -74,7 +74,7 @@ class HistoryExpired:
 
 @message("trioetcd.storage.AlarmEnded")
 class AlarmEnded:
-    """Clears a member's own alarm after its cause is resolved."""
+    """Clears an alarm after its cause is resolved."""
 
     member_id: int = uint64(1)
     alarm: int = enumeration(2, m.AlarmType)

@@ -42,7 +42,6 @@ class Quota:
     Attributes:
         limit_bytes: the quota including any credit, or None for no limit.
         is_nearly_full: whether the largest possible request might not fit. While False, `admit` may be skipped.
-        has_raised: whether the active alarm is believed to come from the quota rather than an operator.
     """
 
     def __init__(
@@ -57,7 +56,6 @@ class Quota:
     ) -> None:
         self.limit_bytes = self._configured_bytes = limit_bytes
         self.is_nearly_full = False
-        self.has_raised = True  # assume that an alarm active at startup came from the quota
         self._machine = machine
         self._member_id = member_id
         self._proposals = proposals
@@ -127,7 +125,6 @@ class Quota:
     async def _raise_alarm(self) -> bool:
         """Propose the alarm unless it is already active, and return whether it is now active."""
         if self._is_raised:
-            self.has_raised = True
             return True
         self._log.warning(
             "the database exceeds its quota: raising the NOSPACE alarm", quota_size_bytes=self.limit_bytes
@@ -138,7 +135,6 @@ class Quota:
         except ApiError as error:
             self._log.warning("failed to raise the NOSPACE alarm", error=error.message)
             return False
-        self.has_raised = True
         return True
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

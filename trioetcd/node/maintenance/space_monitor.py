@@ -1,6 +1,6 @@
 """Warns as the database approaches its quota, and disarms NOSPACE once there is space again.
 
-An alarm that an operator raised to stop writes is not disarmed.
+A member disarms its own alarm and those of removed members, but none that an operator raised to stop writes.
 """
 
 from __future__ import annotations
@@ -60,14 +60,13 @@ class SpaceMonitor:
                 continue
             percent = 100 * self._machine.used_bytes // self._quota.limit_bytes
             await self._warn(percent)
-            if not self._is_raised:
-                self._quota.has_raised = False
-            elif percent < DISARM_PERCENT and self._ends_alarm and self._quota.has_raised:
+            if percent < DISARM_PERCENT and self._ends_alarm and self._disarmable():
                 await self._disarm(percent)
 
-    @property
-    def _is_raised(self) -> bool:
-        return self._machine.alarms.is_raised(self._member_id, m.AlarmType.NOSPACE)
+    def _disarmable(self) -> list[int]:
+        """Return the member IDs of the alarms that this member is responsible for."""
+        raised = self._machine.alarms.raised_by_members(m.AlarmType.NOSPACE)
+        return [one for one in raised if one == self._member_id or self._machine.members.is_removed(one)]
 
     async def _warn(self, percent: int) -> None:
         reached = max((one for one in WARNING_PERCENTS if one <= percent), default=0)
@@ -82,11 +81,17 @@ class SpaceMonitor:
         self._warned_percent = reached
 
     async def _disarm(self, percent: int) -> None:
-        request = AlarmEnded(member_id=self._member_id, alarm=int(m.AlarmType.NOSPACE))
         try:
             await self._check_known(AlarmEnded)
+            if not (member_ids := self._disarmable()):  # an operator intervened during the check
+                return
+            request = AlarmEnded(member_id=member_ids[0], alarm=int(m.AlarmType.NOSPACE))
             await self._proposals.submit(RaftRequest(request), bounded=False)
         except ApiError as error:
             self._log.warning("failed to disarm the NOSPACE alarm", error=error.message)
             return
-        self._log.warning("usage is below the quota again: disarmed the NOSPACE alarm", percent_of_quota=percent)
+        self._log.warning(
+            "usage is below the quota again: disarmed the NOSPACE alarm",
+            member_id=f"{request.member_id:x}",
+            percent_of_quota=percent,
+        )

@@ -1,0 +1,79 @@
+"""A NOSPACE alarm is disarmed automatically if, and only if, the quota raised it."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client import EtcdError
+from trioetcd.node.maintenance.space_monitor import INTERVAL_SECONDS
+from trioetcd.testing.cluster import MemoryCluster
+
+QUOTA = 400_000
+
+
+async def exceed_quota(member):
+    """Raise the alarm with a single request, which leaves the database empty."""
+    with pytest.raises(EtcdError, match="database space exceeded"):
+        await member.client.put("large", bytes(QUOTA))
+
+
+async def raise_as_operator(member, member_id):
+    await member.client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, member_id, m.AlarmType.NOSPACE))
+
+
+async def remaining_alarms(member):
+    await trio.sleep(3 * INTERVAL_SECONDS)
+    return [alarm.memberID for alarm in (await member.client.call(m.AlarmRequest())).alarms]
+
+
+@pytest.mark.parametrize("is_manual", [False, True])
+async def test_the_alarm_of_a_removed_member(autojump_clock, is_manual):
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
+        first, _, leaving = cluster.members
+        await (raise_as_operator(first, leaving.id) if is_manual else exceed_quota(leaving))
+        await leaving.kill()
+        assert await remaining_alarms(first) == [leaving.id], "the member may return with a full database"
+        await cluster.remove_member(leaving, through=first.client)
+        assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
+
+
+async def test_the_alarm_of_a_removed_member_stays_while_the_others_are_full(autojump_clock):
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
+        first, _, leaving = cluster.members
+        await first.client.put("data", bytes(QUOTA * 92 // 100))
+        await exceed_quota(leaving)
+        await cluster.remove_member(leaving, through=first.client)
+        assert await remaining_alarms(first) == [leaving.id]
+
+
+async def test_an_operators_alarm_right_after_an_automatic_disarm_stays(autojump_clock):
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        (member,) = cluster.members
+        await exceed_quota(member)
+        await cluster.wait_for(lambda: not member.parts.machine.alarms.any, "the automatic disarm")
+        await raise_as_operator(member, member.id)
+        assert await remaining_alarms(member) == [member.id]
+
+
+@pytest.mark.parametrize("event", ["startup", "restart", "exceeded quota"])
+async def test_an_operators_alarm_outlasts(autojump_clock, event):
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA, snapshot_count=1) as cluster:
+        (member,) = cluster.members
+        await trio.sleep(0 if event == "startup" else 2 * INTERVAL_SECONDS)
+        await raise_as_operator(member, member.id)
+        if event == "restart":
+            await member.stop()
+            await member.start()
+        elif event == "exceeded quota":
+            await exceed_quota(member)
+        assert await remaining_alarms(member) == [member.id]
+
+
+async def test_auto_disarm_can_be_turned_off_for_a_removed_member_too(autojump_clock):
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False) as cluster:
+        first, _, leaving = cluster.members
+        await exceed_quota(leaving)
+        await cluster.remove_member(leaving, through=first.client)
+        assert await remaining_alarms(first) == [leaving.id]
