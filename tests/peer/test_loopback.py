@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trioetcd.config import parse_url
-from trioetcd.node.protocols import PeerInfo
+from trioetcd.node.protocols import HashUnavailable, PeerInfo
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.listener import PeerListener
@@ -112,4 +112,5 @@ async def test_unresolvable_urls(url: str) -> None:
     """Adding or updating a member accepts any URL, and every member dials it after every start."""
     with pytest.raises(OSError, match="cannot be dialed"):
         await TcpDialer().dial(url)
-    assert await HashFetcher(dialer=TcpDialer(), cluster_id=1).fetch([url], 0) is None
+    with pytest.raises(HashUnavailable, match="cannot be dialed"):
+        await HashFetcher(dialer=TcpDialer(), cluster_id=1).fetch([url], 0)

@@ -13,7 +13,7 @@ from trio.testing import memory_stream_pair
 from tests.net.tls.authority import DefectiveTls, connected
 from trioetcd.net.http11 import ClientConnection, ServerGone
 from trioetcd.net.tls.listener import TlsListener
-from trioetcd.node.protocols import PeerHash
+from trioetcd.node.protocols import HashUnavailable, PeerHash
 from trioetcd.peer.framing import encode_frame
 from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.listener import PeerListener
@@ -200,7 +200,8 @@ async def test_hash_kv(autojump_clock, cluster, one) -> None:
 async def test_another_clusters_hash_is_ignored(autojump_clock, cluster, one) -> None:
     """Otherwise a cluster that is being replaced at the same addresses would appear corrupt."""
     dialer = cluster.network.host("m2")
-    assert await HashFetcher(dialer=dialer, cluster_id=0xC2).fetch([cluster.url(1)], 41) is None
+    with pytest.raises(HashUnavailable, match="another cluster"):
+        await HashFetcher(dialer=dialer, cluster_id=0xC2).fetch([cluster.url(1)], 41)
     assert await HashFetcher(dialer=dialer, cluster_id=0xC1).fetch([cluster.url(1)], 41) == PeerHash(42, 61, 41)
 
 

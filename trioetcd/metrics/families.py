@@ -175,6 +175,8 @@ def _server(server: ServerMetrics) -> Iterator[Metric]:
     yield from _counters(SERVER_COUNTERS, server)
     if server.standby is not None:
         yield from _gauges(STANDBY_GAUGES, server.standby)
+    if checks := server.corruption_checks:
+        yield _counter("trioetcd_corruption_checks_total", "Hash comparisons run as the leader.", ("result",), checks)
     yield _gauge("etcd_network_known_peers", "1 for each cluster member.", ("Local", "Remote"), server.known_peers)
     yield _gauge("etcd_debugging_server_alarms", "1 for each active alarm.", ("server_id", "alarm_type"), server.alarms)
     yield _gauge("etcd_server_feature_enabled", "1 if the feature gate is on.", ("name", "stage"), server.features)

@@ -55,6 +55,7 @@ class ServerMetrics(NamedTuple):
     check_results: Series = _EMPTY
     check_counts: Series = _EMPTY
     promotion_failures: Series = _EMPTY
+    corruption_checks: Series = _EMPTY
     standby: StandbyMetrics | None = None
     quota_bytes: int = 0
     """The database size quota, or 0 if there is none."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from typing import Final
 
 import trio
@@ -90,6 +91,7 @@ class Components:
             joins_as_learner=recovered.joins_as_learner,
         )
         self.task_times = TaskTimes()
+        self.corruption_checks: Counter[str] = Counter()
         self.compactor = Compactor(
             machine=self.machine, durations=durations, wall_seconds=environment.wall_seconds, log=environment.log
         )

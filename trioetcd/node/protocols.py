@@ -85,9 +85,13 @@ class PeerHash(NamedTuple):
     compact_revision: int
 
 
+class HashUnavailable(Exception):
+    """A member did not provide a hash. The message gives the reason."""
+
+
 class HashSource(Protocol):
     """Fetches key-value hashes from other members."""
 
-    async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash | None:
-        """Return the hash at `revision` from the member at `urls`, or None if it is unavailable."""
+    async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash:
+        """Return the hash at `revision` from the member at `urls`, or raise `HashUnavailable`. Has no timeout."""
         ...

@@ -82,6 +82,7 @@ def background_tasks(
             proposals=proposals,
             source=hashes,
             interval_seconds=interval_seconds,
+            results=components.corruption_checks,
             log=log,
             after_compactions=after_compactions,
         ).run

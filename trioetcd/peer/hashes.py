@@ -7,15 +7,13 @@ from http import HTTPStatus
 from typing import Any, Final
 
 import orjson
-import trio
 
 from trioetcd.node.environment import Dialer
-from trioetcd.node.protocols import PeerHash
-from trioetcd.peer.errors import NETWORK_ERRORS
+from trioetcd.node.protocols import HashUnavailable, PeerHash
+from trioetcd.peer.errors import NETWORK_ERRORS, describe
 from trioetcd.peer.requests import get
 
-FETCH_SECONDS: Final = 10.0
-"""Timeout per URL. Hashing a million keys takes several seconds."""
+_REASON_BYTES_MAX: Final = 200
 
 
 class HashFetcher:
@@ -29,21 +27,29 @@ class HashFetcher:
         self._dialer = dialer
         self._cluster_id = cluster_id
 
-    async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash | None:
-        """Return the hash at `revision` from the member at `urls`, or None if it is unavailable."""
-        for url in urls:
-            with trio.move_on_after(FETCH_SECONDS):
-                try:
-                    return await self._fetch(url, revision)
-                except NETWORK_ERRORS:
-                    continue
-        return None
+    async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash:
+        """Return the hash at `revision` from the member at `urls`, or raise `HashUnavailable`.
 
-    async def _fetch(self, url: str, revision: int) -> PeerHash | None:
+        The caller sets the timeout, because hashing takes several seconds per million records.
+        """
+        reason = "the member has no peer URL"
+        for url in urls:
+            try:
+                return await self._fetch(url, revision)
+            except NETWORK_ERRORS as error:
+                reason = describe(error)
+        raise HashUnavailable(reason)
+
+    async def _fetch(self, url: str, revision: int) -> PeerHash:
         body = orjson.dumps({"revision": revision})
         response = await get(self._dialer, url, "/members/hashkv", [(b"Content-Type", b"application/json")], body)
-        is_ours = response.headers.get(b"x-etcd-cluster-id") == b"%x" % self._cluster_id
-        return decode_hash(response.body) if response.status == HTTPStatus.OK and is_ours else None
+        if response.headers.get(b"x-etcd-cluster-id") != b"%x" % self._cluster_id:
+            raise HashUnavailable("the response is from another cluster")
+        if response.status != HTTPStatus.OK:
+            raise HashUnavailable(response.body[:_REASON_BYTES_MAX].decode(errors="replace").strip())
+        if (found := decode_hash(response.body)) is None:
+            raise HashUnavailable("the response is malformed")
+        return found
 
 
 def decode_hash(body: bytes) -> PeerHash | None:

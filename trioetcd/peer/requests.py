@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import trio
+
 from trioetcd.net.http11 import ClientConnection, HeaderList, Response
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
@@ -12,12 +14,14 @@ from trioetcd.peer.headers import host_header
 from trioetcd.peer.transport import Transport
 
 _SILENCE_SECONDS: Final = 10.0  # detects dead connections; callers apply their own deadlines
+_CONNECT_SECONDS: Final = 10.0
 _CLOSE: Final = (b"Connection", b"close")
 
 
 async def get(dialer: Dialer, url: str, path: str, headers: HeaderList = (), body: bytes = b"") -> Response:
     """GET `path` from the peer at `url` without using the transport. May raise `NETWORK_ERRORS`."""
-    connection = ClientConnection(await dialer.dial(url), host=host_header(url))
+    with trio.fail_after(_CONNECT_SECONDS):
+        connection = ClientConnection(await dialer.dial(url), host=host_header(url))
     try:
         return await connection.request("GET", path, [*headers, _CLOSE], body)
     finally:

@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.node.monitoring.test_member_metrics import page
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
-from trioetcd.config import StartRefused
+from trioetcd.config import LogConfig, StartRefused
+from trioetcd.log import make_logger, open_sink
+from trioetcd.node import peer_handler
+from trioetcd.node.maintenance import corruption, hashing
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
-def rot(member: MemoryMember) -> None:
+def rot(member: MemoryMember, last_byte: bytes = b"?") -> None:
     """Corrupt the latest value in a member's engine."""
     engine = member.parts.machine.engine
     *_, (key, value) = engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX))
-    engine.write([(key, value[:-1] + b"?")])
+    engine.write([(key, value[:-1] + last_byte)])
 
 
 async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clock: MockClock) -> None:
@@ -77,3 +82,109 @@ async def test_a_member_that_cannot_ask_the_others_starts(autojump_clock: MockCl
             await member.stop()
         await cluster.start_all()
         assert (await cluster.client.get("k")).count == 1
+
+
+@pytest.fixture
+def log_path(tmp_path):
+    return tmp_path / "log"
+
+
+def checked_cluster(size, log_path):
+    log = make_logger(LogConfig(format="json"), sink=open_sink([str(log_path)]))
+    return MemoryCluster(size, corrupt_check_interval_seconds=8.0, log=log)
+
+
+async def leader_first(cluster):
+    await cluster.client.put("k", "value")
+    await cluster.wait_converged()
+    leader = await cluster.wait_leader()
+    return [leader, *cluster.others(leader)]
+
+
+async def blamed(leader, seconds=30):
+    await trio.sleep(seconds)
+    return {alarm.memberID for alarm in (await leader.client.call(m.AlarmRequest())).alarms}
+
+
+async def checks(cluster, result):
+    text = await page(cluster, "/metrics", number=cluster.members.index(cluster.leader()))
+    return float(re.search(f'trioetcd_corruption_checks_total{{result="{result}"}} (.*)', text)[1])
+
+
+@pytest.mark.parametrize(("size", "corrupt"), [(3, [0]), (5, [0, 3]), (5, [1, 2])])
+async def test_the_members_outside_the_majority_are_blamed(autojump_clock, log_path, size, corrupt):
+    async with checked_cluster(size, log_path) as cluster:
+        members = await leader_first(cluster)
+        for number in corrupt:
+            rot(members[number])
+        assert await blamed(members[0]) == {members[number].id for number in corrupt}
+        assert await checks(cluster, "inconsistent")
+
+
+@pytest.mark.parametrize("case", ["two members", "three hashes", "one member is down"])
+async def test_no_member_is_blamed_without_a_majority(autojump_clock, log_path, case):
+    async with checked_cluster(2 if case == "two members" else 3, log_path) as cluster:
+        leader, *followers = await leader_first(cluster)
+        rot(leader)
+        if case == "three hashes":
+            rot(followers[0], b"!")
+        elif case == "one member is down":
+            await followers[0].kill()
+        assert await blamed(leader) == {0}
+        assert "no majority" in log_path.read_text()
+
+
+def slow_hashing(monkeypatch, module, seconds):
+    async def hash_keys(*arguments):
+        await trio.sleep(seconds)
+        return await hashing.hash_keys(*arguments)
+
+    monkeypatch.setattr(module, "hash_keys", hash_keys)
+
+
+async def test_peers_get_more_time_for_a_large_history(autojump_clock, log_path, monkeypatch):
+    slow_hashing(monkeypatch, corruption, 40)
+    slow_hashing(monkeypatch, peer_handler, 100)
+    async with checked_cluster(3, log_path) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(follower)
+        assert await blamed(leader, 120) == {follower.id}
+
+
+@pytest.mark.parametrize("reason", ["timed out", "no listener"])
+async def test_a_skipped_member_is_logged_and_counted(autojump_clock, log_path, monkeypatch, reason):
+    async with checked_cluster(3, log_path) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        assert not await blamed(leader, 10)
+        assert (await checks(cluster, "consistent"), await checks(cluster, "incomplete")) == (1, 0)
+        if reason == "timed out":
+            slow_hashing(monkeypatch, peer_handler, 1000)
+        else:
+            await follower.kill()
+        assert not await blamed(leader)
+        lines = [line for line in log_path.read_text().splitlines() if "skipped a member" in line]
+        assert any(f"{follower.id:x}" in line and reason in line for line in lines)
+        assert await checks(cluster, "incomplete")
+
+
+async def test_a_follower_that_lags_behind_steady_writes_is_compared(autojump_clock, log_path):
+    async with checked_cluster(3, log_path) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(follower)
+        follower.disk_seconds = 0.5
+        with trio.fail_after(12), pytest.raises(EtcdError, match="corrupt cluster"):  # noqa: PT012
+            while True:
+                await leader.client.put("other", "value")
+                await trio.sleep(0.1)
+        assert await blamed(leader, 0) == {follower.id}
+
+
+async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autojump_clock):
+    async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(follower)
+        await follower.stop()
+        await leader.client.compact(2)
+        assert not await blamed(leader)
+        await follower.start()
+        assert await blamed(leader) == {follower.id}

@@ -1,52 +1,119 @@
 """Detects data inconsistency by comparing key hashes across members (etcd's server/etcdserver/corrupt.go).
 
 The startup check compares this member with its peers before it serves anything. The periodic check runs on the leader
-and raises a CORRUPT alarm for the member that differs, which blocks writes until an operator disarms it.
+and raises CORRUPT alarms, which block writes until an operator disarms them. The leader may be the corrupt member, so
+the majority decides: every member that differs from it gets an alarm. Without a majority, the alarm has member ID 0.
 
-Members that are down, lagging or compacted to a different revision cannot be compared.
+Members that are down, far behind or compacted to a different revision cannot be compared, and are logged.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import StartRefused, how_to_replace
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.hashing import hash_keys
-from trioetcd.node.protocols import HashSource, PeerHash
+from trioetcd.node.protocols import HashSource, HashUnavailable, PeerHash
 from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.members import Member
 from trioetcd.storage.mvcc.hash import HashKv
 from trioetcd.storage.requests import RaftRequest
+
+UNKNOWN_MEMBER: Final = 0
+
+PEER_SECONDS: Final = 10.0
+PEER_SLOWDOWN_MAX: Final = 4
+"""After its own hash, a member waits for its peers this many times as long as that hash took, plus `PEER_SECONDS`."""
+
+_LAG_SECONDS: Final = 2.0
+"""How long a peer may take to reach the revision. Under steady writes, a follower is always behind the leader."""
+_LAG_POLL_SECONDS: Final = 0.2
+
+_RETRY_PAUSE_FACTOR: Final = 10
+"""An incomplete check of a compaction is repeated after this many times its duration, which limits the CPU cost."""
 
 _CORRUPT: Final = int(m.AlarmType.CORRUPT)
 
 
-async def fetch_peer_hashes(
-    machine: StateMachine, member_id: int, source: HashSource, revision: int
-) -> dict[int, PeerHash]:
-    """Return peer hashes keyed by member ID, omitting peers that do not respond."""
-    found = {}
-    for member in machine.members.members():
-        if member.id != member_id and (peer := await source.fetch(member.peer_urls, revision)) is not None:
-            found[member.id] = peer
-    return found
+async def collect_hashes(
+    machine: StateMachine, peers: Sequence[Member], source: HashSource, log: Logger
+) -> tuple[HashKv, dict[int, PeerHash]]:
+    """Hash the latest revision here and on `peers`. Peers that provide no hash are logged and omitted.
+
+    All members start together, so that a compaction is unlikely to come between them. May raise `ApiError`.
+    """
+    revision, started = machine.store.revision, trio.current_time()
+    hashes: dict[int, PeerHash] = {}
+    reasons: dict[int, str] = {}
+
+    async def fetch(peer: Member) -> None:
+        try:
+            hashes[peer.id] = await _fetch_when_applied(source, peer.peer_urls, revision)
+        except HashUnavailable as error:
+            reasons[peer.id] = str(error)
+
+    own: HashKv | ApiError
+    async with trio.open_nursery() as nursery:
+        for peer in peers:
+            nursery.start_soon(fetch, peer)
+        try:
+            own = await hash_keys(machine, revision)
+            now = trio.current_time()
+            nursery.cancel_scope.deadline = now + PEER_SECONDS + PEER_SLOWDOWN_MAX * (now - started)
+        except ApiError as error:  # the nursery would wrap it in an exception group
+            own = error
+            nursery.cancel_scope.cancel()
+    if isinstance(own, ApiError):
+        raise own
+    for peer in peers:
+        if peer.id not in hashes:
+            _log_skipped(log, peer.id, reasons.get(peer.id, f"timed out after {trio.current_time() - started:.0f} s"))
+    return own, hashes
+
+
+async def _fetch_when_applied(source: HashSource, urls: Sequence[str], revision: int) -> PeerHash:
+    deadline = trio.current_time() + _LAG_SECONDS
+    while True:
+        try:
+            return await source.fetch(urls, revision)
+        except HashUnavailable as error:
+            if str(error) != ErrorKind.FUTURE_REV.message or trio.current_time() >= deadline:
+                raise
+        await trio.sleep(_LAG_POLL_SECONDS)
+
+
+def _log_skipped(log: Logger, member_id: int, reason: str) -> None:
+    log.warning("the corruption check skipped a member", member_id=f"{member_id:x}", reason=reason)
+
+
+def _is_comparable(own: HashKv, member_id: int, peer: PeerHash, log: Logger) -> bool:
+    if peer.compact_revision != own.compact_revision:
+        _log_skipped(log, member_id, f"its compact revision is {peer.compact_revision}, not {own.compact_revision}")
+    return peer.compact_revision == own.compact_revision
+
+
+def _peers_of(machine: StateMachine, member_id: int) -> list[Member]:
+    return [member for member in machine.members.members() if member.id != member_id]
 
 
 async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source: HashSource, log: Logger) -> None:
     """Raise `StartRefused` if any peer has a different hash at this member's revision."""
-    own = await hash_keys(machine, 0)
-    peers = await fetch_peer_hashes(machine, member_id, source, own.revision)
-    different = [f"{one:x}" for one, peer in peers.items() if _contradicts(own, peer)]
+    own, peers = await collect_hashes(machine, _peers_of(machine, member_id), source, log)
+    compared = {one: peer.hash for one, peer in peers.items() if _is_comparable(own, one, peer, log)}
+    different = [f"{one:x}" for one in sorted(compared) if compared[one] != own.hash]
     log.info(
-        "compared key hashes with the other members", revision=own.revision, members=len(peers), different=different
+        "compared key hashes with the other members", revision=own.revision, members=len(compared), different=different
     )
     if different:
         raise StartRefused(
@@ -55,12 +122,19 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
         )
 
 
-def _contradicts(own: HashKv, peer: PeerHash) -> bool:
-    return peer.compact_revision == own.compact_revision and peer.hash != own.hash
+def find_corrupt(states: Mapping[int, str], cluster_size: int) -> list[int]:
+    """Return the members whose state differs from the majority's, or `UNKNOWN_MEMBER` if there is no majority."""
+    (common, count), *others = Counter(states.values()).most_common()
+    if others and count <= cluster_size // 2:
+        return [UNKNOWN_MEMBER]
+    return sorted(member_id for member_id, state in states.items() if state != common)
 
 
 class CorruptionCheck:
-    """The leader's periodic hash comparison. With `after_compactions`, it runs only after a new compaction."""
+    """The leader's periodic hash comparison. With `after_compactions`, it runs only after a new compaction.
+
+    `results` counts the checks by outcome: `consistent`, `inconsistent`, or `incomplete` if a member was not compared.
+    """
 
     def __init__(
         self,
@@ -71,51 +145,66 @@ class CorruptionCheck:
         proposals: Proposals,
         source: HashSource,
         interval_seconds: float,
+        results: Counter[str],
         log: Logger,
         after_compactions: bool = False,
     ) -> None:
         self._after_compactions = after_compactions
-        self._compacted = machine.store.compact_revision  # as of the last check
+        self._compacted = machine.store.compact_revision  # as of the last complete check
         self._machine = machine
         self._leadership = leadership
         self._reads = reads
         self._proposals = proposals
         self._source = source
         self._interval_seconds = interval_seconds
+        self._results = results
         self._log = log
+        results.update(consistent=0, inconsistent=0, incomplete=0)  # Prometheus sees no increase in a new series
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check periodically while this member is the leader, until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(self._interval_seconds)
-            if self._leadership.is_leader and self._is_due:
-                self._compacted = self._machine.store.compact_revision
-                try:
-                    await self.check()
-                except ApiError as error:
-                    self._log.warning("failed to complete the corruption check", error=error.message)
+            started, compacted = trio.current_time(), self._machine.store.compact_revision
+            if not self._leadership.is_leader or (self._after_compactions and compacted == self._compacted):
+                continue
+            try:
+                result = await self._check()
+            except ApiError as error:
+                self._log.warning("failed to complete the corruption check", error=error.message)
+                result = "incomplete"
+            self._results[result] += 1
+            if result != "incomplete":
+                self._compacted = compacted
+            elif self._after_compactions:
+                await trio.sleep(_RETRY_PAUSE_FACTOR * (trio.current_time() - started))
 
-    @property
-    def _is_due(self) -> bool:
-        return not self._after_compactions or self._machine.store.compact_revision != self._compacted
-
-    async def check(self) -> None:
-        """Compare hashes and activate the alarm for the first member that differs. May raise `ApiError`."""
-        own_id = self._leadership.member_id
-        own = await hash_keys(self._machine, 0)
-        peers = await fetch_peer_hashes(self._machine, own_id, self._source, own.revision)
+    async def _check(self) -> str:
+        """Compare hashes, raise any alarms and return the outcome. May raise `ApiError`."""
+        machine, own_id = self._machine, self._leadership.member_id
+        peers = _peers_of(machine, own_id)
+        own, hashes = await collect_hashes(machine, peers, self._source, self._log)
         await self._reads.wait_linearizable()
-        # After the linearizable read, no healthy peer can have reported a higher revision.
-        revision, compacted = self._machine.store.revision, self._machine.store.compact_revision
-        for member_id, peer in peers.items():
-            if peer.revision > revision or peer.compact_revision > compacted or _contradicts(own, peer):
-                self._log.error(
-                    "detected inconsistent keys on a member", member_id=f"{member_id:x}", revision=own.revision
-                )
-                await self._raise_alarm(member_id)
-                return
+        states = {own_id: f"{own.hash:08x}"}
+        for member_id, peer in hashes.items():
+            # After the linearizable read, no peer with the same history can have reported a higher revision.
+            if peer.revision > machine.store.revision or peer.compact_revision > machine.store.compact_revision:
+                states[member_id] = f"{peer.hash:08x}, ahead of the leader"
+            elif _is_comparable(own, member_id, peer, self._log):
+                states[member_id] = f"{peer.hash:08x}"
+        if corrupt := find_corrupt(states, 1 + len(peers)):
+            await self._raise_alarms(corrupt, own.revision, states)
+            return "inconsistent"
+        return "consistent" if len(states) > len(peers) else "incomplete"
 
-    async def _raise_alarm(self, member_id: int) -> None:
-        if not self._machine.alarms.is_raised(member_id, _CORRUPT):
-            await self._proposals.submit(RaftRequest(AlarmRaised(member_id=member_id, alarm=_CORRUPT)), bounded=False)
+    async def _raise_alarms(self, corrupt: list[int], revision: int, states: Mapping[int, str]) -> None:
+        log = self._log.bind(revision=revision, hashes=[f"{one:x}: {states[one]}" for one in sorted(states)])
+        for member_id in corrupt:
+            if member_id == UNKNOWN_MEMBER:
+                log.error("detected inconsistent keys, but no majority agrees, so the corrupt member is unknown")
+            else:
+                log.error("detected inconsistent keys on a member", member_id=f"{member_id:x}")
+            if not self._machine.alarms.is_raised(member_id, _CORRUPT):
+                alarm = AlarmRaised(member_id=member_id, alarm=_CORRUPT)
+                await self._proposals.submit(RaftRequest(alarm), bounded=False)

@@ -86,6 +86,7 @@ class MemberMetricsSource:
             check_results=self._check_results,
             check_counts=self._check_counts,
             promotion_failures={(reason,): count for reason, count in components.promotion.failures.items()},
+            corruption_checks={(result,): count for result, count in components.corruption_checks.items()},
             standby=self._standby_metrics(),
             quota_bytes=components.quota.limit_bytes or 0,
         )
