@@ -15,11 +15,11 @@ from trioetcd.node.startup.joining import (
     ClusterMismatch,
     Joining,
     find_successor,
+    has_same_addresses,
     hosts_to_resolve,
     lost,
     match_cluster,
     peer_urls_to_query,
-    refuse_added,
 )
 from trioetcd.peer.remote import BOOTSTRAP_SECONDS, JOIN_SECONDS, RemoteCluster, fetch_cluster
 from trioetcd.storage.members import compute_cluster_id
@@ -100,16 +100,17 @@ async def _check_earlier_bootstrap(config: MemberConfig, environment: Environmen
     cluster = await fetch_cluster(environment.dialer, urls, each_seconds=BOOTSTRAP_SECONDS)
     if cluster is None:
         return None
-    if cluster.cluster_id != compute_cluster_id([one.id for one in members]):
-        refuse_added(config, cluster.members)
+    has_same_id = cluster.cluster_id == compute_cluster_id([one.id for one in members])
+    if not (has_same_id or has_same_addresses(own, members, cluster.members)):
         return None
     if not any(one.client_urls for one in cluster.members):
         return None  # the peer is still starting and may not have applied the initial membership
     _refuse_etcd(cluster, urls[0])
     known = next((one for one in cluster.members if one.id == own.id), None)
     if known is None:
-        environment.log.info("this member was replaced; rejoining the cluster", former_id=f"{own.id:x}")
-        return find_successor(config, own, cluster_id=cluster.cluster_id, members=cluster.members)
+        joining = find_successor(config, own, cluster_id=cluster.cluster_id, members=cluster.members)
+        environment.log.info("this member was replaced; rejoining the cluster", member_id=f"{joining.own.id:x}")
+        return joining
     if known.client_urls:
         raise lost(config, known)
     return None

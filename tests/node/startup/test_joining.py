@@ -7,7 +7,13 @@ from typing import Any
 import pytest
 
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, parse_url
-from trioetcd.node.startup.joining import Joining, hosts_to_resolve, match_cluster, peer_urls_to_query, refuse_added
+from trioetcd.node.startup.joining import (
+    Joining,
+    has_same_addresses,
+    hosts_to_resolve,
+    match_cluster,
+    peer_urls_to_query,
+)
 from trioetcd.storage.members import Member
 
 OLD = Member(7, "old", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
@@ -44,15 +50,12 @@ def test_hosts_are_the_same_when_they_share_an_address() -> None:
     assert match_cluster(config, cluster_id=9, members=(OLD, NEW), addresses=addresses).own == NEW
 
 
-def test_an_added_member_cannot_bootstrap_a_cluster() -> None:
-    config = make_config(old="http://127.0.0.1:1", new="http://b:1 http://b:2")
-    with pytest.raises(StartRefused, match=r"member 8 \(new\) was added .* --initial-cluster-state=existing"):
-        refuse_added(config, (OLD, NEW))
-    refuse_added(
-        config, (OLD, NEW._replace(client_urls=("http://b:3",)))
-    )  # it has run in that cluster before, and was recreated
-    refuse_added(config, (OLD._replace(client_urls=()), NEW))  # all of them are still starting
-    refuse_added(config, (OLD,))
+def test_a_cluster_is_recognized_by_its_addresses() -> None:
+    third = OLD._replace(id=99, peer_urls=("http://c:1",))
+    configured = (OLD, NEW, third)
+    assert has_same_addresses(NEW, configured, (OLD, NEW._replace(id=1)))
+    assert has_same_addresses(NEW, configured, (OLD, third))  # this member was removed
+    assert not has_same_addresses(NEW, configured, (OLD,))
 
 
 @pytest.mark.parametrize(

@@ -72,20 +72,15 @@ def find_successor(config: MemberConfig, former: Member, *, cluster_id: int, mem
     )
 
 
-def refuse_added(config: MemberConfig, members: Sequence[Member]) -> None:
-    """Raise `StartRefused` if this member would bootstrap a new cluster after being added to a running one.
+def has_same_addresses(own: Member, configured: Sequence[Member], members: Sequence[Member]) -> bool:
+    """Return whether a running cluster has a member at the address of `own`, or at those of all its configured peers.
 
-    The running cluster is waiting for this member and may lack a quorum without it. A member that has already run there
-    is allowed, because it may have been deliberately reassigned.
+    IDs cannot identify a cluster that was created from a snapshot: they depend on the token that it was restored with,
+    and `standby init` adds the snapshot's hash to that token.
     """
-    urls = {str(url) for url in config.initial_advertise_peer_urls}
-    added = next((one for one in members if not one.client_urls and urls.intersection(one.peer_urls)), None)
-    if added is not None and any(one.client_urls for one in members):
-        raise StartRefused(
-            f"member {added.id:x} ({config.name}) was added to a running cluster "
-            f"[{', '.join(map(_describe, members))}], but is configured to create a new one: start it with "
-            "--initial-cluster-state=existing, or with `trioetcd join`"
-        )
+    urls = {url for member in members for url in member.peer_urls}
+    absent = [one for one in configured if urls.isdisjoint(one.peer_urls)]
+    return own not in absent or absent == [own]
 
 
 def lost(config: MemberConfig, member: Member) -> StartRefused:
