@@ -133,43 +133,52 @@ async def test_a_write_without_a_leader_ends_with_the_deadline(autojump_clock: M
         assert trio.current_time() - began == pytest.approx(REQUEST_SECONDS, abs=0.2)
 
 
-async def test_a_write_lost_with_its_leader_reports_the_cause(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(3) as cluster:
+@pytest.mark.parametrize("is_stalled", [False, True])
+async def test_a_write_lost_with_its_leader_is_repeated_or_reports_the_cause(autojump_clock, is_stalled):
+    async def heal_when_another_leads():
+        await cluster.wait_for(lambda: any(cluster.members[one].is_leader for one in others), "a new leader")
+        for one in others:
+            cluster.network.drop_connections(old.name, cluster.members[one].name)
+        if is_stalled:
+            old.stall_disk()
+        cluster.heal()
+
+    async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         old = await cluster.wait_leader()
         others = others_than(cluster, old)
         cluster.isolate(old)
-        async with trio.open_nursery() as nursery:
-
-            async def heal_when_another_leads() -> None:
-                await cluster.wait_for(lambda: any(cluster.members[one].is_leader for one in others), "a new leader")
-                for one in others:
-                    cluster.network.drop_connections(old.name, cluster.members[one].name)
-                cluster.heal()
-
-            nursery.start_soon(heal_when_another_leads)
-            message = await message_of(lambda: put(old, b"key", b"value"))
-        assert message == ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL.message
-        assert await read(old, b"key") is None
+        nursery.start_soon(heal_when_another_leads)
+        if is_stalled:
+            assert await message_of(lambda: put(old, b"key", b"value")) == ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL.message
+            old.release_disk()
+        else:
+            await put(old, b"key", b"value")
+        assert await read(old, b"key") == (None if is_stalled else b"value")
 
 
-async def test_a_write_lost_in_transit_reports_the_cause(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(3) as cluster:
+@pytest.mark.parametrize("is_stalled", [False, True])
+async def test_a_write_lost_in_transit_is_repeated_or_reports_the_cause(autojump_clock, is_stalled):
+    async def lose_it():
+        cluster.partition([number], [cluster.members.index(leader)], one_way=True)
+        await trio.sleep(0.3)
+        cluster.network.drop_connections(follower.name, leader.name)
+        if is_stalled:
+            follower.stall_disk()
+        cluster.heal()
+
+    async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
         number = others_than(cluster, leader)[0]
         follower = cluster.members[number]
-        async with trio.open_nursery() as nursery:
-
-            async def lose_it() -> None:
-                cluster.partition([number], [cluster.members.index(leader)], one_way=True)
-                await trio.sleep(0.3)
-                cluster.network.drop_connections(follower.name, leader.name)
-                cluster.heal()
-
-            nursery.start_soon(lose_it)
-            await trio.sleep(0.1)
+        nursery.start_soon(lose_it)
+        await trio.sleep(0.1)
+        if is_stalled:
             message = await message_of(lambda: put(follower, b"key", b"value"))
+            assert message == ErrorKind.TIMEOUT_DUE_TO_CONNECTION_LOST.message
+        else:
+            await put(follower, b"key", b"value")
+            assert await read(leader, b"key") == b"value"
         assert cluster.leader() is leader
-        assert message == ErrorKind.TIMEOUT_DUE_TO_CONNECTION_LOST.message
 
 
 async def test_a_member_that_was_cut_off_does_not_disturb_the_others_when_it_is_back(

@@ -175,5 +175,5 @@ BUGS = [
         "current.request_ids = {request_id}",
     ),
     Bug("stalled-leader-stays", "handover", "self._driver.transfer_leadership(member_id)", "pass"),
-    Bug("lost-proposals-never-expire", "driver", "self._proposals.expire()", "pass"),
+    Bug("lost-proposals-never-expire", "proposals", "self._expire_in_flight(now - self._timeout_seconds)", "pass"),
 ]

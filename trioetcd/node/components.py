@@ -153,6 +153,7 @@ class Components:
                 delay_commit_notices=True,
                 check_quorum=True,
                 pre_vote=self._config.pre_vote,
+                first_forward_number=self._ids.next(),
             )
         )
 
@@ -178,6 +179,7 @@ class Components:
             work=self._work,
             clock=trio.lowlevel.current_clock().current_time,  # faster than `trio.current_time`
             timeout_seconds=self._config.request_timeout_seconds,
+            probe_seconds=self._config.election_timeout_ms / 1000,
             request_bytes_max=self._config.max_request_bytes,
             slow_seconds=self._config.slow_request_seconds or math.inf,
             explain_timeout=TimeoutExplainer(

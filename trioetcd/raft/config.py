@@ -60,6 +60,11 @@ class Config:
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
     """Drop proposals on followers instead of forwarding them to the leader."""
+    first_forward_number: int = 0
+    """If positive, bind forwarded proposals to their term and number them from here (see `forwarding`).
+
+    A number below those used before a restart is safe, but proposals are then dropped until the next heartbeat.
+    """
     disable_conf_change_validation: bool = False
     """Append configuration changes without validating them against the active configuration."""
     step_down_on_removal: bool = False

@@ -7,7 +7,8 @@
     heartbeat       sending heartbeats                                      3.4
     reads           ReadIndex                                               6.4
     transfer        leadership transfer, forgetting a leader                3.10
-    proposals       appending or forwarding proposals                       3.2, 6.2
+    proposals       appending proposals                                     3.2
+    forwarding      forwarding proposals to the leader                      6.2
     membership      applying a configuration change                         4
     applying        tracking saved and applied entries                      3.2, 4.3
     step            term checks and message dispatch                        3.3
@@ -66,6 +67,9 @@ class Core:
         self.transferee = NO_NODE  # transfer: target of the current leadership transfer
         self.pending_conf_index = 0  # proposals: upper bound on the index of any unapplied configuration change
         self.uncommitted_size = 0  # proposals: payload of the leader's uncommitted entries, an estimate
+        self.next_forward = config.first_forward_number  # forwarding: the next proposal's number; 0 if not numbered
+        self.last_forwards: dict[int, int] = {}  # forwarding: the number that this leader last appended, by sender
+        self.ordered_term = 0  # forwarding: the latest term whose leader reported that it checks numbers
         self.read_queue = ReadQueue()  # reads: waiting for a quorum's confirmation
         self.reads_before_commit: list[Message] = []  # reads: waiting for the first commit of the term
         self.read_quorum: dict[int, bool] = {}  # reads: members that confirmed this term's latest read
@@ -119,6 +123,7 @@ class Core:
             own.match = self.log.last_index()
         self.pending_conf_index = 0
         self.uncommitted_size = 0
+        self.last_forwards = {}
         self.read_queue = ReadQueue()
         self.reads_before_commit = []
         self.read_quorum = {}

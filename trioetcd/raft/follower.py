@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.raft.core import Core
+from trioetcd.raft.forwarding import note_heartbeat
 from trioetcd.raft.membership import restore_configuration
 from trioetcd.raft.types import FOLLOWER, HEARTBEAT_RESP, Message, MessageType, Snapshot
 
@@ -40,6 +41,7 @@ def handle_heartbeat(core: Core, message: Message) -> None:
     """Advance the commit index and respond, echoing the heartbeat's ReadIndex context."""
     _follow_sender(core, message)
     core.log.commit_to(message.commit)
+    note_heartbeat(core, message)
     response = Message(HEARTBEAT_RESP, message.from_, core.id, core.term)
     response.context = message.context
     core.messages.append(response)

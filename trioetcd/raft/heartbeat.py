@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from trioetcd.raft.core import Core
+from trioetcd.raft.forwarding import lowest_accepted
 from trioetcd.raft.types import HEARTBEAT, NO_NODE, Message, MessageType, StateType
 
 
@@ -18,7 +19,7 @@ def broadcast_heartbeat(core: Core, context: bytes, *, quorum: Collection[int] =
     for member, progress in core.tracker.progress.items():
         if member != core.id:
             commit = min(progress.match, committed)
-            beat = Message(HEARTBEAT, member, core.id, core.term, 0, 0, (), commit)
+            beat = Message(HEARTBEAT, member, core.id, core.term, 0, lowest_accepted(core, member), (), commit)
             beat.context, beat.may_wait = context, bool(quorum) and member not in quorum
             core.messages.append(beat)
             progress.sent_commit = commit

@@ -1,13 +1,13 @@
-"""Handling of proposals: a leader appends them, a follower forwards or drops them (thesis 3.2, 6.2)."""
+"""The leader's handling of proposals (thesis 3.2)."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from trioetcd.raft.confchange_codec import as_v2, decode_conf_change_entry
 from trioetcd.raft.core import Core
 from trioetcd.raft.errors import ProposalDropped, RaftInvariantError
+from trioetcd.raft.forwarding import check_order
 from trioetcd.raft.replication import append, broadcast_append
 from trioetcd.raft.sizes import payload_size
 from trioetcd.raft.types import NO_NODE, Entry, EntryType, Message
@@ -21,9 +21,12 @@ def handle_proposal(core: Core, message: Message) -> None:
         raise RaftInvariantError(f"member {core.id} received a proposal without entries from {message.from_}")
     if (progress := core.tracker.progress.get(message.from_)) is not None:
         progress.wants_commit = True
+    check_order(core, message)
     reason = try_append(core, message.entries)
     if reason is not None:
         raise ProposalDropped(reason)
+    if message.index:
+        core.last_forwards[message.from_] = message.index
 
 
 def try_append(core: Core, entries: Sequence[Entry]) -> str | None:
@@ -72,17 +75,3 @@ def note_applied(core: Core, entries: Sequence[Entry]) -> None:
     """Stop counting applied entries toward the uncommitted size limit."""
     if core.uncommitted_size:
         core.uncommitted_size = max(core.uncommitted_size - payload_size(entries), 0)
-
-
-def forward_proposal(core: Core, message: Message) -> None:
-    """Forward a proposal to the leader, or raise `ProposalDropped`."""
-    if core.lead == NO_NODE:
-        raise ProposalDropped(f"member {core.id} has no leader in term {core.term}")
-    if core.config.disable_proposal_forwarding:
-        raise ProposalDropped(f"member {core.id} does not forward to the leader {core.lead} of term {core.term}")
-    core.send(replace(message, to=core.lead))
-
-
-def drop_proposal(core: Core, _message: Message) -> None:
-    """Raise `ProposalDropped`, because a candidate can neither append nor forward proposals."""
-    raise ProposalDropped(f"member {core.id} is a candidate; there is no leader in term {core.term}")

@@ -314,6 +314,15 @@ class RawNode:
         return self._core.transferee != NO_NODE
 
     @property
+    def term(self) -> int:
+        return self._core.term
+
+    @property
+    def ordered_term(self) -> int:
+        """The latest term whose leader is known to append this follower's proposals in order, or 0."""
+        return self._core.ordered_term
+
+    @property
     def commit_index(self) -> int:
         return self._core.log.committed
 

@@ -4,7 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trioetcd.raft import applying, election, follower, heartbeat, proposals, reads, replication, responses, transfer
+from trioetcd.raft import (
+    applying,
+    election,
+    follower,
+    forwarding,
+    heartbeat,
+    proposals,
+    reads,
+    replication,
+    responses,
+    transfer,
+)
 from trioetcd.raft.core import Core
 from trioetcd.raft.types import NO_NODE, Message, MessageType, StateType
 
@@ -47,7 +58,7 @@ _LEADER: dict[MessageType, Handler] = _ANY_ROLE | {
 
 _CANDIDATE: dict[MessageType, Handler] = _ANY_ROLE | {
     MessageType.BEAT: ignore,
-    MessageType.PROP: proposals.drop_proposal,
+    MessageType.PROP: forwarding.drop_proposal,
     MessageType.APP: follower.handle_append,
     MessageType.APP_RESP: ignore,
     MessageType.VOTE_RESP: election.handle_vote_response,
@@ -66,7 +77,7 @@ _CANDIDATE: dict[MessageType, Handler] = _ANY_ROLE | {
 }
 
 _FOLLOWER: dict[MessageType, Handler] = _CANDIDATE | {
-    MessageType.PROP: proposals.forward_proposal,
+    MessageType.PROP: forwarding.forward_proposal,
     MessageType.VOTE_RESP: ignore,
     MessageType.PRE_VOTE_RESP: ignore,
     MessageType.TRANSFER_LEADER: transfer.forward_transfer_leader,
@@ -100,7 +111,7 @@ def tick(core: Core) -> None:
 
 
 def step(core: Core, message: Message) -> None:
-    """Process one message. Local and forwarded messages have term 0."""
+    """Process one message. A message with term 0 is valid in any term."""
     if message.term > core.term:
         if not _enter_later_term(core, message):
             return

@@ -50,6 +50,8 @@ def make_applier(machine: Machine, clock: Callable[[], float] = lambda: 0.0) -> 
         raw_node=SimpleNamespace(),  # type: ignore[arg-type]
         wal_writer=SimpleNamespace(),  # type: ignore[arg-type]
         proposals=SimpleNamespace(
+            note_applied_term=lambda _: None,
+            note_snapshot=lambda: None,
             proposal_of=lambda data: Proposal(data[0] - 48, (RaftRequest(None),)),
             resolve=lambda *_: None,
         ),  # type: ignore[arg-type]

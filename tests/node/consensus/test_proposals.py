@@ -9,6 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import (
     BATCH_BYTES_MAX,
     BATCH_REQUESTS_MAX,
@@ -16,14 +17,14 @@ from trioetcd.node.consensus.proposals import (
     NOBODY,
     UNAPPLIED_ENTRIES_MAX,
     WAITING_REQUESTS_MAX,
-    Batch,
     Proposals,
 )
-from trioetcd.node.parking import Signal
+from trioetcd.node.parking import Parked, Signal
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.v2.request import V2Request
 
 TIMEOUT_SECONDS = 7.0
+TERM = 2
 
 
 def make_proposals(*, request_bytes_max: int = 1_572_864) -> Proposals:
@@ -33,6 +34,7 @@ def make_proposals(*, request_bytes_max: int = 1_572_864) -> Proposals:
         work=Signal(),
         clock=trio.current_time,
         timeout_seconds=TIMEOUT_SECONDS,
+        probe_seconds=1.0,
         request_bytes_max=request_bytes_max,
         explain_timeout=lambda _: ApiError.of(ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL),
     )
@@ -43,7 +45,7 @@ def put(key: bytes, value: bytes = b"") -> RaftRequest:
 
 
 def batches_of(proposals: Proposals) -> list[Batch]:
-    return list(iter(proposals.take_batch, None))
+    return list(iter(lambda: proposals.take_batch(TERM), None))
 
 
 async def answer(proposals: Proposals, requests: int = 1, seconds: float = 0.0) -> None:
@@ -51,7 +53,7 @@ async def answer(proposals: Proposals, requests: int = 1, seconds: float = 0.0) 
     waiters = [Held() for _ in range(requests)]
     for waiter in waiters:
         proposals.enqueue(put(b"k"), waiter)
-    batch = proposals.take_batch()
+    batch = proposals.take_batch(TERM)
     assert batch is not None
     await trio.sleep(seconds)
     for waiter in waiters:
@@ -210,10 +212,10 @@ async def test_a_request_that_is_never_proposed_runs_into_its_deadline(
     await under_way.start(put(b"a"))
     mock_clock.jump(TIMEOUT_SECONDS - 0.1)
     await under_way.start(put(b"b"))
-    proposals.expire()
+    proposals.tick(term=TERM, ordered_term=0)
     assert under_way.results == {}
     mock_clock.jump(0.2)
-    proposals.expire()
+    proposals.tick(term=TERM, ordered_term=0)
     await wait_all_tasks_blocked()
     assert under_way.results == {b"a": ApiError.of(ErrorKind.PROPOSAL_DEADLINE)}
 
@@ -229,7 +231,7 @@ async def test_uncommitted_requests_time_out_individually_with_a_cause(
     await under_way.start(put(b"b"))
     (batch,) = batches_of(proposals)
     mock_clock.jump(0.3)
-    proposals.expire()
+    proposals.tick(term=TERM, ordered_term=0)
     await wait_all_tasks_blocked()
     assert under_way.results == {b"a": ApiError.of(ErrorKind.TIMEOUT_DUE_TO_LEADER_FAIL)}
     proposals.resolve(batch.id, ["late", "in time"])
@@ -286,3 +288,40 @@ async def test_an_entry_holds_few_requests_that_copy_stored_values(op: object) -
     for _ in range(40):
         proposals.enqueue(RaftRequest(op), Held())
     assert [len(batch.requests) for batch in batches_of(proposals)] == [16, 16, 8]
+
+
+@pytest.mark.parametrize(("ordered_term", "is_repeated"), [(TERM, True), (TERM - 1, False), (0, False)])
+async def test_an_overtaken_batch_is_repeated_only_if_its_leader_enforces_the_order(ordered_term, is_repeated):
+    proposals = make_proposals()
+    proposals.tick(term=TERM, ordered_term=ordered_term)
+    proposals.enqueue(put(b"overtaken"), Parked())
+    proposals.take_batch(TERM)
+    proposals.enqueue(put(b"applied"), Parked())
+    proposals.resolve(proposals.take_batch(TERM).id, [None])
+    assert [batch.requests for batch in batches_of(proposals)] == [(put(b"overtaken"),)] * is_repeated
+
+
+async def test_a_repeated_request_keeps_its_deadline(mock_clock):
+    proposals, old, new = make_proposals(), Parked(), Parked()
+    proposals.enqueue(put(b"old"), old)
+    proposals.take_batch(TERM)
+    mock_clock.jump(TIMEOUT_SECONDS - 1)
+    proposals.enqueue(put(b"new"), new)
+    proposals.take_batch(TERM + 1)
+    proposals.note_applied_term(TERM + 1)
+    assert proposals.take_batch(TERM + 1).requests == (put(b"old"),)
+    mock_clock.jump(1)
+    proposals.tick(term=TERM + 1, ordered_term=0)
+    assert (old.is_waiting, new.is_waiting) == (False, True)
+
+
+async def test_probes_stop_when_the_request_has_timed_out(mock_clock):
+    proposals, probes = make_proposals(), []
+    proposals.enqueue(put(b"lost"), Parked())
+    proposals.take_batch(TERM)
+    for _ in range(40):
+        mock_clock.jump(0.5)
+        proposals.tick(term=TERM, ordered_term=TERM)
+        probes += batches_of(proposals)
+    assert [(probe.proposed_at, probe.requests) for probe in probes] == [(second, ()) for second in range(1, 7)]
+    assert proposals.proposal_of(probes[-1].data) == Proposal(NOBODY, ())

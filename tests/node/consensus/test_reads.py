@@ -174,7 +174,7 @@ def elect(rig: Rig, lead: int, term: int) -> None:
         rig.reads.note_leader()
 
 
-async def test_a_round_that_a_new_leader_interrupts_fails_with_leader_changed_at_once(
+async def test_a_round_that_a_leader_change_interrupts_continues_with_the_new_leader(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)
@@ -185,11 +185,11 @@ async def test_a_round_that_a_new_leader_interrupts_fails_with_leader_changed_at
     elect(rig, NO_NODE, 2)
     await trio.sleep(0.1)
     assert rig.outcomes == []
+    rig.core.asked.clear()
     elect(rig, SELF, 3)
-    rig.reads.confirm([ReadState(0, rig.core.asked[-1])])  # from the old leader, in the same driver round
-    await trio.lowlevel.checkpoint()
-    await trio.testing.wait_all_tasks_blocked()
-    assert rig.outcomes == [ErrorKind.LEADER_CHANGED.message]
+    (repeated,) = rig.core.asked
+    await rig.answer(0, repeated)
+    assert rig.outcomes == ["may read"]
     assert trio.current_time() < 0.3
 
 

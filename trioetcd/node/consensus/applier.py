@@ -204,6 +204,7 @@ class Applier:
         self._queue.popleft()
 
     def _note_loaded(self) -> None:
+        self._proposals.note_snapshot()
         self._quota.load()
         self._membership.changed()
         self._reconfiguration.installed()
@@ -211,6 +212,7 @@ class Applier:
     def _publish(self) -> None:
         """Publish the applied index, notify waiters, and trigger compaction or a snapshot if due."""
         self.applied_index, self.applied_term, _ = self._machine.applied
+        self._proposals.note_applied_term(self.applied_term)
         if self._applied_waiters:
             applied = [one for one in self._applied_waiters if one[0] <= self.applied_index]
             self._applied_waiters = [one for one in self._applied_waiters if one[0] > self.applied_index]

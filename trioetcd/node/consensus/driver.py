@@ -36,7 +36,7 @@ from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NO_NODE, Message, MessageType, SoftState
 
 FORWARDED_MAX: Final = 4096
-"""Forwarded proposals that may wait for the next round. Beyond that the oldest is dropped, and times out."""
+"""Forwarded proposals that may wait for the next round. Beyond that the oldest is dropped."""
 
 _LOG_INTERVAL_SECONDS: Final = 10.0
 _PROP: Final = MessageType.PROP
@@ -180,7 +180,7 @@ class RaftDriver:
         if not self._leadership.has_leader or self._raw_node.is_transferring:
             return
         self._step_forwarded()
-        while (batch := self._proposals.take_batch()) is not None:
+        while (batch := self._proposals.take_batch(self._raw_node.term)) is not None:
             try:
                 self._raw_node.propose(batch.data)
             except ProposalDropped:
@@ -208,6 +208,7 @@ class RaftDriver:
             return
         self._log.info("elected leader", member_id=member_id, leader=f"{lead:x}", term=term)
         self._reads.note_leader()
+        self._reconfiguration.note_leader()
         self._step_forwarded()  # not left to `run`, which may be waiting for a stalled disk
         self._work.set()
 
@@ -244,7 +245,7 @@ class RaftDriver:
         # A campaign starts only after its vote is durable. If that time counted, a slow disk would restart it forever.
         if self._leadership.has_leader or self._wal_writer.writing is None:
             self._raw_node.tick()
-        self._proposals.expire()
+        self._proposals.tick(term=self._raw_node.term, ordered_term=self._raw_node.ordered_term)
         self._proposals.note_unapplied(self._wal_writer.hard_state.commit - self._applier.applied_index)
         self._reads.tick()
         self._reconfiguration.tick()

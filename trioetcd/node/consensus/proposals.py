@@ -1,7 +1,8 @@
 """Batches write requests into Raft proposals and delivers their results.
 
 Each round of the driver proposes all waiting requests as a single entry. When the entry is applied, each waiter
-receives its own result. The requests thus share one WAL record, one fsync and one engine batch.
+receives its own result. The requests thus share one WAL record, one fsync and one engine batch. If the entry is
+lost, as when the leader fails, they are proposed again (`in_flight.py` explains why that is safe).
 
 Timeouts need no cancel scope per request: requests are kept in arrival order, and each tick expires the oldest.
 """
@@ -9,14 +10,16 @@ Timeouts need no cancel scope per request: requests are kept in arrival order, a
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
+from trioetcd.node.consensus.in_flight import Batch, InFlight
 from trioetcd.node.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import make
 from trioetcd.storage.growth import COPIES_MAX, copied_values
@@ -27,7 +30,6 @@ from trioetcd.storage.requests import (
     decode_proposal,
     encode_request,
     join_proposal,
-    proposal_id,
 )
 
 BATCH_BYTES_MAX: Final = 1 << 20  # the size limit of one append message (etcd's MaxSizePerMsg)
@@ -59,16 +61,6 @@ _Waiting = tuple[RaftRequest, bytes, Waiter, float]
 """(request, encoded request, waiter, submission time). Plain tuples are cheap to create and to transpose with `zip`."""
 
 
-class Batch(NamedTuple):
-    """The data of one entry, with its requests, their waiters and their submission times."""
-
-    id: int
-    data: bytes
-    requests: tuple[RaftRequest, ...]
-    waiters: tuple[Waiter, ...]
-    submitted_at: tuple[float, ...]
-
-
 class Proposals:
     """Tracks write requests from submission until they are applied."""
 
@@ -79,6 +71,7 @@ class Proposals:
         work: Signal,
         clock: Callable[[], float],
         timeout_seconds: float,
+        probe_seconds: float,
         request_bytes_max: int,
         explain_timeout: Callable[[float], ApiError],
         slow_seconds: float = math.inf,
@@ -87,13 +80,15 @@ class Proposals:
         self._work = work
         self._clock = clock
         self._timeout_seconds = timeout_seconds
+        self._probe_seconds = probe_seconds
         self._request_bytes_max = request_bytes_max
         self._checked_bytes_min = request_bytes_max // 2
         self._explain_timeout = explain_timeout
         self._slow_seconds = slow_seconds
         self._waiting: deque[_Waiting] = deque()
         self._waiting_max = WAITING_REQUESTS_MAX
-        self._in_flight: OrderedDict[int, Batch] = OrderedDict()
+        self._in_flight = InFlight()
+        self._is_probe_due = False
         self._failed = 0
         self.durations: Final = Histogram(first_bound_seconds=0.001, bounds=14)
         """The latency of the oldest request in each applied batch."""
@@ -134,14 +129,23 @@ class Proposals:
         """Wait for the current burst of requests to finish arriving."""
         await gather(self._waiting)
 
-    def take_batch(self) -> Batch | None:
-        """Build the next entry from waiting requests, skipping cancelled ones. Return None if there are none."""
-        if not self._waiting or not (taken := self._take_some()):
+    def take_batch(self, term: int) -> Batch | None:
+        """Return the next entry to propose in `term`, or None if there is none.
+
+        If nothing is waiting and the newest batch is overdue, the entry is an empty probe. Applying it proves the
+        earlier batches lost, as after a broken connection to the leader.
+        """
+        if self._waiting and (taken := self._take_some()):
+            requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
+        elif self._is_probe_due:
+            requests = encoded = waiters = submitted_at = ()
+        else:
             return None
-        requests, encoded, waiters, submitted_at = zip(*taken, strict=True)
+        self._is_probe_due = False
         batch_id = self._next_id()
-        batch = make(Batch, (batch_id, join_proposal(batch_id, encoded), requests, waiters, submitted_at))
-        self._in_flight[batch_id] = batch
+        data = join_proposal(batch_id, encoded)
+        batch = make(Batch, (batch_id, term, data, self._clock(), requests, waiters, submitted_at))
+        self._in_flight.add(batch)
         return batch
 
     def _take_some(self) -> list[_Waiting]:
@@ -164,27 +168,21 @@ class Proposals:
 
     def refuse(self, batch: Batch) -> None:
         """Fail every request in a batch that the core dropped."""
-        for waiter in self._in_flight.pop(batch.id).waiters:
+        self._in_flight.pop(batch.id)
+        for waiter in batch.waiters:
             self._fail(waiter, ApiError(*DROPPED))
 
     def proposal_of(self, data: bytes) -> Proposal:
-        """Return an entry's proposal, reusing the in-flight request objects if it was proposed locally.
-
-        The data must match as well as the ID. IDs can repeat if the clock is set back before a restart, and applying
-        the wrong requests would make this member's state diverge. A decoded proposal has no local waiters.
-        """
-        if not self._in_flight:
-            return decode_proposal(data, NOBODY)
-        oldest = next(iter(self._in_flight.values()))  # batches are normally applied in order
-        batch = oldest if oldest.data is data else self._in_flight.get(proposal_id(data))
-        if batch is None or batch.data != data:
-            return decode_proposal(data, NOBODY)
-        return make(Proposal, (batch.id, batch.requests))
+        """Return an entry's proposal. It is decoded, and has no local waiters, unless it is in flight here."""
+        batch = self._in_flight.find(data)
+        return decode_proposal(data, NOBODY) if batch is None else make(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:
         """Deliver an applied batch's results to its waiters. Batches from other members are ignored."""
-        batch = self._in_flight.pop(batch_id, None)
-        if batch is None:
+        if lost := self._in_flight.lost_before_batch(batch_id):
+            self._repeat(lost)
+        batch = self._in_flight.pop(batch_id)
+        if batch is None or not batch.waiters:
             return
         waited = self._clock() - batch.submitted_at[0]
         self.durations.observe(waited)
@@ -204,9 +202,37 @@ class Proposals:
         if waiter.is_waiting and waited > self._slow_seconds:
             waiter.note_slow(waited)
 
-    def expire(self) -> None:
-        """Fail overdue requests. Both queues, and the requests of a batch, are in the order of submission."""
-        overdue = self._clock() - self._timeout_seconds
+    def note_applied_term(self, term: int) -> None:
+        """Repeat the batches of earlier terms. Call this after resolving all entries up to one of `term`."""
+        if lost := self._in_flight.lost_before_term(term):
+            self._repeat(lost)
+
+    def note_snapshot(self) -> None:
+        """Record that a snapshot was installed, which may contain any batch in flight."""
+        self._in_flight.note_snapshot()
+
+    def _repeat(self, lost: Sequence[Batch]) -> None:
+        """Queue the requests of lost batches again. They keep their original deadlines."""
+        again: list[_Waiting] = []
+        for batch in lost:
+            self._in_flight.pop(batch.id)
+            for request, waiter, submitted_at in zip(batch.requests, batch.waiters, batch.submitted_at, strict=True):
+                if self._in_flight.may_have_been_applied(batch):
+                    self._fail(waiter, self._explain_timeout(submitted_at))
+                else:
+                    again.append((request, encode_request(request), waiter, submitted_at))
+        self._waiting = deque(sorted([*again, *self._waiting], key=itemgetter(3)))
+        self._work.set()
+
+    def tick(self, *, term: int, ordered_term: int) -> None:
+        """Fail overdue requests, and schedule a probe if a forwarded batch may have been lost."""
+        now = self._clock()
+        self._expire_waiting(now - self._timeout_seconds)
+        self._expire_in_flight(now - self._timeout_seconds)
+        self._in_flight.ordered_term = ordered_term
+        self._is_probe_due = self._in_flight.needs_probe(term, now - self._probe_seconds)
+
+    def _expire_waiting(self, overdue: float) -> None:
         while self._waiting:
             _, _, waiter, submitted_at = self._waiting[0]
             if submitted_at > overdue:
@@ -214,16 +240,19 @@ class Proposals:
             self._waiting.popleft()
             self._note_slow(waiter, submitted_at)
             self._fail(waiter, ApiError.of(ErrorKind.PROPOSAL_DEADLINE))
-        while self._in_flight:
-            batch = next(iter(self._in_flight.values()))
+
+    def _expire_in_flight(self, overdue: float) -> None:
+        for batch in list(self._in_flight):  # a repeated request may be older than those in earlier batches
             for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
                 if submitted_at > overdue:
-                    return  # keep the batch for its newer requests; failures are counted when it is removed
+                    break  # keep the batch for its newer requests; failures are counted when it is removed
                 if waiter.is_waiting:
                     self._note_slow(waiter, submitted_at)
                     waiter.fail(self._explain_timeout(submitted_at))
-            del self._in_flight[batch.id]
-            self._failed += len(batch.waiters)
+            else:
+                if batch.waiters or batch.proposed_at <= overdue:
+                    self._in_flight.pop(batch.id)
+                    self._failed += len(batch.waiters)
 
     def _fail(self, waiter: Waiter, error: ApiError) -> None:
         self._failed += 1
@@ -231,5 +260,5 @@ class Proposals:
 
     def status(self) -> ProposalsStatus:
         """Return the number of requests at each stage."""
-        in_flight = sum(len(one.waiters) for one in self._in_flight.values())
+        in_flight = sum(len(one.waiters) for one in self._in_flight)
         return ProposalsStatus(len(self._waiting), in_flight, self._failed)

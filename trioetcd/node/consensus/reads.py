@@ -72,7 +72,6 @@ class ReadsStatus(NamedTuple):
 @dataclass(slots=True)
 class _Round:
     reads: _Reads
-    leader_changes: int | None  # `Leadership.changes_seen` at the start; None if there was no leader
     request_ids: set[bytes] = field(default_factory=set)  # empty once the round is confirmed
     requested_at: float = 0.0
 
@@ -124,7 +123,7 @@ class LinearizableReads:
     async def wait_linearizable(self) -> None:
         """Wait until a read of the local state is linearizable.
 
-        Raises `ApiError` on a leader change or timeout. Cancellation does not affect other reads in the same round.
+        Raises `ApiError` on a timeout. Cancellation does not affect other reads in the same round.
         """
         if not self.may_read_now():
             parked = Parked()
@@ -143,8 +142,7 @@ class LinearizableReads:
             await self._due.wait()
             await gather(self._waiting)
             if self._waiting and self._round is None:
-                changes = self._leadership.changes_seen if self._leadership.has_leader else None
-                self._round, self._waiting = _Round(self._waiting, changes), deque()
+                self._round, self._waiting = _Round(self._waiting), deque()
                 self._rounds += 1
                 self._request(self._round)
                 flush()
@@ -188,17 +186,9 @@ class LinearizableReads:
             self._due.set()
 
     def note_leader(self) -> None:
-        """Handle a new leader: fail reads sent to the old leader, as etcd does, and retry reads that had no leader."""
-        current = self._round
-        if current is None or not current.request_ids:
-            return
-        if current.leader_changes in (None, self._leadership.changes_seen):
-            self._request(current)
-            return
-        self._failed += 1
-        self._end_round()
-        for waiter, _ in current.reads:
-            waiter.fail(ApiError.of(ErrorKind.LEADER_CHANGED))
+        """Send an unanswered request to the new leader. Its reply is valid for reads that began earlier."""
+        if self._round is not None and self._round.request_ids:
+            self._request(self._round)
 
     def tick(self) -> None:
         """Time out overdue reads, and retry an unanswered request."""

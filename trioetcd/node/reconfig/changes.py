@@ -114,6 +114,12 @@ class Reconfiguration:
             self._waiting[0].ticks_left -= 1
             self.is_due = True
 
+    def note_leader(self) -> None:
+        """Propose the in-flight change again, because it may have been lost with the previous leader."""
+        if self._waiting:
+            self._waiting[0].ticks_left = 0
+            self.is_due = True
+
     # -- for the applier
 
     def applied(self, outcome: Outcome) -> None:
