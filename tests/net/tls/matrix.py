@@ -63,6 +63,9 @@ NOT_CA = x509.BasicConstraints(ca=False, path_length=None)
 LOCALHOST = san("localhost")
 ENCIPHERMENT = key_usage(2, 3)
 UNKNOWN_CRITICAL = raw("1.2.3.4", "0500")
+SERVER_GATED_CRYPTO = eku(x509.ObjectIdentifier("2.16.840.1.113730.4.1"))
+ONLY_SUBJECT_LEAF = x509.NameConstraints([x509.DirectoryName(x509.Name.from_rfc4514_string("CN=leaf"))], None)
+CRITICAL = (UNKNOWN_CRITICAL, ONLY_SUBJECT_LEAF)
 
 
 def issue(
@@ -74,7 +77,7 @@ def issue(
     legacy: str = "",
     identified: bool = False,
 ) -> Issued:
-    """Create a certificate. `legacy` is "v1", "sha1" or "serial 0".
+    """Create a certificate. `legacy` is "v1", "sha1", "serial 0" or "serial -1".
 
     It has key identifiers if it is `identified` or its issuer has them.
     """
@@ -90,7 +93,7 @@ def issue(
     serial = 1 if legacy else x509.random_serial_number()
     builder = x509.CertificateBuilder(*names, key.public_key(), serial, start, end)
     for extension in extensions:
-        builder = builder.add_extension(extension, critical=extension is UNKNOWN_CRITICAL)
+        builder = builder.add_extension(extension, critical=extension in CRITICAL)
     made = builder.sign(signer.key, None if isinstance(signer.key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
     der = _sign_legacy(made, signer.key, legacy) if legacy else made.public_bytes(Encoding.DER)
     return Issued(name, key, ssl.DER_cert_to_PEM_cert(der), key_id)
@@ -102,6 +105,7 @@ def _sign_legacy(certificate: x509.Certificate, key: Any, legacy: str) -> bytes:
         "v1": (_VERSION_3, b""),
         "sha1": (_ECDSA_SHA256, _ECDSA_SHA1),
         "serial 0": (b"\2\1\1", b"\2\1\0"),
+        "serial -1": (b"\2\1\1", b"\2\1\xff"),
     }[legacy]
     fields = certificate.tbs_certificate_bytes
     signed = _der(0x30, fields[fields.index(_VERSION_3) :].replace(old, new, 1))
@@ -141,7 +145,90 @@ ALL, NONE = "client peer server", ""
 def chain_cases() -> list[Case]:
     """Every property in four layouts, because a different code path builds the chain in each."""
     layouts = ("plain", "same subject", "twin CAs", "key identifiers")
-    return [case for layout in layouts for case in _layout_cases(layout)] + _renewal_cases()
+    return [case for layout in layouts for case in _layout_cases(layout)] + _renewal_cases() + _constraint_cases()
+
+
+def _constraint_cases() -> list[Case]:
+    """Name constraints and certificate policies in which OpenSSL's defaults differ from Go."""
+    cases: list[Case] = []
+    extensions = list[x509.ExtensionType]
+
+    def add(name: str, etcd: str, *path: extensions, common_name: str = "leaf", exception: str | None = None) -> None:
+        """`path` has the extensions of the root, of any intermediates, and of the leaf."""
+        chain = [issue(f"constraining {len(cases)}", None, IS_CA, *path[0])]
+        for intermediate in path[1:-1]:
+            chain.insert(0, issue(f"below {chain[0].name}", chain[0], IS_CA, *intermediate))
+        leaf = issue(common_name, chain[0], *path[-1])
+        cases.append(Case(f"constraints: {name}", [leaf, *chain[:-1]], chain[-1:], etcd, exception))
+
+    def excluding(name: x509.GeneralName) -> extensions:
+        return [x509.NameConstraints(None, [name])]
+
+    def named(name: x509.GeneralName) -> extensions:
+        return [x509.SubjectAlternativeName([*LOCALHOST, name])]
+
+    dns, email, uri = x509.DNSName, x509.RFC822Name, x509.UniformResourceIdentifier
+    for excluded, name, etcd in (
+        (dns("store"), dns("a.store."), NONE),
+        (dns("store"), dns("a.other."), NONE),
+        (dns("store"), dns("a..other"), NONE),
+        (dns("store"), dns("restore"), ALL),
+        (dns("store"), dns("my_app.other"), ALL),
+        (dns(".store"), dns("store"), ALL),
+        (dns(".store"), dns("*.store"), NONE),
+        (dns("A.Store"), dns("*.sTORE"), NONE),
+        (dns("b.a.store"), dns("*.store"), ALL),
+        (email("store"), email("me@store."), NONE),
+        (email("store"), email("me@a.store"), NONE),
+        (email("store"), email("me@other"), ALL),
+        (email("you@store"), email("me@store"), ALL),
+        (uri("store"), uri("spiffe://a.store/me"), NONE),
+        (uri("store"), uri("spiffe://other:1/store"), ALL),
+        (uri("store"), dns("a.store"), ALL),
+    ):
+        add(f"{name} with {excluded} excluded", etcd, excluding(excluded), named(name))
+    no_store = excluding(dns("store"))
+    add("final dot without constraints", ALL, [], named(dns("a.store.")))
+    add("final dot below an intermediate", NONE, [], no_store, named(dns("a.store.")))
+    add("final dot in an intermediate", NONE, no_store, named(dns("a.store.")), [LOCALHOST])
+    add("final dot in the constraining CA", ALL, [*no_store, *named(dns("a.store."))], [LOCALHOST])
+    add("excluded CN", "client peer", no_store, [], common_name="a.store")
+    add("excluded CN and name", NONE, no_store, named(dns("a.store")), common_name="a.store")
+    only_store = [x509.NameConstraints([email("store")], None)]
+    add("email in a subdomain", ALL, only_store, named(email("me@a.store")), exception=NONE)
+    add("subject permitted", NONE, [ONLY_SUBJECT_LEAF], [LOCALHOST], exception=ALL)
+    add("subject not permitted", NONE, [ONLY_SUBJECT_LEAF], [LOCALHOST], common_name="root")
+
+    def policy(oid: str) -> x509.CertificatePolicies:
+        return x509.CertificatePolicies([x509.PolicyInformation(x509.ObjectIdentifier(oid), None)])
+
+    def required(after: int) -> x509.PolicyConstraints:
+        return x509.PolicyConstraints(after, None)
+
+    one, two, any_policy = policy("1.2.3.1"), policy("1.2.3.2"), policy("2.5.29.32.0")
+    one_means_two = raw("2.5.29.33", "300c300a06032a030106032a0302")
+    for name, etcd, *intermediates, leaf in (
+        ("not required", ALL, [one], [two]),
+        ("met", ALL, [required(0), one], [one]),
+        ("missing", NONE, [required(0), one], []),
+        ("different", NONE, [required(0), one], [two]),
+        ("missing in the CA", NONE, [required(0)], [one]),
+        ("any in the CA", ALL, [required(0), any_policy], [one]),
+        ("any in the leaf", ALL, [required(0), one], [any_policy]),
+        ("any is inhibited", NONE, [required(0), one, x509.InhibitAnyPolicy(0)], [any_policy]),
+        ("any is inhibited later", ALL, [required(0), one, x509.InhibitAnyPolicy(1)], [any_policy]),
+        ("required after one", NONE, [required(1)], []),
+        ("required after two", ALL, [required(2)], []),
+        ("required after two, in a longer chain", NONE, [required(2)], [], []),
+        ("required by the leaf", NONE, [], [required(0)]),
+        ("mapped", ALL, [required(0), one, one_means_two], [two]),
+        ("mapped away", NONE, [required(0), one, one_means_two], [one]),
+        ("mapping inhibited", NONE, [x509.PolicyConstraints(0, 0), one], [one, one_means_two], [two]),
+        ("mapping inhibited later", ALL, [x509.PolicyConstraints(0, 1), one], [one, one_means_two], [two]),
+    ):
+        add(f"policy {name}", etcd, [], *intermediates, [LOCALHOST, *leaf])
+    add("policy required by the root", ALL, [required(0)], [LOCALHOST])
+    return cases
 
 
 def _renewal_cases() -> list[Case]:
@@ -258,7 +345,8 @@ def _layout_cases(layout: str) -> list[Case]:
     add("server usage", "server", eku(Usage.SERVER_AUTH))
     add("client usage", "client peer", eku(Usage.CLIENT_AUTH))
     add("code signing", NONE, eku(Usage.CODE_SIGNING))
-    add("server gated crypto", NONE, eku(x509.ObjectIdentifier("2.16.840.1.113730.4.1")))
+    add("server gated crypto", NONE, SERVER_GATED_CRYPTO)
+    add("CA for server gated crypto", NONE, root=ca(IS_CA, SERVER_GATED_CRYPTO))
     add("Netscape server type", ALL, raw("2.16.840.1.113730.1.1", "03020640"))
     add("CA for any usage", ALL, root=ca(IS_CA, eku(Usage.ANY_EXTENDED_KEY_USAGE)))
     add("CA for servers", "server", root=ca(IS_CA, eku(Usage.SERVER_AUTH)))
@@ -269,6 +357,10 @@ def _layout_cases(layout: str) -> list[Case]:
     add("root without extensions for signing", NONE, root=ca(LOCALHOST))
     add("root may not sign", NONE, root=ca(IS_CA, key_usage(0)))
     add("root without basic constraints", NONE, root=ca(key_usage(5)), exception=None if same_subject else ALL)
+
+    netscape_ca = raw("2.16.840.1.113730.1.1", "03020204")
+    add("root with only a Netscape CA type", NONE, root=ca(netscape_ca), exception=None if same_subject else ALL)
+    add("intermediate with only a Netscape CA type", NONE, via=intermediate(netscape_ca))
 
     add("intermediate", ALL, via=intermediate(IS_CA))
     add("intermediate out of order", ALL, via=intermediate(IS_CA), send="leaf root via")
@@ -298,8 +390,8 @@ def _layout_cases(layout: str) -> list[Case]:
         NONE,
         names=san("localhost", "*.a.store"),
         root=ca(IS_CA, x509.NameConstraints(None, [x509.DNSName("b.a.store")])),
-        exception=None if same_subject else ALL,
     )
+    add("policy not met", NONE, via=intermediate(IS_CA, x509.PolicyConstraints(0, None)))
     add("CN outside constraints", "client peer", names=None, common_name="a.b", root=ca(IS_CA, permitted("store")))
     add("host name only in CN", "client peer", names=None, common_name="localhost")
     add("own address", "client peer", names=san("IP:127.0.0.1"))
@@ -320,6 +412,7 @@ def _layout_cases(layout: str) -> list[Case]:
     add("SHA-1 intermediate", NONE, via=intermediate(IS_CA, legacy="sha1"))
     add("SHA-1 root", ALL, root=ca(IS_CA, legacy="sha1"))
     add("root with serial number 0", ALL, root=ca(IS_CA, legacy="serial 0"))
+    add("negative serial number", NONE, legacy="serial -1", exception=None if same_subject else ALL)
     add("version 1", "client peer", names=None, legacy="v1", exception=needs_own_subject)
     add("version 1 root", ALL, root=ca(legacy="v1"), exception=needs_own_subject)
     add("explicit CA:FALSE, invalid in DER", ALL, raw("2.5.29.19", "3003010100"))

@@ -7,7 +7,7 @@ already parsed. It makes no trust decision.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, NamedTuple
 
@@ -17,7 +17,7 @@ IpAddress = IPv4Address | IPv6Address
 
 # Object identifiers, DER-encoded.
 _COMMON_NAME: Final = bytes.fromhex("550403")
-_SUBJECT_ALT_NAME: Final = bytes.fromhex("551d11")
+SUBJECT_ALT_NAME: Final = bytes.fromhex("551d11")
 _EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
 _USAGES: Final = {
     bytes.fromhex("551d2500"): "any",
@@ -28,7 +28,7 @@ _USAGES: Final = {
 # ASN.1 tags.
 _VERSION: Final = 0xA0
 _EXTENSIONS: Final = 0xA3
-_DNS_NAME: Final = 0x82
+DNS_NAME: Final = 0x82
 _IP_ADDRESS: Final = 0x87
 _ENCODINGS: Final = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}  # other string types are subsets of UTF-8
 
@@ -42,6 +42,12 @@ class Certificate(NamedTuple):
     hosts: tuple[str, ...]
     addresses: tuple[IpAddress, ...]
     usages: frozenset[str]
+    extensions: Mapping[bytes, bytes] = {}
+    """The DER-encoded value of each extension, by object identifier."""
+
+    def items(self, oid: bytes) -> list[tuple[int, bytes]]:
+        """Return the elements of an extension whose value is a sequence. Raises `ValueError` if it is malformed."""
+        return _items(self.extensions, oid)
 
     def __str__(self) -> str:
         names = [host.encode("unicode_escape").decode() for host in self.hosts] + [*map(str, self.addresses)]
@@ -51,18 +57,18 @@ class Certificate(NamedTuple):
 def parse_certificate(der: bytes) -> Certificate:
     """Parse a DER certificate. Raises `TlsFailure` if a field is malformed."""
     try:
-        fields = [field for field in _elements(_first(_first(der))) if field[0] != _VERSION]
+        fields = [field for field in elements(first(first(der))) if field[0] != _VERSION]
         _serial, _algorithm, (_, issuer), _validity, (_, subject), _key, *optional = fields
         extensions = _extensions(dict(optional).get(_EXTENSIONS))
-        names = list(_elements(extensions.get(_SUBJECT_ALT_NAME, b"")))
-        usages = _elements(extensions.get(_EXTENDED_KEY_USAGE, b""))
+        names, usages = _items(extensions, SUBJECT_ALT_NAME), _items(extensions, _EXTENDED_KEY_USAGE)
         return Certificate(
             subject=subject,
             issuer=issuer,
             common_name=_common_name(subject),
-            hosts=tuple(value.decode("ascii") for tag, value in names if tag == _DNS_NAME),
+            hosts=tuple(value.decode("ascii") for tag, value in names if tag == DNS_NAME),
             addresses=tuple(_address(value) for tag, value in names if tag == _IP_ADDRESS),
             usages=frozenset(_USAGES.get(oid, "other") for _, oid in usages),
+            extensions=extensions,
         )
     except ValueError as error:
         raise TlsFailure(f"the certificate cannot be read: {error}") from error
@@ -70,21 +76,24 @@ def parse_certificate(der: bytes) -> Certificate:
 
 def _extensions(field: bytes | None) -> dict[bytes, bytes]:
     found = {}
-    for _, extension in _elements(_first(field) if field else b""):
-        (_, oid), *_critical, (_, value) = _elements(extension)
+    for _, extension in elements(first(field) if field else b""):
+        (_, oid), *_critical, (_, value) = elements(extension)
         if oid in found:
             raise ValueError("it contains a duplicate extension")
-        if oid in (_SUBJECT_ALT_NAME, _EXTENDED_KEY_USAGE):
-            found[oid] = _first(value)
+        found[oid] = value
     return found
+
+
+def _items(extensions: Mapping[bytes, bytes], oid: bytes) -> list[tuple[int, bytes]]:
+    return list(elements(first(extensions[oid]))) if oid in extensions else []
 
 
 def _common_name(subject: bytes) -> str:
     """Return the last common name, as Go does."""
     name = ""
-    for _, attributes in _elements(subject):
-        for _, attribute in _elements(attributes):
-            (_, oid), (tag, value) = _elements(attribute)
+    for _, attributes in elements(subject):
+        for _, attribute in elements(attributes):
+            (_, oid), (tag, value) = elements(attribute)
             if oid == _COMMON_NAME:
                 name = value.decode(_ENCODINGS.get(tag, "utf-8"))
     return name
@@ -99,18 +108,19 @@ def _address(packed: bytes) -> IpAddress:
     return address.ipv4_mapped or address
 
 
-def _first(der: bytes) -> bytes:
-    (_, content), *_ = _elements(der)
+def first(der: bytes) -> bytes:
+    """Return the content of the first DER element."""
+    (_, content), *_ = elements(der)
     return content
 
 
-def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+def elements(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each consecutive DER element."""
     offset = 0
     while offset < len(der):
-        tag, first = der[offset : offset + 2]
-        start = offset + 2 + max(first - 0x80, 0)  # above 0x80, the first length byte counts those that follow
-        offset = start + (first if first < 0x80 else int.from_bytes(der[offset + 2 : start]))
-        if first == 0x80 or tag & 0x1F == 0x1F or offset > len(der):  # indefinite length, multi-byte tag, truncation
+        tag, length = der[offset : offset + 2]
+        start = offset + 2 + max(length - 0x80, 0)  # above 0x80, the first length byte counts those that follow
+        offset = start + (length if length < 0x80 else int.from_bytes(der[offset + 2 : start]))
+        if length == 0x80 or tag & 0x1F == 0x1F or offset > len(der):  # indefinite length, multi-byte tag, truncation
             raise ValueError("invalid DER encoding")
         yield tag, der[start:offset]

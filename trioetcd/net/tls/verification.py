@@ -1,9 +1,11 @@
 """Certificate chain verification that reaches the same verdicts as Go, and therefore etcd.
 
-OpenSSL validates the chain during the handshake. Its verdict stands, with two adjustments:
+OpenSSL validates the chain during the handshake. Its verdict stands, with three adjustments:
 
 Purpose. OpenSSL also checks key usage bits and rejects `anyExtendedKeyUsage`. Go checks only the extended key usage,
 so Go's rule replaces that one check.
+
+Constraints. Go is stricter about name constraints, and enforces certificate policies. `constraints` adds those rules.
 
 Path building. Without key identifiers, OpenSSL selects an issuer by name and never backtracks. It fails if two CAs have
 the same name, and it takes a certificate with the same subject as its CA to be self-signed. With key identifiers, it
@@ -32,6 +34,7 @@ from cryptography.x509.verification import Criticality, ExtensionPolicy, PolicyB
 from OpenSSL import SSL, crypto
 
 from trioetcd.net.tls.certificate import Certificate, parse_certificate
+from trioetcd.net.tls.constraints import violation
 from trioetcd.net.tls.names import is_valid_for
 from trioetcd.net.tls.reasons import TlsFailure
 
@@ -53,6 +56,7 @@ _RETRIED: Final = {
     _Code.ERR_CERT_SIGNATURE_FAILURE,
     _Code.ERR_DEPTH_ZERO_SELF_SIGNED_CERT,
     _Code.ERR_PERMITTED_VIOLATION,  # unlike Go, OpenSSL applies name constraints to the common name
+    _Code.ERR_EXCLUDED_VIOLATION,
 }
 _RETRY_CHAIN_MAX: Final = 5
 """Certificates considered in a retry. The remote side chooses them, and backtracking is exponential in their number."""
@@ -140,17 +144,20 @@ class Verification:
             raise TlsFailure(f"the {self._role} sent no certificate")
         others = connection.get_peer_cert_chain() or []
         sent = [leaf, *(others if self._host is None else others[1:])]  # only a client's list includes the leaf
-        if self.rejection is not None:
-            self._retry(sent[:_RETRY_CHAIN_MAX])
+        path = connection.get_verified_chain() if self.rejection is None else self._retry(sent[:_RETRY_CHAIN_MAX])
+        assert path, "OpenSSL has verified the chain"
+        for one in path:
+            if problem := self._wrong_usage(one):  # OpenSSL also accepts obsolete usages in place of serverAuth
+                raise TlsFailure(self._message(problem))
+        if problem := violation([_fields(one) for one in path]):
+            raise TlsFailure(self._message(_describe(leaf, problem)))
         certificate = _fields(leaf)
-        if problem := self._wrong_usage(leaf):  # OpenSSL also accepts obsolete usages in place of serverAuth
-            raise TlsFailure(self._message(problem))
         if self._host is not None and not is_valid_for(certificate, self._host):
             problem = f"it is not valid for {self._host!r} ({certificate}); add that name to its subjectAltName"
             raise TlsFailure(self._message(problem))
         return certificate, [one.get_serial_number() for one in sent]
 
-    def _retry(self, sent: list[crypto.X509]) -> None:
+    def _retry(self, sent: list[crypto.X509]) -> list[crypto.X509]:
         candidates = self._trust.candidates(sent)
         if not candidates:
             raise TlsFailure(self.rejection)
@@ -158,10 +165,11 @@ class Verification:
             path = _path_by_openssl(sent, candidates) or _path_by_cryptography(sent, candidates)
         except Exception as error:  # `cryptography` has no common base class for malformed and invalid certificates
             raise TlsFailure(f"{self.rejection} ({str(error)[:200]})") from error
-        # Outside a handshake, neither library applies our purpose and security level.
+        # Outside a handshake, neither library applies our security level.
         for certificate in path:
-            if problem := self._wrong_usage(certificate) or weakness(certificate, is_root=certificate is path[-1]):
+            if problem := weakness(certificate, is_root=certificate is path[-1]):
                 raise TlsFailure(self._message(problem))
+        return path
 
     def _wrong_usage(self, certificate: crypto.X509) -> str | None:
         usages, needed = _fields(certificate).usages, f"{self._role}Auth"
