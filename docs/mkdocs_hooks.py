@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from textwrap import indent
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
@@ -20,6 +21,8 @@ PUBLISHED = (
     "examples/*.py",
     "trioetcd/**/*.md",
 )
+LABELED_EXAMPLE = re.compile(r"^\*\*(asyncio|Blocking|Trio)\*\*\n\n(```.*?^```$)", re.MULTILINE | re.DOTALL)
+"""A code block under a client's name in bold becomes a tab. The native tab syntax is unreadable in the repository."""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -34,5 +37,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, **_: object) -> str:
-    """Remove the tags that tests use to select code blocks, which Python-Markdown cannot parse."""
-    return re.sub(r"^(```\w+) \w+$", r"\1", markdown, flags=re.MULTILINE)
+    """Remove the tags that tests use to select code blocks, which Python-Markdown cannot parse, and create tabs."""
+    untagged = re.sub(r"^(```\w+) \w+$", r"\1", markdown, flags=re.MULTILINE)
+    return LABELED_EXAMPLE.sub(lambda found: f'=== "{found[1]}"\n\n{indent(found[2], "    ")}', untagged)
