@@ -197,6 +197,8 @@ async def test_a_failed_update_keeps_the_registration(autojump_clock: MockClock)
         elif call.path == "/v3/lease/revoke":
             revoked.append((await call.read(m.LeaseRevokeRequest)).ID)
             await call.answer(m.LeaseRevokeResponse())
+        elif call.path == "/v3/watch":
+            await trio.sleep_forever()
         else:
             put = await call.read(m.PutRequest)
             puts.append((put.value, put.lease))

@@ -167,17 +167,21 @@ class Client(Calls):
 
         return open_mirror(read=read, watch=watch, random=self._random)
 
-    def lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
+    def lock(self, name: Text, *, ttl: int = 10, timeout: float | None = None) -> AbstractAsyncContextManager[Lock]:
         """Acquire a named lock and hold it during the block. Waiters acquire it in FIFO order.
 
             async with client.lock("jobs") as lock:
                 await client.txn(compare=[lock.guard], success=[put_op("jobs/next", "8")])
 
-        The lock has a lease of `ttl` seconds that is kept alive. If the lease is lost, the block is cancelled, as with
-        `lease`. Requests already sent may still arrive after another client has acquired the lock. To reject them,
-        write in transactions with `lock.guard`, or use `lock.revision` as a fencing token.
+        `timeout` limits the wait, in seconds, but not the block. With 0, the lock is only acquired if it is free.
+        Raises LockTimeout if it is still held by then, or Unavailable if the cluster does not respond within 5 more
+        seconds.
+
+        The lock has a lease of `ttl` seconds that is kept alive. If the lease is lost or the lock's key is deleted, the
+        block is cancelled, as with `lease`. Requests already sent may still arrive after another client has acquired
+        the lock. To reject them, write in transactions with `lock.guard`, or use `lock.revision` as a fencing token.
         """
-        return open_lock(queue=self._key_queue(name), lease=self.lease(ttl))
+        return open_lock(queue=self._key_queue(name), lease=self.lease(ttl), timeout=timeout)
 
     def election(self, name: Text) -> Election:
         """Return the named leader election."""
@@ -187,18 +191,22 @@ class Client(Calls):
 
         return Election(queue=self._key_queue(name), open_lease=self.lease, open_watch=watch)
 
-    def read_lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
+    def read_lock(
+        self, name: Text, *, ttl: int = 10, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Lock]:
         """Hold a named read-write lock in shared mode during the block, after waiting for earlier writers.
 
-        Leases and guards work as in `lock`, but `lock(name)` is a separate lock.
+        Timeouts, leases and guards work as in `lock`, but `lock(name)` is a separate lock.
         """
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=False)
-        return open_lock(queue=queue, lease=self.lease(ttl))
+        return open_lock(queue=queue, lease=self.lease(ttl), timeout=timeout)
 
-    def write_lock(self, name: Text, *, ttl: int = 10) -> AbstractAsyncContextManager[Lock]:
+    def write_lock(
+        self, name: Text, *, ttl: int = 10, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Lock]:
         """Hold a named read-write lock exclusively during the block, after waiting for earlier readers and writers."""
         queue = SharedKeyQueue(channel=self._channel, random=self._random, name=name, writes=True)
-        return open_lock(queue=queue, lease=self.lease(ttl))
+        return open_lock(queue=queue, lease=self.lease(ttl), timeout=timeout)
 
     def barrier(self, key: Text) -> Barrier:
         """Return the barrier stored at `key`. `barrier.wait()` blocks while any client is inside `barrier.hold()`."""
@@ -214,8 +222,9 @@ class Client(Calls):
             async with client.register("services/web/7", "10.0.0.7:80"):
                 await serve()
 
-        The key has a lease of `ttl` seconds that is kept alive. If the lease is lost, the block keeps running and the
-        key is recreated as soon as a server is reachable.
+        The key has a lease of `ttl` seconds that is kept alive. If the lease is lost or the key is deleted, the block
+        keeps running and the key is recreated as soon as a server is reachable. If several clients register the same
+        key, it has the value that was written last.
         """
         return open_registration(Registration(self, self._random, key=key, value=value, ttl=ttl))
 
@@ -236,10 +245,11 @@ class Client(Calls):
             transaction = attempts.begin()
             try:
                 result = await function(transaction)
-            except Compacted:  # the read revision was compacted
-                continue
-            if await attempts.commit(transaction):
-                return result
+            except* Compacted:  # concurrent reads raise it in an exception group
+                pass  # the next attempt reads at a newer revision
+            else:
+                if await attempts.commit(transaction):
+                    return result
 
     def attempts(self) -> Attempts:
         """Return the retry state of `transact`, for callers that run the retry loop themselves."""

@@ -34,18 +34,16 @@ _ATTEMPTS: Final = 6  # renewal attempts per TTL while no server responds
 
 
 class Lease:
-    """A lease that is kept alive; created by `Client.lease`.
-
-    Attributes:
-        id: The lease ID.
-        ttl_seconds: The TTL that the server granted.
-        lost: An event that is set if the lease is lost. The lease's block is then cancelled.
-    """
+    """A lease that is kept alive; created by `Client.lease`."""
 
     def __init__(self, *, channel: Caller, lease_id: int, ttl_seconds: int, granted_at: float) -> None:
-        self.id = lease_id
-        self.ttl_seconds = ttl_seconds
+        self.id: int = lease_id
+        """The lease ID."""
+        self.ttl_seconds: int = ttl_seconds
+        """The TTL that the server granted."""
         self.lost = trio.Event()
+        """An event that is set if the lease is lost. The lease's block is then cancelled."""
+        self._deleted_key: bytes | None = None
         self._channel = channel
         self._renewed_at = granted_at  # never later than the server's renewal time
         self._expiry = trio.CancelScope(deadline=granted_at + ttl_seconds)
@@ -61,12 +59,15 @@ class Lease:
         return (self._block is not None and self._clock.current_time() >= self._expiry.deadline) or self.lost.is_set()
 
     def lost_error(self) -> LeaseLost:
+        if self._deleted_key is not None:
+            return LeaseLost(f"the key {self._deleted_key!r} was deleted, or its lease {lease_text(self.id)} ended")
         return LeaseLost(
             f"the lease {lease_text(self.id)} ended, or could not be kept alive for its {self.ttl_seconds} s"
         )
 
-    def abandon(self) -> None:
-        """Set `lost` and cancel the block."""
+    def abandon(self, *, deleted_key: bytes | None = None) -> None:
+        """Set `lost` and cancel the block. `deleted_key` names the cause if the lease itself may still exist."""
+        self._deleted_key = self._deleted_key or deleted_key
         self.lost.set()
         if self._block is not None:
             self._block.cancel()
@@ -141,7 +142,7 @@ async def open_lease(*, channel: Caller, grant: m.LeaseGrantRequest, random: Ran
     except BaseExceptionGroup as group:
         error = sole_error(group)
     finally:
-        if not lease.lost.is_set():
+        if not lease.lost.is_set() or lease._deleted_key is not None:  # noqa: SLF001 # the lease's own block
             await _revoke(channel, lease.id, random)
     if error is not None:
         raise error

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
-from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
-from trioetcd.client.errors import Compacted, FailedPrecondition
+from trioetcd.client.core.txn import create_revision_of, put_op
+from trioetcd.client.errors import FailedPrecondition
+from trioetcd.client.recipes.holding import holding, revision_of, wait_deleted
 
 
 class Barrier:
@@ -24,18 +25,19 @@ class Barrier:
         """Hold the barrier for the duration of the block.
 
         Raises FailedPrecondition if it is already held. The barrier's key has a lease of `ttl` seconds, so it is also
-        released if this process dies.
+        released if this process dies. If the lease is lost or the key is deleted, the block is cancelled and
+        LeaseLost is raised.
         """
         async with self._calls.lease(ttl) as lease:
-            if not await self._calls.put_if_absent(self._key, b"", lease=lease):
+            created = await self._calls.txn(
+                compare=[create_revision_of(self._key) == 0], success=[put_op(self._key, b"", lease=lease)]
+            )
+            if not created.succeeded:
                 raise FailedPrecondition(Code.FAILED_PRECONDITION, f"the barrier {self._key!r} is already held")
-            yield
+            async with holding(self._calls, self._key, seen_at=revision_of(created), lease=lease):
+                yield
 
     async def wait(self) -> None:
         """Wait until the barrier is not held."""
         while (found := await self._calls.get(self._key)).kvs:
-            assert found.header is not None, "every range has a header"
-            start = found.header.revision + 1
-            with suppress(Compacted):  # read the key again
-                async with self._calls.watch(self._key, start_revision=start, filters=[m.FilterType.NOPUT]) as watch:
-                    await anext(watch)
+            await wait_deleted(self._calls, self._key, seen_at=revision_of(found))

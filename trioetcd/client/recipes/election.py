@@ -9,6 +9,7 @@ from typing import Protocol
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.client.blocks import Reads
 from trioetcd.client.core.keys import Text
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.watch import Watch
@@ -45,10 +46,10 @@ class Leadership(Turn):
 
 
 class Observation:
-    """An async iterator over an election's leaders and their proclaimed values. Use it from one task at a time.
+    """An async iterator over an election's leaders and their proclaimed values.
 
     It starts with the current leader, if any, and resumes after connection failures. No leader is missed unless the
-    history was compacted while the client was disconnected.
+    history was compacted while the client was disconnected. The iteration ends when the `observe` block exits.
     """
 
     def __init__(self, *, queue: KeyQueue | None = None, open_watch: WatchOpener, line: KeyQueue | None = None) -> None:
@@ -58,13 +59,22 @@ class Observation:
         self._watch: Watch | None = None
         self._candidates: dict[bytes, m.KeyValue] = {}
         self._last_leader: m.KeyValue | None = None
-        self.header = m.ResponseHeader()
+        self._reads = Reads("observation")
+        self.header: m.ResponseHeader = m.ResponseHeader()
         """The header of the response that reported the latest leader."""
 
     def __aiter__(self) -> Observation:
         return self
 
     async def __anext__(self) -> m.KeyValue:
+        return await self._reads.next(self._next_leader)
+
+    async def aclose(self) -> None:
+        """End the iteration and close the underlying watch."""
+        await self._reads.aclose()
+        await self._disconnect()
+
+    async def _next_leader(self) -> m.KeyValue:
         await trio.lowlevel.checkpoint()
         while True:
             if self._watch is None:
@@ -75,8 +85,7 @@ class Observation:
                 return leader
             await self._follow()
 
-    async def aclose(self) -> None:
-        """Close the underlying watch."""
+    async def _disconnect(self) -> None:
         self._watch = None
         await self._connection.aclose()
 
@@ -95,7 +104,7 @@ class Observation:
         try:
             event = await anext(self._watch)
         except Compacted:
-            await self.aclose()
+            await self._disconnect()
             return
         self.header = self._watch.header
         assert event.kv is not None, "every event has a key"
@@ -127,11 +136,10 @@ class Election:
             async with client.election("scheduler").campaign("host-7") as leadership:
                 await leadership.proclaim("host-7, 12 jobs")
 
-        The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost, while waiting or as leader,
-        the block is cancelled and LeaseLost is raised.
+        The candidate has a lease of `ttl` seconds that is kept alive. If the lease is lost or the leader's key is
+        deleted, the block is cancelled and LeaseLost is raised.
         """
-        async with self._open_lease(ttl) as lease:
-            place = await self._queue.take_turn(lease.id, value)
+        async with self._open_lease(ttl) as lease, self._queue.turn(lease, value) as place:
             yield Leadership(queue=self._queue, place=place, lease=lease)
 
     async def leader(self) -> m.KeyValue | None:
@@ -140,14 +148,17 @@ class Election:
 
     @asynccontextmanager
     async def observe(self) -> AsyncIterator[Observation]:
-        """Follow the election.
+        """Follow the election, starting with its leader at the time the block is entered.
 
+        ```python
         async with client.election("scheduler").observe() as leaders:
             async for leader in leaders:
                 print(leader.value)
+        ```
         """
         observation = Observation(queue=self._queue, open_watch=self._open_watch)
         try:
+            await observation._reload()  # noqa: SLF001 # the election's own iterator
             yield observation
         finally:
             await observation.aclose()

@@ -7,8 +7,9 @@ attempt finds the key that the first one created.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from random import Random
 from typing import NamedTuple, TypeVar
 
@@ -16,11 +17,12 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
+from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, prefix_end, to_bytes
 from trioetcd.client.core.lease import Lease
 from trioetcd.client.core.txn import create_revision_of, get_op, put_op
-from trioetcd.client.core.watch import open_watch
-from trioetcd.client.errors import Compacted, DeadlineExceeded, LeaseLost, Unavailable
+from trioetcd.client.errors import DeadlineExceeded, LeaseLost, LockTimeout, Unavailable
+from trioetcd.client.recipes.holding import holding, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 
 T = TypeVar("T")
@@ -44,14 +46,15 @@ class Turn:
 
     def __init__(self, *, place: Place, lease: Lease) -> None:
         self._place = place
-        self.lease = lease
+        self.lease: Lease = lease
+        """The lease that the key is attached to."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.key!r} of revision {self.revision}>"
 
     @property
     def lost(self) -> bool:
-        """True if the lease is lost, in which case another client may have taken over."""
+        """True if the lease is lost or the key was deleted, in which case another client may have taken over."""
         return self.lease.is_lost
 
     @property
@@ -75,22 +78,30 @@ class KeyQueue:
 
     def __init__(self, *, channel: Caller, random: Random, name: Text) -> None:
         self.prefix = to_bytes(name) + b"/"
+        self._name = to_bytes(name)
         self._channel = channel
+        self._calls = Calls(channel=channel, random=random)
         self._random = random
 
-    async def take_turn(self, lease: int, value: Text) -> Place:
-        """Join the queue and wait to reach its front. To leave it, even after cancellation, revoke the lease.
+    @asynccontextmanager
+    async def turn(self, lease: Lease, value: Text, *, deadline: float = math.inf) -> AsyncIterator[Place]:
+        """Join the queue, and enter the block at its front. To leave the queue, revoke the lease.
 
-        Raises LeaseLost if the key was deleted while waiting.
+        Raises LockTimeout if another key is still ahead at `deadline`, and LeaseLost if our key was deleted while
+        waiting. If it is deleted during the block, the lease is abandoned.
         """
-        place = await self._enter(self._key_of(lease), lease, value)
+        place = await self._enter(self._key_of(lease.id), lease.id, value)
         while (ahead := await self._ahead_of(place)) is not None:
-            with suppress(Compacted):  # read the queue again
-                await self._wait_deleted(*ahead)
+            if trio.current_time() >= deadline:
+                raise LockTimeout(f"the lock {self._name!r} is held by another client")
+            key, seen_at = ahead
+            with trio.move_on_at(deadline):
+                await wait_deleted(self._calls, key, seen_at=seen_at)
         own = await self._repeat(lambda: self._range(m.RangeRequest(key=place.key)))
         if not own.kvs or own.kvs[0].create_revision != place.revision:
             raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
-        return place
+        async with holding(self._calls, place.key, seen_at=revision_of(own), lease=lease):
+            yield place
 
     async def write(self, place: Place, value: Text) -> None:
         """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
@@ -156,16 +167,7 @@ class KeyQueue:
             request.limit = 0  # an unrelated key sorts first, so read them all
             found = await self._range(request)
         pair = next(filter(self.is_candidate, found.kvs), None)
-        return pair, found.header.revision if found.header else 0
-
-    async def _wait_deleted(self, key: bytes, seen_at: int) -> None:
-        request = m.WatchCreateRequest(key=key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT])
-
-        async def watch_once() -> None:
-            async with open_watch(channel=self._channel, request=request, random=self._random) as watch:
-                await anext(watch)
-
-        await self._repeat(watch_once)
+        return pair, revision_of(found)
 
     async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
         return await self._channel.call(request, m.TxnResponse)

@@ -8,15 +8,24 @@ waits for all earlier readers and writers, so later readers cannot starve it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from random import Random
+from typing import Final
+
+import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.client.core.keys import Text
 from trioetcd.client.core.lease import Lease
+from trioetcd.client.errors import Unavailable
 from trioetcd.client.recipes.key_queue import KeyQueue, Turn
 from trioetcd.client.transport.channel import Caller
+
+_RESPONSE_SECONDS: Final = 5.0
+"""How long requests may outlast a lock's timeout. Even a single attempt needs responses, perhaps across an election."""
 
 
 class Lock(Turn):
@@ -24,10 +33,21 @@ class Lock(Turn):
 
 
 @asynccontextmanager
-async def open_lock(*, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease]) -> AsyncIterator[Lock]:
+async def open_lock(
+    *, queue: KeyQueue, lease: AbstractAsyncContextManager[Lease], timeout: float | None = None
+) -> AsyncIterator[Lock]:
     """Hold a lock, and keep its lease alive, for the duration of the block."""
-    async with lease as kept:
-        yield Lock(place=await queue.take_turn(kept.id, b""), lease=kept)
+    if timeout is not None and not timeout >= 0:
+        raise ValueError(f"timeout must be None or a non-negative number of seconds, not {timeout!r}")
+    deadline = math.inf if timeout is None else trio.current_time() + timeout
+    with trio.move_on_at(deadline + _RESPONSE_SECONDS) as acquiring:
+        async with lease as kept, queue.turn(kept, b"", deadline=deadline) as place:
+            acquiring.deadline = math.inf
+            if acquiring.cancel_called:  # too late to lift the deadline
+                await trio.lowlevel.checkpoint()
+            yield Lock(place=place, lease=kept)
+    if acquiring.cancelled_caught:
+        raise Unavailable(Code.UNAVAILABLE, f"the cluster did not respond in time for a lock with timeout={timeout}")
 
 
 class SharedKeyQueue(KeyQueue):

@@ -20,8 +20,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import beside
-from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.blocks import Closed, beside
+from trioetcd.client.core.keys import Text, TextMapping, to_bytes
 from trioetcd.client.core.scan import Scan
 from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, Unavailable
@@ -29,7 +29,7 @@ from trioetcd.client.errors import Compacted, DeadlineExceeded, FutureRevision, 
 Schedule = Callable[[Callable[[], None]], object]
 
 
-class Contents(Mapping[bytes, bytes]):
+class Contents(TextMapping):
     """The keys and values of a range at one revision. A single read never sees part of an update, in any thread."""
 
     def __init__(self, pairs: dict[bytes, m.KeyValue], revision: int) -> None:
@@ -94,11 +94,13 @@ class Mirror(Contents):
         self._changed = trio.Event()
         self._rollbacks = 0
         self._rolled_back_from = 0
+        self._end: Exception | None = None  # the error that stopped the mirror, or Closed
 
     def changes(self) -> Changes:
         """Yield the current revision, and again after each change: `async for revision in mirror.changes()`.
 
-        Changes that arrive while the loop body runs are reported as one.
+        Changes that arrive while the loop body runs are reported as one. The iteration ends when the mirror's
+        block exits.
         """
         return Changes(self)
 
@@ -106,12 +108,15 @@ class Mirror(Contents):
         """Wait for a change after revision `since` (default: the current one), and return the new revision.
 
         A restore of the cluster also counts as a change. The returned revision may then be lower than `since`.
+        Raises RuntimeError if the mirror's block exits first.
         """
         seen = self.revision if since is None else since  # before the checkpoint, during which a change may arrive
         rollbacks = self._rollbacks
         await trio.lowlevel.checkpoint()
         if not self.revision < seen == self._rolled_back_from:
             while self.revision <= seen and self._rollbacks == rollbacks:
+                if self._end is not None:
+                    raise self._end
                 await self._changed.wait()
         return self.revision
 
@@ -134,6 +139,10 @@ class Mirror(Contents):
         self._changed.set()
         self._changed = trio.Event()
 
+    def _stop(self, end: Exception) -> None:
+        self._end = self._end or end
+        self._changed.set()
+
 
 class Changes:
     """The iterator returned by `Mirror.changes`."""
@@ -148,6 +157,8 @@ class Changes:
 
     async def __anext__(self) -> int:
         await self._next_change.wait()
+        if (end := self._mirror._end) is not None:  # noqa: SLF001 # the mirror's own iterator
+            raise StopAsyncIteration if isinstance(end, Closed) else end
         self._next_change = self._mirror._changed  # noqa: SLF001 # the mirror's own iterator
         return self._mirror.revision
 
@@ -158,6 +169,7 @@ async def open_mirror(
 ) -> AsyncIterator[Mirror]:
     """Fill a mirror and keep it up to date during the block."""
     mirror = Mirror()
+    stop = mirror._stop  # noqa: SLF001 # the mirror's own block
 
     async def follow(*, task_status: trio.TaskStatus[None]) -> None:
         backoff = Backoff(random)
@@ -179,6 +191,12 @@ async def open_mirror(
                 if not mirror.revision:
                     raise
                 await trio.sleep(backoff.next_seconds())
+            except Exception as error:
+                stop(error)
+                raise
 
-    async with beside(follow):
-        yield mirror
+    try:
+        async with beside(follow):
+            yield mirror
+    finally:
+        stop(Closed("this mirror is closed"))

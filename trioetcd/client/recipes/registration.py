@@ -9,7 +9,7 @@ from random import Random
 import trio
 
 from trioetcd.client.backoff import Backoff
-from trioetcd.client.blocks import beside
+from trioetcd.client.blocks import Closed, background, beside
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import Text, to_bytes
 from trioetcd.client.core.lease import Lease
@@ -18,9 +18,11 @@ from trioetcd.client.errors import (
     EtcdError,
     LeaseLost,
     LeaseNotFound,
+    PermissionDenied,
     ResourceExhausted,
     Unavailable,
 )
+from trioetcd.client.recipes.holding import revision_of, wait_deleted
 
 
 class Registration:
@@ -33,37 +35,53 @@ class Registration:
         self._value = to_bytes(value)
         self._ttl = ttl
         self._changed = trio.Event()
+        self._is_closed = False
         # Errors to retry. ResourceExhausted is added after the first write; until then it is raised to the caller.
         self._transient_errors: tuple[type[EtcdError], ...] = (Unavailable, DeadlineExceeded)
 
     def update(self, value: Text) -> None:
-        """Change the value. It is written in the background."""
+        """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
+        if self._is_closed:
+            raise Closed("this registration is closed")
         self._value = to_bytes(value)
         self._changed.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Maintain the key until cancelled. Calls `started` after the first successful write."""
+        try:
+            await self._maintain(task_status)
+        finally:
+            self._is_closed = True
+
+    async def _maintain(self, task_status: trio.TaskStatus[None]) -> None:
         backoff = Backoff(self._random)
         while True:
             with suppress(LeaseLost, LeaseNotFound, *self._transient_errors):
                 async with self._calls.lease(self._ttl) as lease:
                     while True:
-                        await self._write(lease)
+                        revision = await self._write(lease)
                         backoff.reset()
                         task_status.started()
                         task_status = trio.TASK_STATUS_IGNORED
                         self._transient_errors = (Unavailable, DeadlineExceeded, ResourceExhausted)
-                        await self._changed.wait()
+                        async with background() as nursery:
+                            nursery.start_soon(self._notice_deletion, revision)
+                            await self._changed.wait()
             await trio.sleep(backoff.next_seconds())
 
-    async def _write(self, lease: Lease) -> None:
-        """Write the value, retrying without giving up the lease."""
+    async def _notice_deletion(self, revision: int) -> None:
+        """Request a write once the key is deleted. Restoring an overwritten key would make two instances fight."""
+        with suppress(PermissionDenied):  # a user who may only write still restores the key after a lost lease
+            await wait_deleted(self._calls, self._key, seen_at=revision)
+            self._changed.set()
+
+    async def _write(self, lease: Lease) -> int:
+        """Write the value, retrying without giving up the lease. Return the revision of the write."""
         backoff = Backoff(self._random)
         while True:
             self._changed = trio.Event()
             with suppress(*self._transient_errors):
-                await self._calls.put(self._key, self._value, lease=lease)
-                return
+                return revision_of(await self._calls.put(self._key, self._value, lease=lease))
             await trio.sleep(backoff.next_seconds())
 
 

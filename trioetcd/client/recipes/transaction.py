@@ -13,9 +13,11 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import Closed
 from trioetcd.client.core.calls import Calls
 from trioetcd.client.core.keys import LeaseId, Text, to_bytes
 from trioetcd.client.core.txn import delete_op, mod_revision_of, put_op
+from trioetcd.client.recipes.holding import revision_of
 
 T = TypeVar("T")
 
@@ -26,33 +28,40 @@ class Transaction:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
         self._revision = 0
+        self._first_read = trio.Lock()
+        self._is_closed = False
         self._seen: dict[bytes, m.KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, m.RequestOp]] = {}
 
     async def get(self, key: Text) -> bytes | None:
-        """Return the value of a key, or None if it does not exist. The transaction sees its own writes."""
+        """Return the value of a key, or None if it does not exist. The transaction sees its own writes.
+
+        Reads may run concurrently. They all see the revision of the first read.
+        """
         name = to_bytes(key)
         if name in self._written:
             await trio.lowlevel.checkpoint()
             return self._written[name][0]
+        if not self._revision:
+            async with self._first_read:  # concurrent reads would each choose their own revision
+                if not self._revision:
+                    await self._read(name)
         if name not in self._seen:
-            found = await self._calls.get(name, revision=self._revision)
-            if not self._revision and found.header is not None:
-                self._revision = found.header.revision
-            self._seen[name] = found.kvs[0] if found.kvs else None
+            await self._read(name)
         pair = self._seen[name]
         return None if pair is None else pair.value
 
     def put(self, key: Text, value: Text, *, lease: LeaseId = 0) -> None:
         """Write a key when the transaction commits."""
-        self._written[to_bytes(key)] = (to_bytes(value), put_op(key, value, lease=lease))
+        self._buffer(key, to_bytes(value), put_op(key, value, lease=lease))
 
     def delete(self, key: Text) -> None:
         """Delete a key when the transaction commits."""
-        self._written[to_bytes(key)] = (None, delete_op(key))
+        self._buffer(key, None, delete_op(key))
 
     async def commit(self) -> bool:
         """Apply the buffered writes atomically. Return False on a conflict."""
+        self._is_closed = True
         if not self._written:
             return True  # reads at a single revision are already consistent
         compare = [mod_revision_of(key) == (pair.mod_revision if pair else 0) for key, pair in self._seen.items()]
@@ -61,6 +70,16 @@ class Transaction:
             compare += [mod_revision_of(key) < self._revision + 1 for key in sorted(unread)]
         writes = [op for _, op in self._written.values()]
         return (await self._calls.txn(compare=compare, success=writes)).succeeded
+
+    async def _read(self, key: bytes) -> None:
+        found = await self._calls.get(key, revision=self._revision)
+        self._seen[key] = found.kvs[0] if found.kvs else None
+        self._revision = self._revision or revision_of(found)
+
+    def _buffer(self, key: Text, value: bytes | None, op: m.RequestOp) -> None:
+        if self._is_closed:
+            raise Closed("this transaction is closed: its function has already returned")
+        self._written[to_bytes(key)] = (value, op)
 
 
 class Attempts:

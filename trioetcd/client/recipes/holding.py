@@ -1,0 +1,55 @@
+"""Waiting for a key to be deleted: a predecessor's key, or the key that a block holds."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.blocks import background
+from trioetcd.client.core.calls import Calls
+from trioetcd.client.core.lease import Lease
+from trioetcd.client.errors import Compacted, DeadlineExceeded, Unavailable
+
+_RETRY_SECONDS: Final = 0.5
+_WATCH_DELAY_SECONDS: Final = 0.1
+"""Most locks are released sooner, which saves their watch. A late watch still reports every deletion."""
+
+
+async def wait_deleted(calls: Calls, key: bytes, *, seen_at: int) -> None:
+    """Wait until a key that existed at revision `seen_at` has been deleted. Outages are retried until cancellation."""
+    while True:
+        try:
+            with suppress(Compacted):
+                async with calls.watch(key, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT]) as watch:
+                    await anext(watch)
+                return
+            found = await calls.get(key, keys_only=True)
+        except (Unavailable, DeadlineExceeded):
+            await trio.sleep(_RETRY_SECONDS)
+            continue
+        if not found.kvs or found.kvs[0].create_revision > seen_at:
+            return
+        seen_at = revision_of(found)
+
+
+@asynccontextmanager
+async def holding(calls: Calls, key: bytes, *, seen_at: int, lease: Lease) -> AsyncIterator[None]:
+    """Abandon `lease` if `key` is deleted during the block, because another client may then take over."""
+
+    async def follow() -> None:
+        await trio.sleep(_WATCH_DELAY_SECONDS)
+        await wait_deleted(calls, key, seen_at=seen_at)
+        lease.abandon(deleted_key=key)
+
+    async with background() as nursery:
+        nursery.start_soon(follow)
+        yield
+
+
+def revision_of(response: m.RangeResponse | m.PutResponse | m.TxnResponse) -> int:
+    """Return the cluster's revision at the time of a response."""
+    return response.header.revision if response.header is not None else 0
