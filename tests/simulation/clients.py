@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from random import Random
 from typing import Any, NamedTuple
 
 import trio
 
 from tests.proxy.rig import PROXY_URL
-from tests.simulation.health import Health
-from tests.simulation.model import ACCESS_CHANGES, GUEST, WRITES, Model, Outcome, parts_of, summarize
-from tests.simulation.world import World
+from tests.simulation.health import Health, compaction_seconds
+from tests.simulation.model import ACCESS_CHANGES, GUEST, WRITES, Model, Outcome, parts_of, puts_of, summarize
+from tests.simulation.world import TIGHT_QUOTA_BYTES, World
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.channel import STALE_TOKEN, Channel
 from trioetcd.client.transport.methods import METHODS
-from trioetcd.node.background import compaction
 from trioetcd.node.consensus.proposals import DROPPED
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -41,32 +41,45 @@ class _Start(NamedTuple):
 
     time: float
     revision: int  # the highest in any linearizable response
-    compacted: int  # the highest acknowledged compaction
+    visible_revision: int  # the highest that any member has applied, and so could return to a serializable read
+    compacted: int  # the highest that any member has applied
     outcomes: int
     access_changes: int  # acknowledged so far
 
 
 class Clients:
-    def __init__(
-        self, world: World, cluster: MemoryCluster, model: Model, health: Health, nursery: trio.Nursery
-    ) -> None:
+    def __init__(self, world: World, cluster: MemoryCluster, model: Model, health: Health) -> None:
         self.counts: Counter[str] = Counter()
         self.revision = 1
-        self._compacted = 0
         self._access_changes = 0
         self._world = world
         self._cluster = cluster
         self._model = model
         self._health = health
-        self._nursery = nursery
         self._random = Random(f"{world.seed} clients")
+
+    def connect_in(self, nursery: trio.Nursery) -> None:
+        """Hold new connections in `nursery`, and forget the earlier ones."""
+        self._nursery = nursery
         self._channels: dict[Route, Channel] = {}
 
     def route(self, member: MemoryMember | None = None) -> Route:
         if member is None and self._world.has_proxy and self._random.random() < 0.4:
             return Route(PROXY_URL)
-        member = member or self._random.choice(self._cluster.running or self._cluster.members)
+        if member is None:
+            member = self._random.choice(self._cluster.members) if self._random.random() < 0.1 else self.voter()
         return Route(member.client_url, self._random.choice(["grpc", "grpc", "json"]))
+
+    def is_voter(self, member: MemoryMember) -> bool:
+        return member.client_url not in self._health.learner_urls
+
+    def voter(self, preferred: Sequence[MemoryMember] = ()) -> MemoryMember:
+        """Choose a voter, if possible a preferred or at least a running one."""
+        choices = ([*filter(self.is_voter, one)] for one in (preferred, self._cluster.running, self._cluster.members))
+        return self._random.choice(next(filter(None, choices)))
+
+    def voter_route(self) -> Route:
+        return self.route(self.voter())
 
     async def channel(self, route: Route) -> Channel:
         if route not in self._channels:
@@ -89,9 +102,7 @@ class Clients:
         """Send a request and check the result. Return the response, or None after an error."""
         route = route or self.route()
         channel = await self.channel(route)
-        start = _Start(
-            trio.current_time(), self.revision, self._compacted, len(self._model.outcomes), self._access_changes
-        )
+        start = self._start()
         access_changes = len(self._model.guest_access) - 1
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
@@ -100,11 +111,15 @@ class Clients:
             self.counts["failed" if _is_outage(error) else "refused"] += 1
             if _is_outage(error):
                 self._check_latency(request, route, start, error)
+            elif error.message == ErrorKind.NO_SPACE.message:
+                self._check_no_space(request, route, start)
             elif isinstance(request, _KV) and error.message not in STALE_TOKEN:
                 self._check_refusal(request, route, start, error)
             return None
         self.counts["proxy" if route.url == PROXY_URL else route.transport] += 1
         self._check_latency(request, route, start, None)
+        if isinstance(request, _TIMED) and not getattr(request, "serializable", False):
+            assert not self._health.is_unpromoted(route.url), f"a learner served a request: {request}"
         if isinstance(request, _KV):
             self._check_response(request, route, start, response)
         elif isinstance(request, m.LeaseGrantRequest | m.LeaseKeepAliveRequest | m.LeaseTimeToLiveRequest):
@@ -112,6 +127,17 @@ class Clients:
         elif isinstance(request, ACCESS_CHANGES):
             self._access_changes = max(self._access_changes, access_changes + 1)
         return response
+
+    def _start(self) -> _Start:
+        stores = [member.parts.machine.store for member in self._cluster.running]
+        return _Start(
+            time=trio.current_time(),
+            revision=self.revision,
+            visible_revision=max([self.revision, *(store.revision for store in stores)]),
+            compacted=max([0, *(store.compact_revision for store in stores)]),
+            outcomes=len(self._model.outcomes),
+            access_changes=self._access_changes,
+        )
 
     async def expect_refusal(
         self, request: Any, kind: ErrorKind, route: Route | None = None, *, token: str | None = None
@@ -124,11 +150,25 @@ class Clients:
             with trio.fail_after(TIMEOUT_SECONDS):
                 await channel.call(request, METHODS[type(request)].response)
         except (EtcdError, trio.TooSlowError) as error:
-            if not (_is_outage(error) or error.message in (kind.message, *STALE_TOKEN)):
+            if not (_is_outage(error) or error.message in (kind.message, *STALE_TOKEN, *self._alarm_errors())):
                 raise AssertionError(f"a request failed with the wrong error: {request}: {error!r}") from error
             self.counts["refused"] += 1
         else:
             raise AssertionError(f"a request was not refused: {request}: expected {kind.message}")
+
+    def _alarm_errors(self) -> list[str]:
+        """Return the errors that may take precedence over the reason for a refusal."""
+        return [ErrorKind.NO_SPACE.message, ErrorKind.CORRUPT.message] if self._model.has_had_alarm else []
+
+    def _check_no_space(self, request: Any, route: Route, start: _Start) -> None:
+        """The member's view of the alarm may be stale, and during faults it may have failed to raise the alarm."""
+        self.counts["no space"] += 1
+        if self._health.deadline(route.url, start.time) is not None:
+            is_full = self._model.no_space_until > start.time - self._health.bound_seconds
+        else:
+            is_full = self._model.has_had_alarm or self._world.settings["quota_backend_bytes"] == TIGHT_QUOTA_BYTES
+        grows = puts_of(request) or isinstance(request, m.LeaseGrantRequest | m.LockRequest | m.CampaignRequest)
+        assert is_full and grows, f"a request was wrongly refused for lack of space: {request}"  # noqa: PT018
 
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:
         model = self._model
@@ -149,8 +189,7 @@ class Clients:
             if isinstance(request, m.LeaseKeepAliveRequest):
                 deadline += 0.5  # renewing an expired lease waits for its revocation
             if isinstance(request, m.CompactionRequest) and request.physical:
-                # Compaction pauses after each slice, which may be one record. It passes over them up to four times.
-                deadline += 4 * len(self._model.events) * compaction.PAUSE_SECONDS
+                deadline += compaction_seconds(self._world, self._model)
             if isinstance(error, EtcdError) or trio.current_time() > deadline:
                 raise AssertionError(
                     f"a healthy quorum did not serve a request in time: {type(request).__name__} to {route} "
@@ -161,8 +200,6 @@ class Clients:
         revision, result = response.header.revision, summarize(response)
         if _is_write(request):
             self._find_outcome(Outcome(request, (revision, result)), start)
-            if isinstance(request, m.CompactionRequest):
-                self._compacted = max(self._compacted, request.revision)
         else:
             is_serializable = getattr(request, "serializable", False)
             expected = self._model.read(request, revision, 0 if is_serializable else start.compacted)
@@ -171,7 +208,8 @@ class Clients:
                 return
             if route.user == GUEST:
                 assert any(self.permissions(request, start.access_changes)), f"a read was not permitted: {request}"
-        assert revision >= start.revision, f"a response was stale: {route} returned {revision} after {start.revision}"
+        oldest = start.visible_revision
+        assert revision >= oldest, f"a response was stale: {route} returned {revision} after {oldest}"
         self.revision = max(self.revision, revision)
 
     def _check_refusal(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
@@ -183,7 +221,7 @@ class Clients:
             ErrorKind.PERMISSION_DENIED.message: route.user == GUEST
             and not all(self.permissions(request, start.access_changes)),
             ErrorKind.COMPACTED.message: 0 < revision < self._model.compacted,
-            ErrorKind.FUTURE_REV.message: revision > start.revision,
+            ErrorKind.FUTURE_REV.message: revision > start.visible_revision,
         }.get(error.message)
         assert is_justified, f"a read was wrongly refused: {request} to {route}: {error!r}"
 
@@ -199,7 +237,9 @@ class Clients:
 
 
 def _is_outage(error: Exception) -> bool:
-    return isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError) or error.message == DROPPED[1]
+    if isinstance(error, Unavailable | DeadlineExceeded | trio.TooSlowError):
+        return True
+    return error.message in (DROPPED[1], ErrorKind.NOT_SUPPORTED_FOR_LEARNER.message)
 
 
 def _is_write(request: object) -> bool:

@@ -9,15 +9,24 @@ from dataclasses import dataclass
 
 import trio
 
+from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
 from tests.simulation.world import HARMLESS, OUTAGES, World
+from trioetcd.node.background.compaction import PAUSE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
 RECOVERY_SECONDS = 6.5
 """The time allowed after a fault starts or ends. It covers an election with two split votes."""
 _ELECTION_SECONDS = 3.0
 """The time allowed after each repeated election. Timeouts are random, so no fixed number of rounds always suffices."""
+
+
+def compaction_seconds(world: World, model: Model) -> float:
+    """Return the time allowed for a compaction. It pauses after each slice, and waits for watchers that keep up."""
+    is_sliced = world.settings["slice_size"].keys < 10 or "trioetcd.storage.mvcc.compaction._STEP_BYTES" in world.limits
+    slices = 10 + (8 * len(model.events) if is_sliced else 0)
+    return slices * PAUSE_SECONDS + 40 * world.catch_up_seconds
 
 
 @dataclass
@@ -35,6 +44,7 @@ class Health:
         self.bound_seconds = 0.25 + 20 * (world.disk_seconds + 2 * world.network_seconds)
         self._calls = 3 if world.has_auth else 1  # a request may be refused for its token, log in, and be sent again
         self._spans: list[_Span] = []
+        self.learner_urls: set[str] = set()
 
     @contextmanager
     def during(self, kind: str, url: str) -> Iterator[None]:
@@ -50,14 +60,19 @@ class Health:
         while self._is_electing(trio.current_time()):  # noqa: ASYNC110 # each round extends the wait
             await trio.sleep(0.5)
 
+    def is_unpromoted(self, url: str) -> bool:
+        """Return whether `url` belongs to a learner whose promotion is not committed."""
+        running = [member for member in self._cluster.running if member.client_url == url]
+        return any(member.id in self._monitor.unpromoted for member in running)
+
     def _is_electing(self, since: float) -> bool:
         return self._monitor.election_repeated_at > since - _ELECTION_SECONDS
 
     def deadline(self, url: str, started: float) -> float | None:
         """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
-        if self._is_electing(started):
+        if self._is_electing(started) or url in self.learner_urls:
             return None
-        urls = [member.client_url for member in self._cluster.members]
+        urls = {member.client_url for member in self._cluster.members} - self.learner_urls
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
         deadline = started + self._calls * self.bound_seconds
         if any(span.kind == "slow_link" for span in recent):
@@ -69,5 +84,5 @@ class Health:
         is_steady = all(
             one.kind in OUTAGES and one.start < started - RECOVERY_SECONDS and one.end > end for one in spans
         )
-        healthy = set(urls) - {span.url for span in spans}
+        healthy = urls - {span.url for span in spans}
         return deadline if is_steady and url in healthy and len(healthy) > len(urls) // 2 else None

@@ -1,4 +1,4 @@
-"""A reference implementation of keys, leases and permissions. It shares no logic with the server.
+"""A reference implementation of keys, leases, alarms and permissions. It shares no logic with the server.
 
 The model executes the committed log. That fixes the order that a linearizability checker would have to search for, so
 every response can be compared with the model's as soon as it arrives.
@@ -16,12 +16,13 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.storage.internal_ops import LeaseExpired
+from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised, HistoryExpired, LeaseExpired
 from trioetcd.storage.requests import RaftRequest
 
 Keys = dict[bytes, m.KeyValue]
 GUEST = "guest"
 """A user and its role. Its permissions change during the run."""
+NOSPACE, CORRUPT = int(m.AlarmType.NOSPACE), int(m.AlarmType.CORRUPT)
 
 WRITES = (m.PutRequest, m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, m.CompactionRequest)
 ACCESS_CHANGES = (
@@ -75,6 +76,11 @@ class Model:
         self.leases: dict[int, int] = {}  # the TTL, by ID
         self.auth_revision = 0  # 0 while auth is off
         self.guest_access = [Access(True, {})]  # after each change
+        self.alarms: dict[tuple[int, int], bool] = {}  # whether an operator raised it, by type and member ID
+        self.has_had_alarm = False
+        self.no_space_until = -math.inf  # when the last NOSPACE alarm was cleared
+        self.corrupt_members: set[int] = set()  # the IDs that a CORRUPT alarm may name
+        self.committed_at = [0.0, 0.0]  # by revision
         self._promised_until: dict[int, float] = {}
         self._expired_at: dict[int, float] = {}
         self._values: set[bytes] = set()
@@ -85,9 +91,15 @@ class Model:
 
     def apply(self, request: RaftRequest, term: int) -> None:
         op, user, auth_revision = request
-        if isinstance(op, WRITES):
+        if refusal := self._alarm_against(op):
+            self.outcomes.append(Outcome(op, refusal.message))
+        elif isinstance(op, WRITES):
             if auth_revision >= self.auth_revision or not self._key_requests(op):
                 self.outcomes.append(Outcome(op, self._result_of(op, user)))
+        elif isinstance(op, HistoryExpired):
+            self.compacted = max(self.compacted, op.revision)
+        elif isinstance(op, m.AlarmRequest | AlarmRaised | AlarmEnded):
+            self._change_alarms(op)
         elif isinstance(op, m.LeaseGrantRequest) and op.ID not in self.leases:
             self.leases[op.ID] = op.TTL
             self._expired_at.pop(op.ID, None)
@@ -98,6 +110,36 @@ class Model:
             self._revoke(op.lease_id)
         elif isinstance(op, ACCESS_CHANGES) and self.auth_revision and user != GUEST:
             self._change_access(op)
+
+    def has_alarm(self, alarm: int) -> bool:
+        return any(kind == alarm for kind, _ in self.alarms)
+
+    def _alarm_against(self, op: Any) -> ErrorKind | None:
+        if self.has_alarm(CORRUPT) and isinstance(op, (*WRITES, m.LeaseGrantRequest, LeaseExpired, HistoryExpired)):
+            return ErrorKind.CORRUPT
+        # Nested puts are rejected before they are proposed, but not afterwards.
+        parts = map(_unwrap, op.success + op.failure) if isinstance(op, m.TxnRequest) else [op]
+        if self.has_alarm(NOSPACE) and any(isinstance(one, m.PutRequest | m.LeaseGrantRequest) for one in parts):
+            return ErrorKind.NO_SPACE
+        return None
+
+    def _change_alarms(self, op: Any) -> None:
+        is_manual = isinstance(op, m.AlarmRequest)
+        key = op.alarm, op.memberID if is_manual else op.member_id
+        if isinstance(op, AlarmRaised) or (is_manual and op.action == m.AlarmAction.ACTIVATE):
+            self.alarms = self.alarms | {key: is_manual or self.alarms.get(key, False)}
+            self.has_had_alarm = True
+            self.no_space_until = math.inf if op.alarm == NOSPACE else self.no_space_until
+        elif not is_manual or op.action == m.AlarmAction.DEACTIVATE:
+            self.alarms = {other: value for other, value in self.alarms.items() if other != key}
+            if not self.has_alarm(NOSPACE):
+                self.no_space_until = min(self.no_space_until, trio.current_time())
+
+    def retained_history(self) -> list[m.KeyValue]:
+        """Return the changes that survive the last compaction, in the order in which they were made."""
+        compacted = self.compacted
+        kvs = [event.kv for event in self.events]
+        return [kv for kv in kvs if kv.mod_revision >= compacted or self.states[compacted].get(kv.key) == kv]
 
     def _change_access(self, op: Any) -> None:
         has_role, grants = self.guest_access[-1]
@@ -135,7 +177,7 @@ class Model:
             return self._deletions_of(op.ID)
         if isinstance(op, m.CompactionRequest):
             return []
-        return [op, *(one for put in _puts(op) for one in self._deletions_of(put.lease))]
+        return [op, *(one for put in puts_of(op) for one in self._deletions_of(put.lease))]
 
     def _result_of(self, op: Any, user: str) -> object:
         try:
@@ -170,10 +212,11 @@ class Model:
         keys, events = dict(self.states[-1]), []
         result = self._execute(op, self.states[-1], keys, events, self.compacted)
         if events:
-            values = {put.value for put in _puts(op)} - {b""}
+            values = {put.value for put in puts_of(op)} - {b""}
             assert not values & self._values, f"a write was committed twice: {op}"
             self._values |= values
             self.states.append(keys)
+            self.committed_at.append(trio.current_time())
             self.events += events
         return result
 
@@ -245,7 +288,7 @@ def parts_of(op: Any) -> Iterator[Any]:
         yield op
 
 
-def _puts(op: Any) -> list[m.PutRequest]:
+def puts_of(op: Any) -> list[m.PutRequest]:
     return [part for part in parts_of(op) if isinstance(part, m.PutRequest)]
 
 

@@ -18,20 +18,26 @@ from unittest.mock import patch
 import msgpack
 import trio
 
-from tests.simulation.model import Model
+from tests.simulation.model import CORRUPT, NOSPACE, Model
+from tests.simulation.world import TIGHT_QUOTA_BYTES
+from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
+from trioetcd.node.consensus.proposals import Proposals
+from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.startup import bootstrap
 from trioetcd.peer.transport import Transport
-from trioetcd.raft import Ready
-from trioetcd.raft.types import NORMAL, Entry, HardState, Message, MessageType
+from trioetcd.raft import Ready, decode_conf_change_entry
+from trioetcd.raft.types import NORMAL, ConfChangeType, Entry, HardState, Message, MessageType
+from trioetcd.storage.internal_ops import AlarmEnded, AlarmRaised
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.storage.requests import decode_proposal
+from trioetcd.storage.requests import RaftRequest, decode_proposal, encode_request
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 
 _COUNTED = {
@@ -42,6 +48,7 @@ _COUNTED = {
     "watcher behind": (WatchHub, "_unsync"),
     "watcher compacted": (WatchStream, "cancel_compacted"),
     "space reclaimed": (ObsoleteRecords, "take"),
+    "quota exceeded": (Quota, "_raise_alarm"),
     "leadership transfer": (RaftDriver, "transfer_leadership"),
 }
 
@@ -77,7 +84,12 @@ class Monitor:
     def __init__(self, model: Model) -> None:
         self.reached: Counter[str] = Counter()
         self.election_repeated_at = -math.inf  # the last response to a candidate whose previous term had no leader
+        self.unpromoted: set[int] = set()  # the IDs of learners for which no promotion is committed
+        self._voters: set[int] = set()  # past and present
         self._model = model
+        self._submitted: Counter[bytes] = Counter()  # encoded requests that are not committed yet
+        self._alarms = [model.alarms]  # by index
+        self._space_monitors: dict[Proposals, SpaceMonitor] = {}
         self._violations: list[AssertionError] = []
         self._logs: defaultdict[int, DurableLog] = defaultdict(DurableLog)  # by member ID
         self._committed: list[Entry] = []
@@ -108,6 +120,9 @@ class Monitor:
                 (WriteAheadLog, "append_marker", self._on_marker),
                 (WriteAheadLog, "sync", self._on_sync),
                 (bootstrap, "_recover", self._on_recovered),
+                (Proposals, "enqueue", self._on_submitted),
+                (SpaceMonitor, "__init__", self._on_space_monitor),
+                (AutoCompactor, "_compact", self._on_auto_compaction),
                 (KvService, "begin_put", self._on_put),
                 (LeaseExpiry, "_revoke", self._on_expiry),
             ):
@@ -134,6 +149,32 @@ class Monitor:
             return result
 
         return patch.object(owner, name, wrapper)
+
+    def _on_submitted(self, _: None, proposals: Proposals, request: RaftRequest, *__: object, **___: object) -> None:
+        self._submitted[encode_request(request)] += 1
+        op = request.op
+        if isinstance(op, AlarmRaised) and op.alarm == CORRUPT:
+            assert op.member_id in self._model.corrupt_members, f"a healthy member was reported as corrupt: {op}"
+        elif isinstance(op, AlarmRaised):
+            quota = self._space_monitors[proposals]._quota
+            assert quota.limit_bytes <= TIGHT_QUOTA_BYTES, f"an alarm was raised far below the quota: {op}"
+        elif isinstance(op, AlarmEnded):
+            self._check_disarming(self._space_monitors[proposals], op)
+
+    def _on_space_monitor(self, _: None, monitor: SpaceMonitor, **__: object) -> None:
+        self._space_monitors[monitor._proposals] = monitor
+
+    def _check_disarming(self, monitor: SpaceMonitor, op: AlarmEnded) -> None:
+        machine = monitor._machine
+        self.note("alarm disarmed", monitor._member_id)
+        is_manual = self._alarms[machine.applied.index].get((NOSPACE, op.member_id))
+        assert op.alarm == NOSPACE and not is_manual, f"an operator's alarm was disarmed: {op}"  # noqa: PT018
+        is_responsible = op.member_id == monitor._member_id or machine.members.get(op.member_id) is None
+        assert is_responsible, f"a member disarmed the alarm of another: {op}"
+
+    def _on_auto_compaction(self, _: object, compactor: AutoCompactor, revision: int) -> None:
+        age = trio.current_time() - self._model.committed_at[revision]
+        assert age >= compactor._policy.period_seconds - 1e-6, f"history expired early: {revision} after {age} s"
 
     def _on_put(self, *_: object, has_waited: bool = False) -> None:
         self.note("put served by a task" if has_waited else "put served inline")
@@ -177,6 +218,8 @@ class Monitor:
         for message in messages:
             if message.type is MessageType.VOTE_RESP and max(self._leaders, default=1) < message.term - 1:
                 self.election_repeated_at = trio.current_time()
+            if message.type in (MessageType.VOTE, MessageType.PRE_VOTE):
+                assert sender not in self.unpromoted, f"a learner campaigned: {message}"
             match message.type:
                 case MessageType.VOTE | MessageType.VOTE_RESP if not message.reject:
                     vote = sender if message.type is MessageType.VOTE else message.to
@@ -209,6 +252,7 @@ class Monitor:
         if ready.hard_state is not None and ready.hard_state.commit > max(self._commit_index, len(self._committed) - 1):
             index = self._commit_index = ready.hard_state.commit
             voters = driver._raw_node._core.tracker.configuration.voters
+            assert not voters & self.unpromoted, f"a learner counts as a voter: {voters}"
             copies = sum(self._logs[voter].has(index, term) for voter in voters)
             assert copies > len(voters) // 2, f"committed without a durable quorum: entry {index} in term {term}"
 
@@ -216,15 +260,29 @@ class Monitor:
         member_id, compacted = applier._raw_node._core.id, self._model.compacted
         for entry in entries:
             if entry.index == len(self._committed) + 1:
-                self._committed.append(entry)
-                if entry.type is NORMAL and entry.data:
-                    for request in decode_proposal(entry.data, 0).requests:
-                        self._model.apply(request, entry.term)
+                self._commit(entry)
             assert entry == self._committed[entry.index - 1], f"members committed different entries: {entry}"
             if entry.type is not NORMAL and entry.term > bootstrap.BOOTSTRAP_TERM:
                 self.note("membership change", member_id)
         if self._model.compacted > compacted:
             self.note("compaction", member_id)
+
+    def _commit(self, entry: Entry) -> None:
+        self._committed.append(entry)
+        if entry.type is not NORMAL:
+            change = decode_conf_change_entry(entry)
+            if change.type == ConfChangeType.ADD_LEARNER_NODE and change.node_id not in self._voters:
+                self.unpromoted.add(change.node_id)
+            elif change.type == ConfChangeType.ADD_NODE:
+                self._voters.add(change.node_id)
+                self.unpromoted.discard(change.node_id)
+        elif entry.data:
+            for request in decode_proposal(entry.data, 0).requests:
+                encoded = encode_request(request)
+                assert self._submitted[encoded], f"a request was committed twice: {request} at {entry.index}"
+                self._submitted[encoded] -= 1
+                self._model.apply(request, entry.term)
+        self._alarms.append(self._model.alarms)
 
 
 def _owner(wal: WriteAheadLog) -> int:

@@ -7,6 +7,8 @@ import argparse
 import ast
 import os
 import re
+import runpy
+import secrets
 import shutil
 import subprocess
 import sys
@@ -17,6 +19,8 @@ from tempfile import TemporaryDirectory
 from tests.simulation.planted_bugs import BUGS, Bug
 
 ROOT = Path(__file__).resolve().parents[2]
+TESTS = {"simulation": ("tests.simulation", "--no-reduce"), "storage": ("tests.storage.model",)}
+"""The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""
 
 
 @cache
@@ -31,60 +35,79 @@ def _code(path: Path) -> str:
 
 def mutate(bug: Bug, root: Path = ROOT) -> tuple[Path, str]:
     """Return the module that a bug belongs in, and its source with the bug."""
-    modules = (root / "trioetcd").rglob(f"{bug.module}.py")
-    places = [path for path in modules for _ in range(_code(path).count(bug.old))]
-    if len(places) != 1:
-        raise LookupError(f"{bug.name}: {bug.old!r} occurs {len(places)} times in {bug.module}.py; update the bug")
-    return places[0], _code(places[0]).replace(bug.old, bug.new)
+    modules = list((root / "trioetcd").rglob(f"{bug.module}.py"))
+    for read in (_code, Path.read_text):
+        places = [path for path in modules for _ in range(read(path).count(bug.old))]
+        if len(places) == 1:
+            return places[0], read(places[0]).replace(bug.old, bug.new)
+    raise LookupError(f"{bug.name}: {bug.old!r} does not occur exactly once in {bug.module}.py; update the bug")
 
 
-def simulate(root: Path, *arguments: str) -> tuple[int, str] | None:
-    """Run the simulator in `root`, and return the failing seed and its symptom, if any."""
-    command = [sys.executable, "-m", "tests.simulation", "--no-reduce", *arguments]
+def run_test(root: Path, test: str, *arguments: str) -> tuple[int, str] | None:
+    """Run a randomized test in `root`, and return the failing seed and its symptom, if any."""
+    command = [sys.executable, "-m", *TESTS[test], *arguments]
     environment = os.environ | {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1", "PYTHONPATH": str(root)}
     done = subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True, check=False)
     if failure := re.search(r"FAILED seed (\d+): (.*)", done.stdout):
         return int(failure[1]), failure[2]
     if done.returncode:
-        raise RuntimeError(f"the simulator did not run:\n{done.stderr}")
+        raise RuntimeError(f"{TESTS[test][0]} did not run:\n{done.stderr}")
     return None
 
 
 @cache
-def passes_unmodified(root: Path, seed: int) -> bool:
-    return simulate(root, f"--seed={seed}", "--count=1") is None
+def passes_unmodified(root: Path, test: str, seed: int) -> bool:
+    return run_test(root, test, f"--seed={seed}", "--count=1") is None
 
 
-def hunt(bug: Bug, root: Path, seconds: float) -> bool:
+def hunt(bug: Bug, root: Path, first_seed: int, seconds: float) -> bool:
     path, source = mutate(bug, root)
     original = path.replace(root / "original")
     path.write_text(source)
-    found = simulate(root, "--seed=0", f"--seconds={seconds}")
+    started = os.times().children_user + os.times().children_system
+    found = run_test(root, bug.test, f"--seed={first_seed}", f"--seconds={seconds}")
+    took = os.times().children_user + os.times().children_system - started
     original.replace(path)
     if found is None:
-        print(f"{bug.name:38} SURVIVED {seconds:g} CPU-seconds", flush=True)
+        print(f"{bug.name:42} SURVIVED {seconds:g} CPU-seconds", flush=True)
         return False
     seed, symptom = found
-    if not passes_unmodified(root, seed):
-        print(f"{bug.name:38} UNDECIDED: seed {seed} also fails without the bug", flush=True)
+    if not passes_unmodified(root, bug.test, seed):
+        print(f"{bug.name:42} UNDECIDED: seed {seed} also fails without the bug", flush=True)
         return False
-    print(f"{bug.name:38} {seed + 1:3} seeds  {symptom[:100]}", flush=True)
+    print(f"{bug.name:42} {seed - first_seed + 1:3} seeds {took:3.0f} CPU-seconds  {symptom[:100]}", flush=True)
     return True
 
 
-def main() -> int:
+def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutants", description=__doc__)
     parser.add_argument("names", nargs="*", help="the bugs to plant (default: all)")
+    parser.add_argument("--bugs", metavar="FILE", help="a Python file that defines BUGS, like planted_bugs.py")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--seconds", type=float, default=300, help="CPU time for each bug (default: 300)")
     arguments = parser.parse_args()
-    if unknown := set(arguments.names) - {bug.name for bug in BUGS}:
+    known = runpy.run_path(arguments.bugs, {"Bug": Bug})["BUGS"] if arguments.bugs else BUGS
+    if unknown := set(arguments.names) - {bug.name for bug in known}:
         parser.error(f"unknown bugs: {', '.join(sorted(unknown))}")
-    bugs = [bug for bug in BUGS if not arguments.names or bug.name in arguments.names]
+    bugs = [bug for bug in known if not arguments.names or bug.name in arguments.names]
+    for bug in bugs:  # fail now rather than after an hour
+        if bug.test not in TESTS:
+            parser.error(f"{bug.name}: the test must be one of {', '.join(TESTS)}, not {bug.test!r}")
+        try:
+            compile(mutate(bug)[1], bug.name, "exec")
+        except (LookupError, SyntaxError) as error:
+            parser.error(str(error))
+    return arguments, bugs
+
+
+def main() -> int:
+    arguments, bugs = parse_arguments()
+    print(f"Starting each search at seed {arguments.seed}", flush=True)
     with TemporaryDirectory() as folder:
         for package in ("trioetcd", "tests"):
             shutil.copytree(ROOT / package, Path(folder, package))
         subprocess.run([sys.executable, "-m", "compileall", "-q", "trioetcd"], cwd=folder, check=True)
-        found = sum(hunt(bug, Path(folder), arguments.seconds) for bug in bugs)
+        found = sum(hunt(bug, Path(folder), arguments.seed, arguments.seconds) for bug in bugs)
     print(f"Found {found} of {len(bugs)} planted bugs.")
     return 0 if found == len(bugs) else 1
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from tempfile import NamedTemporaryFile
@@ -12,9 +13,13 @@ import trio
 
 from tests.node.faults import Faults
 from tests.simulation import watchers
+from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
+from tests.simulation.health import Health
+from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
-from tests.simulation.workload import ALL_KEYS, Workload
+from tests.simulation.system import Garbler, Processor
+from tests.simulation.workload import ALL_KEYS, KEYS, Workload
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
@@ -27,21 +32,39 @@ MEMBERS_MAX = 5
 _RETRY_SECONDS = 0.3
 
 
+@dataclass(frozen=True, kw_only=True)
+class Rig:
+    """The parts of a simulation that operations use."""
+
+    cluster: MemoryCluster
+    model: Model
+    monitor: Monitor
+    health: Health
+    clients: Clients
+    workload: Workload
+    alarms: Alarms
+    garbler: Garbler
+    processor: Processor
+
+
 class Operations(Faults):
-    def __init__(
-        self, cluster: MemoryCluster, random: Random, clients: Clients, workload: Workload, monitor: Monitor
-    ) -> None:
-        super().__init__(cluster, random)
-        self._clients = clients
-        self._workload = workload
-        self._monitor = monitor
+    def __init__(self, rig: Rig, random: Random) -> None:
+        super().__init__(rig.cluster, random)
+        self._rig = rig
+        self._clients = rig.clients
+        self._workload = rig.workload
+        self._monitor = rig.monitor
         self._reconfiguring = trio.Lock()
+
+    @property
+    def learners(self) -> list[MemoryMember]:
+        return [member for member in self._cluster.members if not self._clients.is_voter(member)]
 
     async def _call(self, member: MemoryMember, request: object) -> object:
         return await self._clients.call(request, self._clients.route(member))
 
     async def _write_steadily(self, member: MemoryMember, count: int, interval_seconds: float) -> None:
-        route = self._clients.route(member)._replace(transport="grpc")
+        route = self._clients.route(self._clients.voter([member]))._replace(transport="grpc")
         async with trio.open_nursery() as nursery:
             for number in range(count):
                 nursery.start_soon(self._clients.call, self._workload.put(), route)
@@ -55,11 +78,12 @@ class Operations(Faults):
 
     async def fall_behind(self, member: MemoryMember, seconds: float) -> None:
         """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
-        other = self._random.choice(self._cluster.others(member) or [member])
+        other = self._clients.voter(self._cluster.others(member))
         async with trio.open_nursery() as nursery:
-            if self._random.random() < 0.25:  # the snapshot then changes the membership too
+            if self._random.random() < 0.25:  # the snapshot then changes more than keys
                 seconds = max(seconds, 1.5)
-                nursery.start_soon(self._random.choice([self.add_member, self.remove_member]), other, seconds)
+                changes = self.add_member, self.remove_member, self.promote_learner, self.raise_alarm
+                nursery.start_soon(self._random.choice(changes), other, seconds)
             nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
             await self.isolate(member, seconds)
             await self.drop(member)
@@ -88,7 +112,9 @@ class Operations(Faults):
         node = member.parts.raw_node
         node.tick = lambda: None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.split if len(self._cluster.members) > 3 else self.isolate, member, 3)
+            voters = len(self._cluster.members) - len(self.learners)
+            side = [member, *self.learners, self._clients.voter() if voters > 3 else member]
+            nursery.start_soon(self._separate, side, 3)
             nursery.start_soon(self._write_steadily, member, 25, 0.08)
             await trio.sleep(2.5)
             for reader in (member, *self._cluster.members):
@@ -102,12 +128,85 @@ class Operations(Faults):
     async def diverge(self, member: MemoryMember, _: float) -> None:
         """Keep writing to a leader that has lost its quorum, while the disk of its last follower lags behind."""
         leader = self._cluster.leader() or member
-        follower = self._random.choice(self._cluster.others(leader) or [leader])
+        follower = self._random.choice(self.learners or self._cluster.others(leader) or [leader])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._separate, [leader, follower], 3)
             nursery.start_soon(self._write_steadily, leader, 8, 0.1)
             await trio.sleep(self._random.uniform(0.1, 0.4))
             await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4.5)
+
+    async def stall_engine(self, member: MemoryMember, seconds: float) -> None:
+        """Stall a member's database but not its WAL. The others apply its log, and may promote a learner meanwhile."""
+        member.stall_engine()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, member, 8, seconds / 16)
+            if self._random.random() < 0.3:
+                nursery.start_soon(self.promote_learner)
+            for _ in range(4):
+                await trio.sleep(seconds / 4)
+                nursery.start_soon(self._workload.write_then_read, self._clients.route(member))
+                nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
+            await trio.sleep(0.05)
+            member.release_disk()
+
+    async def slow_slices(self, member: MemoryMember, seconds: float) -> None:
+        """Make large requests, hashes and replays slow enough for writes and compactions to overtake them."""
+        self._rig.processor.slow_slices += 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, member, 6, seconds / 6)
+            nursery.start_soon(self._workload.bulk)
+            nursery.start_soon(self._compare_hashes, self._clients.revision)
+            for _ in range(3):
+                await trio.sleep(min(seconds, 0.5) / 3)
+                nursery.start_soon(self.defragment, member, 0)
+            await trio.sleep(seconds)
+            self._rig.processor.slow_slices -= 1
+
+    async def garble(self, member: MemoryMember, seconds: float) -> None:
+        """Drop, delay and duplicate messages to every member, and often change the leader meanwhile."""
+        members = Counter(self._cluster.members)
+        self._rig.garbler.members += members
+        async with trio.open_nursery() as nursery:
+            for writer in (member, self._clients.voter()):
+                nursery.start_soon(self._write_steadily, writer, 6, seconds / 6)
+            await trio.sleep(seconds / 2)
+            nursery.start_soon(self._random.choice([self.move_leader, self._kill_leader, self.drop]), member, seconds)
+            await trio.sleep(seconds / 2)
+            self._rig.garbler.members -= members
+
+    async def crowd(self, member: MemoryMember, seconds: float) -> None:
+        """Write to a key faster than its watchers are served, and compact meanwhile."""
+        if not member.is_running:
+            return
+        route = self._clients.route(self._clients.voter([member]))._replace(transport="grpc")
+        with closing(watchers.Crowd(member.parts.machine, self._rig.model)) as crowd:
+            async with trio.open_nursery() as nursery:
+                for number in range(int(min(seconds, 2.5) / 0.07)):
+                    nursery.start_soon(self._clients.call, self._workload.put(KEYS[0]), route)
+                    if number % 20 == 5:
+                        nursery.start_soon(self._clients.call, m.CompactionRequest(self._rig.model.revision), route)
+                    await trio.sleep(0.07)
+                    crowd.receive()
+
+    async def exceed_quota(self, member: MemoryMember, seconds: float) -> None:
+        """Fill the database and free it again. The member that raises the alarm may be removed in between."""
+        member = self._clients.voter(self._random.choice([[member], self._cluster.members[1:]]))
+        await self._rig.alarms.fill(member)
+        if self._random.random() < 0.5:
+            await self.remove_member(member, seconds)
+        await trio.sleep(seconds)
+        await self._rig.alarms.free_space()
+        if self._random.random() < 0.5:
+            await self.raise_alarm(await self._next_to_disarm() or member, 1.5)
+
+    async def _next_to_disarm(self) -> MemoryMember | None:
+        with trio.move_on_after(1.5):
+            member_id = await self._monitor.wait_for("alarm disarmed")
+            return next((member for member in self._cluster.running if member.id == member_id), None)
+        return None
+
+    async def raise_alarm(self, member: MemoryMember, seconds: float) -> None:
+        await self._rig.alarms.raise_manually(member.id, seconds)
 
     async def renew_late(self, member: MemoryMember, _: float) -> None:
         """Renew a lease through every member just as the leader proposes its expiry."""
@@ -168,22 +267,45 @@ class Operations(Faults):
 
     async def add_member(self, *_: object) -> None:
         async with self._reconfiguring:
-            if len(self._cluster.members) >= MEMBERS_MAX:
-                return
-            url = str(_peer_url(self._cluster._size))
-            while not (added := next((one for one in self._membership() if url in one.peer_urls), None)):
-                await self._reconfigure(m.MemberAddRequest(peerURLs=[url], isLearner=self._random.random() < 0.5))
-            listed = [m.Member(ID=one.id, name=one.name, peerURLs=list(one.peer_urls)) for one in self._membership()]
-            member = self._cluster.new_member(m.MemberAddResponse(member=m.Member(ID=added.id), members=listed))
-            while not await _try_to_join(member):  # noqa: ASYNC110 # as a service manager would
-                await trio.sleep(_RETRY_SECONDS)
-            while not any(one.id == added.id and not one.is_learner for one in self._membership()):
-                await self._reconfigure(m.MemberPromoteRequest(ID=added.id))
+            if member := await self._add(is_learner=self._random.random() < 0.5):
+                await self._promote(member)
+
+    async def add_learner(self, *_: object) -> None:
+        """Add a learner that stays one, unless a later fault promotes or removes it."""
+        async with self._reconfiguring:
+            if not self.learners:
+                await self._add(is_learner=True)
+
+    async def promote_learner(self, *_: object) -> None:
+        async with self._reconfiguring:
+            for member in self.learners:
+                await self._promote(member)
+
+    async def _add(self, *, is_learner: bool) -> MemoryMember | None:
+        if len(self._cluster.members) >= MEMBERS_MAX:
+            return None
+        url = str(_peer_url(self._cluster._size))
+        while not (added := next((one for one in self._membership() if url in one.peer_urls), None)):
+            await self._reconfigure(m.MemberAddRequest(peerURLs=[url], isLearner=is_learner))
+        listed = [m.Member(ID=one.id, name=one.name, peerURLs=list(one.peer_urls)) for one in self._membership()]
+        member = self._cluster.new_member(m.MemberAddResponse(member=m.Member(ID=added.id), members=listed))
+        member._id = added.id  # it may be killed before it has run
+        if is_learner:
+            self._rig.health.learner_urls.add(member.client_url)
+        while not await _try_to_join(member):  # noqa: ASYNC110 # as a service manager would
+            await trio.sleep(_RETRY_SECONDS)
+        return member
+
+    async def _promote(self, member: MemoryMember) -> None:
+        while not any(one.id == member.id and not one.is_learner for one in self._membership()):
+            await self._reconfigure(m.MemberPromoteRequest(ID=member.id))
+        self._rig.health.learner_urls.discard(member.client_url)
 
     async def remove_member(self, member: MemoryMember, _: float) -> None:
-        """Remove a member, but not the first, which the proxy relies on, nor one of two, which tolerate no fault."""
+        """Remove a member, except the first, which the proxy needs, or one of two voters, which tolerate no fault."""
         async with self._reconfiguring:
-            if len(self._cluster.members) < 3 or member not in self._cluster.members[1:]:
+            voters = len(self._cluster.members) - len(self.learners)
+            if member not in self._cluster.members[1:] or (voters < 3 and member not in self.learners):
                 return
             self.leaving.add(member)
             while not any(one.parts.machine.members.is_removed(member.id) for one in self._cluster.running):
@@ -204,7 +326,7 @@ class Operations(Faults):
         return max(machines, key=lambda machine: machine.applied.index).members.members() if machines else ()
 
     async def _reconfigure(self, request: object) -> None:
-        if not await self._call(self._random.choice(self._cluster.members), request):
+        if not await self._call(self._clients.voter(self._cluster.members), request):
             await trio.sleep(_RETRY_SECONDS)
 
 

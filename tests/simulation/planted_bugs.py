@@ -1,4 +1,4 @@
-"""Realistic bugs that the simulator must find. `mutants.py` applies them to a copy of the package."""
+"""Realistic bugs that the randomized tests must find. `mutants.py` applies them to a copy of the package."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from typing import NamedTuple
 
 
 class Bug(NamedTuple):
-    """`old` is code as `ast.unparse` prints it. It occurs exactly once in all modules named `module`."""
+    """`old` occurs exactly once in all modules named `module`, as `ast.unparse` prints them or as they are written."""
 
     name: str
     module: str
     old: str
     new: str
+    test: str = "simulation"  # or "storage", for the model test on real LevelDB
 
 
 BUGS = [
@@ -55,6 +56,7 @@ BUGS = [
         "core.log.term_or_zero(core.log.committed) != core.term",
         "not core.log.term_or_zero(core.log.committed)",
     ),
+    Bug("sole-voter-reads-before-apply", "reads", " and (applied.applied_index >= self._core.commit_index)", ""),
     Bug("half-is-a-commit-quorum", "quorum", "(len(acked) - 1) // 2", "len(acked) // 2"),
     # WAL, snapshots and engine
     Bug("new-segment-renamed-unsynced", "log", "file.write(0, data)\n            file.sync()", "file.write(0, data)"),
@@ -96,7 +98,33 @@ BUGS = [
         "position < self._start or (bool(revs) and revs[-1] >= position)",
         "bool(revs) and revs[-1] >= position",
     ),
+    # Alarms
+    Bug(
+        "corrupt-leader-blames-followers", "corruption", "if state != common", "if state != next(iter(states.values()))"
+    ),
+    Bug("minority-decides-corruption", "corruption", "count <= cluster_size // 2", "count < cluster_size // 2"),
+    Bug("removed-members-alarm-stays", "space_monitor", " or self._machine.members.is_removed(one)", ""),
+    Bug("operators-alarm-disarmed", "alarms", "kind == alarm and (not is_manual)", "kind == alarm"),
+    Bug("disarming-not-stored", "alarms", "self._writes.delete(self._key(member_id, alarm))", "pass"),
     # Watches
+    Bug(
+        "compaction-awaits-every-watcher",
+        "watch_hub",
+        "one.next_revision <= revision and one.stream.has_capacity",
+        "one.stream.has_capacity",
+    ),
+    Bug(
+        "compaction-awaits-no-watcher",
+        "watch_hub",
+        "store.compaction.is_awaited = self._awaits_history",
+        "pass",
+    ),
+    Bug(
+        "future-watch-rewound-by-snapshot",
+        "watch_hub",
+        "max(watcher.next_revision, former_revision + 1)",
+        "former_revision + 1",
+    ),
     Bug(
         "rebind-reads-revision-of-new-store",
         "watch_hub",

@@ -1,4 +1,4 @@
-"""The simulated operating system: sockets, epoll, network latency and threads.
+"""The simulated operating system: sockets, epoll, network latency, CPU time and threads.
 
 Client connections run through the production `LeanSocketStream` and `EpollReader`, so requests are served inline, as
 they are on a real socket.
@@ -11,8 +11,9 @@ import math
 import select
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import cache
 from itertools import count
 from random import Random
@@ -24,6 +25,11 @@ import bcrypt
 import trio
 
 from trioetcd.net.sockets import LeanSocketStream
+from trioetcd.node import slicing
+from trioetcd.node.background.watches import WatchResync
+from trioetcd.peer.inbox import Inbox
+from trioetcd.raft.types import Message, MessageType
+from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.network import MemoryStream
@@ -31,6 +37,7 @@ from trioetcd.testing.network import MemoryStream
 _EVENTS = SimpleNamespace(EPOLLIN=1, EPOLLPRI=2, EPOLLERR=8, EPOLLHUP=16, EPOLLRDHUP=1 << 13, EPOLLET=1 << 31)
 SLOW_LINK_SECONDS = 0.3
 """The round trip is longer than the ReadIndex retry interval, but shorter than an election timeout."""
+SLOW_SLICE_SECONDS = 0.03
 
 
 class Socket:
@@ -157,14 +164,99 @@ class Latency:
                 heapq.heappop(self._arrivals)[2]()
 
 
+class Garbler:
+    """Drops, delays and duplicates the Raft messages that some members receive.
+
+    A connection keeps its messages in order, but one that has been replaced can still deliver its backlog.
+    """
+
+    def __init__(self, random: Random, nursery: trio.Nursery) -> None:
+        self._random = random
+        self._nursery = nursery
+        self.members: Counter[MemoryMember] = Counter()
+
+    def attached(self) -> Any:
+        deliver = Inbox.deliver
+
+        async def deliver_late(member: MemoryMember, message: Message, sender: int) -> None:
+            parts = member.parts
+            await trio.sleep(self._random.choice([0.01, 0.2, 2]) * self._random.random())
+            if member.is_running and member.parts is parts:
+                deliver(parts.driver._transport.inbox, [message], sender=sender)
+
+        def garble(inbox: Inbox, messages: Sequence[Message], *, sender: int) -> None:
+            for member in self.members:
+                if member.is_running and member.parts.driver._transport.inbox is inbox:
+                    for message in messages:
+                        if message.type is not MessageType.PROP and self._random.random() < 0.25:
+                            self._nursery.start_soon(deliver_late, member, replace(message), sender)
+                    messages = [message for message in messages if self._random.random() < 0.8]
+            deliver(inbox, messages, sender=sender)
+
+        return patch.object(Inbox, "deliver", garble)
+
+
+class Processor:
+    """Makes sliced work take virtual time, so that disk and network events can happen between its slices."""
+
+    def __init__(self, catch_up_seconds: float) -> None:
+        self._catch_up_seconds = catch_up_seconds
+        self.slow_slices = 0  # the number of active faults
+
+    @contextmanager
+    def attached(self) -> Iterator[None]:
+        slice_lock, catch_up = slicing._slice_lock, WatchResync._catch_up
+
+        @asynccontextmanager
+        async def slow_lock() -> AsyncIterator[None]:
+            await trio.sleep(SLOW_SLICE_SECONDS)
+            async with slice_lock():
+                yield
+
+        async def slow_catch_up(resync: WatchResync) -> bool:
+            if self._catch_up_seconds:
+                await trio.sleep(self._catch_up_seconds)
+            return await catch_up(resync)
+
+        with (
+            patch.object(slicing, "_slice_lock", lambda: slow_lock() if self.slow_slices else slice_lock()),
+            patch.object(WatchResync, "_catch_up", slow_catch_up),
+        ):
+            yield
+
+
 class ThreadedMember(MemoryMember):
     """A member whose blocking work takes effect some time before the event loop learns of it, as in a real thread."""
+
+    _engine_free: trio.Event | None = None  # while stalled
+
+    def stall_engine(self) -> None:
+        """Block engine writes and other work in threads, but not the WAL, until `release_disk`."""
+        if self._engine_free is None:
+            self._engine_free = trio.Event()
+
+    def release_disk(self) -> None:
+        super().release_disk()
+        if self._engine_free is not None:
+            self._engine_free.set()
+            self._engine_free = None
+
+    def power_off(self, mode: CrashMode = CrashMode.DROP) -> None:
+        super().power_off(mode)
+        self.release_disk()
+
+    @property
+    def is_slowed(self) -> bool:
+        return self.thread_seconds > 0 or self._engine_free is not None or not self._disk_free.is_set()
 
     async def _run_blocking(self, work: Callable[[], None]) -> None:
         def announced() -> None:
             self._operation("blocking work")  # makes engine writes crash points too
             work()
 
+        if self._engine_free is not None:
+            with trio.CancelScope(shield=True):
+                await self._engine_free.wait()
         await super()._run_blocking(announced)
         await self._return_late()
 

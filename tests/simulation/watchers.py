@@ -17,12 +17,39 @@ from trioetcd.client import Client, Compacted, EtcdError
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.client.transport.methods import METHODS
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 HOST = "watcher"
 _ALL_WATCHES = -1
+_CROWD_SIZE = 8
 _OWN_STREAM = METHODS[m.WatchRequest]._replace(shares_stream=False, requires_leader=False)
 _PROGRESS = m.WatchRequest(progress_request=m.WatchProgressRequest())
+
+
+class Crowd:
+    """Many watchers of one key inside a member. Their client always keeps up, so compaction must not cancel them."""
+
+    def __init__(self, machine: StateMachine, model: Model) -> None:
+        self._machine, self._store = machine, machine.store
+        self._model = model
+        self._stream = WatchStream(machine.watch_hub, lambda: None, events_max=10**6)
+        self._next_revisions = dict.fromkeys(range(_CROWD_SIZE), machine.store.revision + 1)
+        for _ in self._next_revisions:
+            self._stream.create(m.WatchCreateRequest(key=KEYS[0], prev_kv=True))
+        self.close = self._stream.close
+
+    def receive(self) -> None:
+        while (delivery := self._stream.take()) is not None:
+            has_new_store = self._machine.store is not self._store  # a snapshot may lack the history
+            assert has_new_store or not delivery.canceled, f"a watcher that kept up was canceled: {delivery}"
+            if delivery.events and not has_new_store:
+                first, last = self._next_revisions[delivery.watch_id], delivery.events[-1].mod_revision
+                events = [event.message(with_prev=True) for event in delivery.events]
+                missed = [one for one in self._model.events if first <= one.kv.mod_revision <= last]
+                assert events == [one for one in missed if one.kv.key == KEYS[0]], f"a crowd got wrong events: {events}"
+                self._next_revisions[delivery.watch_id] = last + 1
 
 
 class Watcher:
@@ -33,6 +60,7 @@ class Watcher:
         self._clients = clients
         self._model = model
         self._random = random
+        self._active: dict[int, WatchRecord] = {}  # the open watches, by ID
 
     async def run(self) -> None:
         """Open one raw stream after another, so that the client library cannot hide a server's mistake."""
@@ -49,6 +77,7 @@ class Watcher:
                 with suppress(EtcdError, Untouched, *BROKEN), trio.move_on_after(choice([2, 2, 6, math.inf])):
                     await self._follow(records, self._clients.route()._replace(host=HOST))
             finally:
+                self._active = {}
                 for record in records.values():
                     problems = check_watch(record, self._model.events)
                     assert not problems, f"a watch broke its guarantees: {record.request}: {problems}"
@@ -60,13 +89,25 @@ class Watcher:
         return m.WatchCreateRequest(
             key=key,
             range_end=choice([b"", end, end, b"\0"]),
-            start_revision=choice([0, max(1, self.revision - 5), self._model.compacted, self.revision + 3]),
+            start_revision=choice([0, max(1, self.revision - 5), self._model.compacted, *self._future_revisions()]),
             filters=choice([[], [], [m.FilterType.NOPUT], [m.FilterType.NODELETE]]),
             prev_kv=choice([True, False]),
             progress_notify=choice([True, False]),
             fragment=choice([True, False]),
             watch_id=watch_id,
         )
+
+    def _future_revisions(self) -> list[int]:
+        return [self.revision + 3, self._model.revision + self._random.choice([10, 30, 10**9])]
+
+    def is_caught_up(self) -> bool:
+        """Return whether all open watches have received their last event."""
+        for record in self._active.values():
+            events = (one for one in reversed(self._model.events) if record.wants(one))
+            last = next((one.kv.mod_revision for one in events), 0)
+            if last >= record.first_revision and last not in (one.kv.mod_revision for one in record.events()):
+                return False
+        return self.revision == self._model.revision
 
     async def _follow(self, records: dict[int, WatchRecord], route: Route) -> None:
         channel, token, user = await self._clients.channel(route), "", route.user
@@ -90,7 +131,7 @@ class Watcher:
         self, stream: Messages, response: m.WatchResponse | None, records: dict[int, WatchRecord], *, can_send: bool
     ) -> None:
         """Record responses until the first watch ends, while other watches on the stream come and go."""
-        active: dict[int, WatchRecord] = {}
+        active = self._active
         canceling: set[int] = set()
         while response is not None:
             watch_id = response.watch_id
@@ -121,7 +162,7 @@ class Watcher:
             response = await stream.receive()
 
     def _next_request(self, records: dict[int, WatchRecord], active: list[int], canceling: set[int]) -> m.WatchRequest:
-        if self._random.random() < 0.7:
+        if self._random.random() < (0.7 if len(records) > 2 else 0.3):
             return _PROGRESS
         if len(active) > self._random.randint(1, 3):
             canceling.add(watch_id := self._random.choice(active[1:]))

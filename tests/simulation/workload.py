@@ -38,7 +38,7 @@ class Workload:
         self._numbers = count(1)
         self._has_bulk = world.has_bulk
         self._weights = {self._request: 20, self.write_then_read: 4, self._lease: 1, self._lock: 0.5, self.compact: 1}
-        self._weights |= {self._invalid_request: 0.5, self._bulk: 1.5 * world.has_bulk}
+        self._weights |= {self._invalid_request: 0.5, self.bulk: 1.5 * world.has_bulk}
         if world.has_auth:
             self._weights |= {self._guest_request: 8, self._change_access: 3, self._unauthorized_request: 1}
 
@@ -151,7 +151,7 @@ class Workload:
         puts = [m.PutRequest(key=key, value=b"%d" % next(self._numbers), lease=lease) for key in keys]
         return m.TxnRequest(success=_ops(*puts))
 
-    async def _bulk(self) -> None:
+    async def bulk(self) -> None:
         """Write many keys, and then read, delete and rewrite them concurrently."""
         choice = self._random.choice
         await self._clients.call(self._bulk_put())

@@ -6,23 +6,27 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, NamedTuple
 
+from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 
 # Method names of `Operations`.
 OUTAGES = ("kill", "stop", "isolate", "stall")
 """Faults that make one member useless. The others must continue if they are a quorum."""
-HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watchers", "renew_late")
+HARMLESS = ("compact", "defragment", "backup", "set_clock", "flood", "stall_watchers", "renew_late", "crowd")
 """Events that must not make any request fail."""
 DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
-    *("update_members", "diverge"),
+    *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
+    *("add_learner", "promote_learner"),
 )
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS
 TRIGGERS = (
     *("vote", "new leader", "snapshot taken", "snapshot received"),
     *("membership change", "compaction", "lease expiring"),
 )
+
+TIGHT_QUOTA_BYTES = 32 << 10
 
 
 class Fault(NamedTuple):
@@ -35,9 +39,11 @@ class Fault(NamedTuple):
 @dataclass(frozen=True, kw_only=True)
 class World:
     seed: int
-    size: int
+    size: int  # the initial voters
+    has_learner: bool
     disk_seconds: float
     network_seconds: float
+    catch_up_seconds: float  # the CPU time of each replay to lagging watchers
     socket_bytes: int
     pause_seconds: float  # the mean time between background requests
     burst: int  # concurrent clients around each fault
@@ -54,7 +60,7 @@ class World:
 LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
     "trioetcd.node.consensus.applier.SLICE_ENTRIES_MAX": [2],
-    "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [8000],
+    "trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": [500, 8000],
     "trioetcd.node.consensus.write_behind.FLUSH_SECONDS": [0.001, 1.0],
     "trioetcd.node.maintenance.defragment.OBSOLETE_BYTES_MIN": [1],
     "trioetcd.node.maintenance.space_monitor.WARNING_PERCENTS": [(1, 2, 3)],
@@ -77,17 +83,32 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }
+_CROWDED_LIMITS = {
+    "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
+    "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": 1,
+}
+_CORRUPTION_CHECKS = [
+    {"corrupt_check_interval_seconds": 2.5},
+    {"corrupt_check_interval_seconds": 2.5, "initial_corrupt_check": True},
+    {"compact_hash_check_interval_seconds": 0.5},
+    {"initial_corrupt_check": True},
+]
 
 
 def draw_world(seed: int) -> World:
     random = Random(f"{seed} world")
     choice = random.choice
-    size = choice([1, 2, 3, 3, 3, 3, 3, 4, 5])
+    size, has_learner = choice([*((size, False) for size in (1, 2, 3, 3, 3, 3, 4, 5)), (1, True), (1, True), (3, True)])
+    quota_bytes = choice([0, 0, 0, TIGHT_QUOTA_BYTES])
+    schedule, limits = _draw_schedule(random, size, has_learner, quota_bytes), _draw_limits(seed)
+    is_crowded = schedule[0].kind == "crowd"
     return World(
         seed=seed,
         size=size,
+        has_learner=has_learner,
         disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
         network_seconds=choice([0.0, 0.002, 0.02]),
+        catch_up_seconds=0.02 if is_crowded else choice([0.0, 0.0, 0.02]),
         socket_bytes=choice([4096, 1 << 18]),
         pause_seconds=choice([0.2, 0.4, 2.0]),
         burst=choice([2, 4, 8]),
@@ -102,11 +123,12 @@ def draw_world(seed: int) -> World:
             "slice_size": choice([SLICE_SIZE, SliceSize(1, 1, 1, 1), SliceSize(3, 2, 2, 1)]),
             "pre_vote": random.random() < 0.8,
             "lease_checkpoint_interval_seconds": choice([None, 1.0]),
-            "corrupt_check_interval_seconds": choice([None, None, None, 4.0]),
-            "quota_backend_bytes": choice([0, 0, 0, 0, 1 << 20]),  # never exceeded, but checked for each write
+            "quota_backend_bytes": quota_bytes,
+            "auto_compaction": choice([None] * 7 + [PeriodicCompaction(4.0)]),
+            **choice([{}, {}, {}, *_CORRUPTION_CHECKS]),
         },
-        limits=_draw_limits(seed),
-        schedule=dict(enumerate(_draw_schedule(random, size))),
+        limits=limits | (_CROWDED_LIMITS if is_crowded else {}),
+        schedule=dict(enumerate(schedule)),
     )
 
 
@@ -116,11 +138,14 @@ def _draw_limits(seed: int) -> dict[str, Any]:
     return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
-def _draw_schedule(random: Random, size: int) -> list[Fault]:
+def _draw_schedule(random: Random, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
-    kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 4), *random.sample(HARMLESS, 2), "fall_behind"]
+    kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 5), *random.sample(HARMLESS, 2), "fall_behind"]
+    if has_learner:
+        kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
     # The first fault is alone, so that the latency bound applies.
     openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
+    openings |= {"crowd": 3.0}
     opening, at = random.choice(list(openings.items()))
     if size == 5 and random.random() < 0.5:  # only five members allow a minority with a follower in it
         opening, at = "diverge", 4.0
@@ -129,4 +154,7 @@ def _draw_schedule(random: Random, size: int) -> list[Fault]:
         at += random.choice([0.01, 0.1, 1, 3]) * random.random()
         target = random.choice(["leader", random.randrange(5), random.choice(TRIGGERS)])
         schedule.append(Fault(round(at, 3), random.choice(kinds), target, random.choice([0.05, 0.5, 1.5, 3.5])))
+    if quota_bytes:
+        number = random.randrange(1, len(schedule))
+        schedule[number] = schedule[number]._replace(kind="exceed_quota")
     return schedule

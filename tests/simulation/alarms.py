@@ -1,0 +1,122 @@
+"""The quota, operators' alarms and altered records, with the checks of what members conclude from them."""
+
+from __future__ import annotations
+
+from random import Random
+
+import trio
+
+from tests.simulation.clients import Clients
+from tests.simulation.health import Health
+from tests.simulation.model import CORRUPT, NOSPACE, Model
+from tests.simulation.workload import ALL_KEYS, Workload
+from tests.simulation.world import TIGHT_QUOTA_BYTES
+from trioetcd.api import messages as m
+from trioetcd.config import StartRefused
+from trioetcd.node.maintenance import space_monitor
+from trioetcd.storage.mvcc.records import decode_record
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
+
+_FILLER_BYTES = 2500  # an entry must fit into half of a WAL segment
+
+
+class Alarms:
+    def __init__(
+        self, cluster: MemoryCluster, model: Model, health: Health, clients: Clients, workload: Workload, random: Random
+    ) -> None:
+        self._cluster = cluster
+        self._model = model
+        self._health = health
+        self._clients = clients
+        self._workload = workload
+        self._random = random
+        self._config = cluster.members[0].config
+
+    async def fill(self, member: MemoryMember) -> None:
+        """Write through one member until it refuses. It has applied each write before it admits the next."""
+        if self._config.quota_bytes == TIGHT_QUOTA_BYTES:
+            route, prefix = self._clients.route(member), b"q/%d/" % self._random.getrandbits(32)
+            for number in range(TIGHT_QUOTA_BYTES // _FILLER_BYTES + 3):
+                put = self._workload.put(prefix + b"%d" % number)
+                put.value = put.value.ljust(_FILLER_BYTES, b".")
+                if not await self._clients.call(put, route):
+                    return
+            kept = [key for key in self._model.states[-1] if key.startswith(prefix)]
+            assert len(kept) <= number, f"the quota was not enforced: {member.name}"
+
+    async def free_space(self) -> None:
+        if self._config.quota_bytes == TIGHT_QUOTA_BYTES:
+            await self._clients.call(m.DeleteRangeRequest(key=b"q/", range_end=b"\0"), self._clients.voter_route())
+            request = m.CompactionRequest(revision=self._model.revision, physical=True)
+            await self._clients.call(request, self._clients.voter_route())
+
+    async def raise_manually(self, member_id: int, seconds: float) -> None:
+        alarm = self._random.choice([NOSPACE, NOSPACE, CORRUPT])
+        await self._clients.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, member_id, alarm), self._clients.voter_route())
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(self._workload.step)
+                await trio.sleep(seconds / 4)
+        await self.disarm_manual()
+
+    async def disarm_manual(self) -> None:
+        for (alarm, member_id), is_manual in self._model.alarms.items():
+            if is_manual:
+                request = m.AlarmRequest(m.AlarmAction.DEACTIVATE, member_id, alarm)
+                await self._clients.call(request, self._clients.voter_route())
+
+    async def check_recovery(self) -> None:
+        """Once the cluster is healthy and has space, the quota's alarms clear by themselves."""
+        await self.disarm_manual()
+        await self.free_space()
+        seconds = (1 + len(self._model.alarms)) * (space_monitor.INTERVAL_SECONDS + self._health.bound_seconds)
+        await self._cluster.wait_for(lambda: not self._model.alarms, "alarms to clear", timeout_seconds=seconds + 2)
+
+    async def check_altered_records(self) -> None:
+        """Alter a value on one or two members, and check who is blamed. This ruins the cluster, so it comes last."""
+        cluster, config, clients = self._cluster, self._config, self._clients
+        interval = config.corrupt_check_interval_seconds or config.compact_hash_check_interval_seconds
+        if len(cluster.members) == 1 or not (interval or config.initial_corrupt_check):
+            return
+        revision = (await clients.call(self._workload.put(), clients.voter_route())).header.revision
+        await cluster.wait_converged()
+        victims = {
+            self._random.choice([cluster.leader(), member]) for member in self._random.sample(cluster.members, 2)
+        }
+        victims = [member for member in cluster.members if member in victims][: self._random.choice([1, 1, 2])]
+        for member in victims:
+            self._alter(member, revision)
+        if not interval:
+            await self._check_refused_start(victims[0])
+            return
+        has_majority = len(cluster.members) - len(victims) > len(cluster.members) // 2
+        expected = {(CORRUPT, member.id if has_majority else 0) for member in victims}
+        self._model.corrupt_members |= {member_id for _, member_id in expected}
+        if not config.corrupt_check_interval_seconds:
+            await clients.call(m.CompactionRequest(revision=revision), clients.voter_route())
+        seconds = 3 * interval + 14 * self._health.bound_seconds  # a check may be incomplete, and pause
+        await cluster.wait_for(
+            lambda: expected <= self._model.alarms.keys(), "corruption to be detected", timeout_seconds=seconds
+        )
+        for request in (self._workload.put(), m.DeleteRangeRequest(**ALL_KEYS), m.LeaseGrantRequest(TTL=2)):
+            assert not await clients.call(request, clients.voter_route()), f"a corrupt cluster accepted: {request}"
+
+    def _alter(self, member: MemoryMember, revision: int) -> None:
+        """Change the value that was written at `revision`, differently on each member."""
+        machine = member.parts.machine
+        ((key, record),) = machine.store.records(revision, revision)
+        assert decode_record(record).value, "a tombstone has no value to alter"
+        machine.engine.write([(key, record[:-1] + bytes([128 + self._cluster.members.index(member)]))])
+        self._model.corrupt_members.add(member.id)
+
+    async def _check_refused_start(self, member: MemoryMember) -> None:
+        await member.parts.write_behind.flush()
+        compacted = self._model.compacted
+        await member.stop()
+        try:
+            await member.start()
+        except* StartRefused:
+            pass
+        else:
+            assert self._model.compacted > compacted, f"a corrupt member started: {member.name}"

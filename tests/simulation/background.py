@@ -1,0 +1,98 @@
+"""Invariants and deadlines that are polled during traffic, because a restart or a pause would hide their violation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import trio
+
+from tests.simulation.health import Health, compaction_seconds
+from tests.simulation.model import Model
+from tests.simulation.operations import MEMBERS_MAX
+from tests.simulation.system import Processor, ThreadedMember
+from tests.simulation.world import World
+from trioetcd.node.consensus import write_behind
+from trioetcd.testing.cluster import MemoryCluster
+
+_POLL_SECONDS = 0.3
+_STEP_DOWN_SECONDS = 3.0  # a leader checks its quorum once per election timeout
+
+_Job = tuple[str, float, Callable[[], bool]]
+"""Pending work: its name, the seconds that it may take, and a function that returns whether it is done."""
+
+
+class BackgroundChecks:
+    def __init__(
+        self, world: World, cluster: MemoryCluster, model: Model, health: Health, processor: Processor
+    ) -> None:
+        self._world = world
+        self._cluster = cluster
+        self._model = model
+        self._health = health
+        self._processor = processor
+        self._deadlines: dict[tuple[object, str], tuple[float, Callable[[], bool]]] = {}  # by store and job name
+
+    async def run(self) -> None:
+        while True:
+            await trio.sleep(_POLL_SECONDS)
+            previous, self._deadlines = self._deadlines, {}
+            for member in self._cluster.running:
+                self._check_membership(member)
+                for name, seconds, is_done in self._pending_jobs(member):
+                    key = member.parts.machine.store, name
+                    if key not in previous or previous[key][1]():
+                        previous[key] = trio.current_time() + seconds, is_done
+                    deadline, _ = self._deadlines[key] = previous[key]
+                    assert trio.current_time() <= deadline, f"{name} missed its deadline: {member.name} at {deadline}"
+
+    def _check_membership(self, member: ThreadedMember) -> None:
+        machine, peers = member.parts.machine, member.parts.driver._transport._peers
+        listed = {one.id for one in machine.members.members()}
+        if member.id in listed and machine.applied.index > MEMBERS_MAX:  # until then, flags name the peers
+            actual = {member.id, *(peer_id for peer_id, peer in peers.items() if peer.is_member)}
+            assert actual == listed, f"a member has the wrong peers: {member.name}: {actual}, not {listed}"
+
+    def _pending_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
+        """Yield the work that a member has now. A job that is not yielded at the next poll is excused."""
+        if member.is_leader and self._lacks_quorum(member):
+            term = member.parts.leadership.term
+            yield "stepping down", _STEP_DOWN_SECONDS, lambda: member.parts.leadership.term > term
+        is_disk_healthy = member.disk_seconds == self._world.disk_seconds and not member.is_slowed
+        if is_disk_healthy and not self._processor.slow_slices:
+            yield from self._storage_jobs(member)
+            yield from self._watch_jobs(member)
+
+    def _lacks_quorum(self, leader: ThreadedMember) -> bool:
+        if "tick" in vars(leader.parts.raw_node):
+            return False  # its clock is frozen
+        voters, is_cut = leader.parts.machine.applied.conf_state.voters, self._cluster.network.is_cut
+        silent = [one for one in self._cluster.running if one.id in voters and is_cut(one.name, leader.name)]
+        return len(voters) - len(silent) <= len(voters) // 2
+
+    def _storage_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
+        parts, machine = member.parts, member.parts.machine
+        compaction, engine = machine.store.compaction, machine.engine
+        index, batches, revision = machine.applied.index, engine.accepted_batches, compaction.revision
+        seconds = self._health.bound_seconds + 2  # a slow disk operation may have started before its fault ended
+        if not machine.is_written:
+            yield "a large deletion", seconds, lambda: machine.written.index >= index
+        if engine.flushed_batches < batches:
+            yield "a flush", seconds + write_behind.FLUSH_SECONDS, lambda: engine.flushed_batches >= batches
+        if parts.snapshotter.is_due:
+            saved = parts.driver.status().snapshot_index
+            yield "a snapshot", 2 * seconds, lambda: parts.driver.status().snapshot_index > saved
+        if compaction.is_pending and not machine.is_behind:
+            seconds = 0.5 + compaction_seconds(self._world, self._model)
+            yield "a compaction", seconds, lambda: compaction.finished_revision >= revision
+
+    def _watch_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
+        """A lagging watcher with space in its queue must be served. Clients would hide this bug by reconnecting."""
+        hub = member.parts.machine.watch_hub
+        if watcher := next(filter(hub._is_ready, hub._unsynced), None):
+            seconds = 0.2 + 3 * len(hub._unsynced) * self._world.catch_up_seconds
+            yield "a lagging watcher", seconds, partial(_was_served, hub, watcher, watcher.next_revision)
+
+
+def _was_served(hub: object, watcher: object, revision: int) -> bool:
+    return watcher.next_revision > revision or hub.is_synced(watcher) or not hub._is_ready(watcher)
