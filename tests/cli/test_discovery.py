@@ -36,7 +36,7 @@ from trioetcd.config.sources import gather
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import null_logger
 from trioetcd.net.tls.certificate import Certificate
-from trioetcd.net.tls.names import may_connect_from
+from trioetcd.net.tls.peer_address import may_connect_from
 
 DOMAIN = "example.test"
 SRV = f"_etcd-server._tcp.{DOMAIN}."

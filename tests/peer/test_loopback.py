@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from tests.net.sockets.name_server import NameServer
 from trioetcd.config import parse_url
 from trioetcd.node.protocols import HashUnavailable, PeerInfo
 from trioetcd.peer.hashes import HashFetcher
@@ -75,23 +76,22 @@ async def test_urls_that_cannot_be_dialled() -> None:
     with pytest.raises(OSError, match="has no host"):
         await dialer.dial("http://")
     for host in ("127.0.0.1", "localhost"):  # one address, or two if IPv6 is available
-        with pytest.raises(ConnectionRefusedError, match="all attempts to connect"):
+        with pytest.raises(ConnectionRefusedError, match="Connection refused"):
             await dialer.dial(f"http://{host}:1")
 
 
 async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch) -> None:
-    """Trio reports failures of several addresses as an exception group that is the error's cause."""
-    refused = ConnectionRefusedError("nobody listens")
+    NameServer({"host": ["10.0.0.1", "10.0.0.2"]})
+    errors = dict.fromkeys(("10.0.0.1", "10.0.0.2"), ConnectionRefusedError("nobody listens"))
 
-    async def fail(*_args) -> None:
-        raise OSError("all attempts to connect failed") from ExceptionGroup("multiple", errors)
+    async def fail(address: str, _port: int) -> None:
+        raise OSError("all attempts to connect failed") from ExceptionGroup("multiple", [errors[address]])
 
     monkeypatch.setattr(trio, "open_tcp_stream", fail)
-    errors: list[Exception] = [refused, refused]
     with pytest.raises(ConnectionRefusedError):
         await TcpDialer().dial("http://host:1")
-    errors = [refused, OSError("no route to host")]
-    with pytest.raises(OSError, match="all attempts") as caught:
+    errors["10.0.0.2"] = OSError("no route to host")
+    with pytest.raises(OSError, match="no route to host") as caught:
         await TcpDialer().dial("http://host:1")
     assert not isinstance(caught.value, ConnectionRefusedError)
 
@@ -110,7 +110,7 @@ async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch
 )
 async def test_unresolvable_urls(url: str) -> None:
     """Adding or updating a member accepts any URL, and every member dials it after every start."""
-    with pytest.raises(OSError, match="cannot be dialed"):
+    with pytest.raises(OSError, match=r"cannot be dialed|the DNS lookup of .* failed"):
         await TcpDialer().dial(url)
-    with pytest.raises(HashUnavailable, match="cannot be dialed"):
+    with pytest.raises(HashUnavailable, match=r"cannot be dialed|the DNS lookup of .* failed"):
         await HashFetcher(dialer=TcpDialer(), cluster_id=1).fetch([url], 0)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trioetcd.peer.members import BadMembers, decode_members, encode_members
-from trioetcd.peer.remote import JOIN_SECONDS, fetch_cluster
+from trioetcd.peer.remote import fetch_cluster
 from trioetcd.storage.members import Member
 
 MEMBERS = (
@@ -29,7 +29,7 @@ async def test_a_peer_without_a_member_list_is_skipped(autojump_clock, cluster, 
         listener = cluster.network.host(f"m{number}").listen(cluster.url(number))
         nursery.start_soon(trio.serve_listeners, _answer(body), [listener])
     urls = [cluster.url(1), cluster.url(2)]
-    asked = await fetch_cluster(cluster.network.host("new"), urls, each_seconds=JOIN_SECONDS)
+    asked = await fetch_cluster(cluster.network.host("new"), urls, step_seconds=10, log=cluster.log)
     assert asked is not None
     assert asked.members == MEMBERS
     assert (asked.cluster_id, asked.version) == (0xC1, None)
@@ -39,14 +39,14 @@ async def test_no_peer_responds(autojump_clock, cluster) -> None:
     began = trio.current_time()
     cluster.network.host("m1").listen(cluster.url(1))  # accepts connections but never responds
     urls = [cluster.url(1), cluster.url(2)]
-    assert await fetch_cluster(cluster.network.host("new"), urls, each_seconds=JOIN_SECONDS) is None
-    assert trio.current_time() - began == JOIN_SECONDS
+    assert await fetch_cluster(cluster.network.host("new"), urls, step_seconds=10, log=cluster.log) is None
+    assert trio.current_time() - began == 10
 
 
 async def test_a_member_reports_its_cluster(autojump_clock, cluster) -> None:
     node = await cluster.add(1, peers=[1])
     node.handler.listed = MEMBERS
-    asked = await fetch_cluster(cluster.network.host("new"), [node.url], each_seconds=JOIN_SECONDS)
+    asked = await fetch_cluster(cluster.network.host("new"), [node.url], step_seconds=10, log=cluster.log)
     assert asked == (0xC1, MEMBERS, "3.5.1")
 
 

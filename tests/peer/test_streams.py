@@ -9,8 +9,8 @@ import trio.testing
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.node.protocols import PeerInfo
 from trioetcd.peer.errors import PeerFailure, PeerGone
-from trioetcd.peer.link import IO_SECONDS
-from trioetcd.peer.stream import HEARTBEAT_SECONDS, STREAM_QUEUE_CAPACITY, StreamKind
+from trioetcd.peer.stream import STREAM_QUEUE_CAPACITY, StreamKind
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, HEARTBEAT_SECONDS
 from trioetcd.peer.transport import DELAY_SECONDS
 from trioetcd.raft.types import Entry, Message, MessageType
 
@@ -361,12 +361,12 @@ async def test_silence_is_noticed_also_on_a_stream_that_was_heard_before(autojum
     one, _ = await cluster.pair()
     await trio.sleep(10 * HEARTBEAT_SECONDS)
     cluster.network.partition("m1", "m2")
-    await trio.sleep(IO_SECONDS - HEARTBEAT_SECONDS - 0.1)
+    await trio.sleep(DEFAULT_TIMEOUTS.io_seconds - HEARTBEAT_SECONDS - 0.1)
     assert one.is_active(2)
     await trio.sleep(HEARTBEAT_SECONDS + 0.2)
     assert not one.is_active(2)
     [entry] = [e for e in cluster.capture.entries if e["event"].endswith("became inactive") and e["member"] == 1]
-    assert entry["reason"] == f"no data received for {IO_SECONDS:g} s"
+    assert entry["reason"] == "no data received for 5 s"
 
 
 class Answers:

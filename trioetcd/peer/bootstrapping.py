@@ -7,6 +7,8 @@ the cluster ID, its own ID and the member list from the first peer with a matchi
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.node.environment import Environment
 from trioetcd.node.startup.bootstrap import Recovered, has_log, initial_members, own_member
@@ -21,7 +23,8 @@ from trioetcd.node.startup.joining import (
     match_cluster,
     peer_urls_to_query,
 )
-from trioetcd.peer.remote import BOOTSTRAP_SECONDS, JOIN_SECONDS, RemoteCluster, fetch_cluster
+from trioetcd.peer.remote import RemoteCluster, fetch_cluster
+from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.storage.members import compute_cluster_id
 
 
@@ -45,8 +48,9 @@ async def _find_cluster(config: MemberConfig, environment: Environment) -> Joini
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
         f"({', '.join(urls) or 'no other members listed'}); check that --initial-cluster lists a running member"
     )
+    step_seconds = PeerTimeouts.of(config).response_seconds
     for url in urls:
-        cluster = await fetch_cluster(environment.dialer, [url], each_seconds=JOIN_SECONDS)
+        cluster = await fetch_cluster(environment.dialer, [url], step_seconds=step_seconds, log=environment.log)
         if cluster is None:
             continue
         _refuse_etcd(cluster, url)
@@ -82,10 +86,16 @@ async def fetch_peer_members(config: MemberConfig, environment: Environment, rec
 
     No peer connects to a removed member, so it can only learn of its removal by connecting to the others.
     """
-    cluster = await fetch_cluster(environment.dialer, peer_urls_to_query(config), each_seconds=BOOTSTRAP_SECONDS)
+    cluster = await _probe(config, environment, peer_urls_to_query(config))
     if cluster is None or cluster.cluster_id != recovered.cluster_id:
         return recovered
     return recovered.with_members(cluster.members)
+
+
+async def _probe(config: MemberConfig, environment: Environment, urls: Sequence[str]) -> RemoteCluster | None:
+    """Query peers that may well be down. Each gets an election timeout per step, but no less than etcd's second."""
+    step_seconds = max(config.election_timeout_ms / 1000, 1.0)
+    return await fetch_cluster(environment.dialer, urls, step_seconds=step_seconds, log=environment.log)
 
 
 async def _check_earlier_bootstrap(config: MemberConfig, environment: Environment) -> Joining | None:
@@ -97,7 +107,7 @@ async def _check_earlier_bootstrap(config: MemberConfig, environment: Environmen
     members = initial_members(config)
     own = own_member(config, members)
     urls = [url for member in members if member.id != own.id for url in member.peer_urls]
-    cluster = await fetch_cluster(environment.dialer, urls, each_seconds=BOOTSTRAP_SECONDS)
+    cluster = await _probe(config, environment, urls)
     if cluster is None:
         return None
     has_same_id = cluster.cluster_id == compute_cluster_id([one.id for one in members])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
 import trio
 
 from trioetcd.net.http11 import HttpError
@@ -14,6 +16,10 @@ NETWORK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, t
 _OF_ANOTHER_CLUSTER = (
     "; that member belongs to another cluster. To add this member to it, run `trioetcd join` with "
     "a new --data-dir; otherwise, one of the two is using the wrong data directory or peer URL"
+)
+UPGRADE_DROPPED = (
+    "a proxy between the members removed the WebSocket upgrade; configure it to forward WebSockets or plain TCP. "
+    "Until then, writes are slow, members cannot be added, and leadership is not transferred on shutdown"
 )
 
 
@@ -32,6 +38,8 @@ class PeerRefused(PeerFailure):
         self.status = status
         self.reason = reason
         hint = _OF_ANOTHER_CLUSTER if CLUSTER_MISMATCH in reason else ""
+        if status == HTTPStatus.UPGRADE_REQUIRED:
+            hint = f"; {UPGRADE_DROPPED}"
         super().__init__(f"refused with status {status}: {reason}{hint}")
 
     @property

@@ -34,7 +34,7 @@ class GuardedStream(trio.abc.HalfCloseableStream):
         self.failure: str | None = None
         self.on_end: Callable[[], object] | None = None
         self.below = stream
-        self._send_seconds = send_seconds
+        self.send_seconds = send_seconds
         self._send_stream = send_through or stream
         self._send_nowait: Callable[[bytes | memoryview], int] | None = getattr(self._send_stream, "send_nowait", None)
         self._sending = trio.Lock()  # held while a task finishes a partial send
@@ -80,10 +80,10 @@ class GuardedStream(trio.abc.HalfCloseableStream):
                 await self._send(view[start : start + SEND_SLICE_BYTES])
 
     async def _send(self, data: memoryview) -> None:
-        with trio.move_on_after(self._send_seconds) as scope:
+        with trio.move_on_after(self.send_seconds) as scope:
             await self._send_stream.send_all(data)
         if scope.cancelled_caught:
-            self._fail(f"nothing could be sent for {self._send_seconds:g} s")
+            self._fail(f"nothing could be sent for {self.send_seconds:g} s")
             raise trio.BrokenResourceError(self.failure)
 
     async def wait_send_all_might_not_block(self) -> None:

@@ -10,6 +10,7 @@ import trio
 
 from trioetcd.log import Logger, Throttle
 from trioetcd.net.http11 import ClientConnection, HeaderList, Headers, Response
+from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Dialer
 from trioetcd.peer.errors import NETWORK_ERRORS, PeerFailure, PeerGone, PeerRefused, describe
 from trioetcd.peer.guarded import GuardedStream
@@ -17,12 +18,7 @@ from trioetcd.peer.headers import PeerIdentity, host_header, is_peer_url, read_n
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.status import Activity, PeerCounters
-
-DIAL_SECONDS: Final = 2.0
-"""Connect timeout. Matches etcd's default of 1 second plus one election timeout."""
-
-IO_SECONDS: Final = 5.0
-"""Read and write timeout (etcd's ConnReadTimeout and ConnWriteTimeout)."""
+from trioetcd.peer.timeouts import PeerTimeouts
 
 _REUSE_SECONDS: Final = 10.0
 """How long an idle connection may be reused. The peer closes it after 30 seconds."""
@@ -43,6 +39,7 @@ class Link:
         handler: RaftHandler,
         inbox: Inbox,
         dialer: Dialer,
+        timeouts: PeerTimeouts,
         log: Logger,
         throttle: Throttle,
     ) -> None:
@@ -50,6 +47,7 @@ class Link:
         self.local = local
         self.handler = handler
         self.inbox = inbox
+        self.timeouts = timeouts
         self.log = log.bind(peer_id=f"{peer_id:x}")
         self.throttle = throttle
         self.counters = PeerCounters(peer_id)
@@ -87,9 +85,7 @@ class Link:
         """The headers sent with every request to this peer."""
         return write_headers(self.local, to=self.peer_id)
 
-    async def connect(
-        self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
-    ) -> tuple[GuardedStream, str]:
+    async def connect(self, *, io_seconds: float | None = None) -> tuple[GuardedStream, str]:
         """Connect to the peer and return the stream and its Host header.
 
         On failure, rotate to the next URL and raise `PeerFailure`, or `PeerGone` if every URL refused its last attempt.
@@ -101,12 +97,8 @@ class Link:
             self._put_last(url)
             raise PeerFailure(f"{url!r} cannot be dialed: expected http://HOST:PORT")
         try:
-            with trio.fail_after(DIAL_SECONDS):
+            with step_timeout(self.timeouts.dial_seconds, "connecting"):
                 stream = await self._dialer.dial(url)
-        except trio.TooSlowError:
-            self._put_last(url)
-            self._refusing.discard(url)
-            raise PeerFailure(f"{url} did not respond within {DIAL_SECONDS:g} s") from None
         except (OSError, trio.BrokenResourceError) as error:
             self._put_last(url)
             self._refusing.discard(url)
@@ -115,7 +107,8 @@ class Link:
             failure = PeerGone if self._refusing.issuperset(self._urls) else PeerFailure
             raise failure(f"{url} cannot be reached: {describe(error)}") from error
         self._refusing.clear()
-        return GuardedStream(stream, receive_seconds=receive_seconds, send_seconds=send_seconds), host_header(url)
+        io_seconds = io_seconds or self.timeouts.io_seconds
+        return GuardedStream(stream, receive_seconds=io_seconds, send_seconds=io_seconds), host_header(url)
 
     def _put_last(self, url: str) -> None:
         # Another task that failed on the same URL may already have rotated it.
@@ -123,11 +116,9 @@ class Link:
             self._urls = (*self._urls[1:], url)
 
     @asynccontextmanager
-    async def connection(
-        self, *, receive_seconds: float = IO_SECONDS, send_seconds: float = IO_SECONDS
-    ) -> AsyncIterator[ClientConnection]:
+    async def connection(self, *, io_seconds: float | None = None) -> AsyncIterator[ClientConnection]:
         """Open an HTTP connection to the peer. Network errors within the block are raised as `PeerFailure`."""
-        stream, host = await self.connect(receive_seconds=receive_seconds, send_seconds=send_seconds)
+        stream, host = await self.connect(io_seconds=io_seconds)
         try:
             yield ClientConnection(stream, host=host)
         except NETWORK_ERRORS as error:

@@ -40,6 +40,7 @@ from trioetcd.net.sockets import accept
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.node.errors import is_fatal
 from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refusal, Rule, refusal_of
+from trioetcd.peer.errors import UPGRADE_DROPPED
 from trioetcd.peer.framing import FRAME_BYTES_MAX, DamagedFrame, decode_frame
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.headers import BadHeader, PeerHeaders, read_headers, read_id
@@ -54,7 +55,6 @@ from trioetcd.peer.leases import (
     handle_internal,
     handle_keep_alive,
 )
-from trioetcd.peer.link import IO_SECONDS
 from trioetcd.peer.members import encode_members
 from trioetcd.peer.overviews import OVERVIEW_PATH
 from trioetcd.peer.prober import format_time
@@ -129,7 +129,7 @@ class PeerListener:
         self._log = log
         self._isolates_errors = contains_defects
         self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
-        self._limits = Limits(idle_seconds=IDLE_SECONDS)
+        self._limits = Limits(idle_seconds=max(IDLE_SECONDS, transport.timeouts.response_seconds))
         self._connections = 0
         self.refused_requests = 0
         self._own_headers = (
@@ -199,7 +199,9 @@ class PeerListener:
             self._connections -= 1
 
     async def _serve_until_closed(self, stream: trio.abc.Stream) -> None:
-        guard = GuardedStream(stream, receive_seconds=IDLE_SECONDS, send_seconds=IO_SECONDS)
+        guard = GuardedStream(
+            stream, receive_seconds=self._limits.idle_seconds, send_seconds=self._transport.timeouts.io_seconds
+        )
         try:
             await self._serve_requests(guard)
         except (trio.BrokenResourceError, trio.ClosedResourceError, HttpError, OSError) as error:
@@ -298,9 +300,9 @@ class PeerListener:
         if isinstance(headers, Reply):
             return headers
         if not exchange.request.upgrade:
-            return _text(426, "this path requires a WebSocket upgrade")._replace(
-                headers=(_TEXT, (b"Upgrade", b"websocket"))
-            )
+            refusal = Refusal(426, "this path requires a WebSocket upgrade", UPGRADE_DROPPED)
+            reply = self._refused(exchange.request, refusal, headers.from_)
+            return reply._replace(headers=(_TEXT, (b"Upgrade", b"websocket")))
         peer = self._transport.peer(headers.from_)
         if _id_or_none(exchange.rest) != headers.from_ or peer is None:
             refusal = Refusal(404, "invalid from", f"the path is for {exchange.rest[:20]}")
@@ -392,7 +394,7 @@ def _detached(exchange: Exchange) -> GuardedStream:
     guard = exchange.guard
     guard.receive_seconds = math.inf
     detached = exchange.connection.detach()
-    return GuardedStream(detached, receive_seconds=math.inf, send_seconds=IO_SECONDS, send_through=guard.below)
+    return GuardedStream(detached, receive_seconds=math.inf, send_seconds=guard.send_seconds, send_through=guard.below)
 
 
 def _text(status: int, text: str) -> Reply:

@@ -8,6 +8,7 @@ from trioetcd.peer.errors import PeerFailure
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, encode_frame
 from trioetcd.peer.link import Link
 from trioetcd.peer.mailbox import Mailbox
+from trioetcd.peer.status import Outage
 
 WORKERS: Final = 4
 PIPELINE_QUEUE_CAPACITY: Final = 64
@@ -19,7 +20,7 @@ class Pipeline:
     def __init__(self, *, link: Link) -> None:
         self.mailbox = Mailbox(capacity=PIPELINE_QUEUE_CAPACITY)
         self._link = link
-        self._failing = False
+        self._outage: Outage | None = None
 
     async def run_worker(self) -> None:
         """Post batches until cancelled. Workers run concurrently, so batches may be reordered."""
@@ -33,11 +34,11 @@ class Pipeline:
             except PeerFailure as failure:
                 self._failed(failure, len(batch))
             else:
-                self._failing = False
+                self._outage = None
                 self._link.counters.sent_bytes += len(body)
 
     def _failed(self, failure: PeerFailure, count: int) -> None:
-        if not self._failing:
-            self._failing = True
+        self._outage = self._outage or Outage()
+        if self._outage.should_log(str(failure)):
             self._link.log.warning("failed to post messages to a peer; dropping them", reason=str(failure))
         self._link.lost(count)

@@ -4,22 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-import trio
-
+from trioetcd.log import Logger
+from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Dialer
-from trioetcd.peer.errors import NETWORK_ERRORS
+from trioetcd.peer.errors import NETWORK_ERRORS, describe
 from trioetcd.peer.headers import BadHeader, read_id
 from trioetcd.peer.members import BadMembers, decode_members
 from trioetcd.peer.requests import get
 from trioetcd.storage.members import Member
-
-BOOTSTRAP_SECONDS: Final = 1.0
-"""Timeout per peer when bootstrapping a cluster, as in etcd."""
-
-JOIN_SECONDS: Final = 10.0
-"""Timeout per peer when joining a cluster, as in etcd."""
 
 
 class RemoteCluster(NamedTuple):
@@ -30,19 +24,22 @@ class RemoteCluster(NamedTuple):
     version: str | None
 
 
-async def fetch_cluster(dialer: Dialer, urls: Sequence[str], *, each_seconds: float) -> RemoteCluster | None:
+async def fetch_cluster(
+    dialer: Dialer, urls: Sequence[str], *, step_seconds: float, log: Logger
+) -> RemoteCluster | None:
     """Return the cluster as reported by the first peer with a non-empty member list, or None.
 
     A newly joined peer has an empty list until it receives the log, which may require this member to start first.
     """
     for url in urls:
-        with trio.move_on_after(each_seconds):
-            try:
+        try:
+            with step_timeout(step_seconds, "connecting"):
                 cluster = await _fetch(dialer, url)
-            except (*NETWORK_ERRORS, BadMembers, BadHeader):
-                continue
-            if cluster is not None:
-                return cluster
+        except (*NETWORK_ERRORS, BadMembers, BadHeader) as error:
+            log.info("could not fetch the member list from a peer", url=url, reason=describe(error))
+            continue
+        if cluster is not None:
+            return cluster
     return None
 
 

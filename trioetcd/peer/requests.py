@@ -7,13 +7,13 @@ from typing import Final
 import trio
 
 from trioetcd.net.http11 import ClientConnection, HeaderList, Response
+from trioetcd.net.sockets import begin_step
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.errors import PeerFailure
 from trioetcd.peer.headers import host_header
 from trioetcd.peer.transport import Transport
 
-_SILENCE_SECONDS: Final = 10.0  # detects dead connections; callers apply their own deadlines
 _CONNECT_SECONDS: Final = 10.0
 _CLOSE: Final = (b"Connection", b"close")
 
@@ -22,6 +22,7 @@ async def get(dialer: Dialer, url: str, path: str, headers: HeaderList = (), bod
     """GET `path` from the peer at `url` without using the transport. May raise `NETWORK_ERRORS`."""
     with trio.fail_after(_CONNECT_SECONDS):
         connection = ClientConnection(await dialer.dial(url), host=host_header(url))
+    begin_step(f"GET {path}")
     try:
         return await connection.request("GET", path, [*headers, _CLOSE], body)
     finally:
@@ -35,9 +36,13 @@ async def forward(
     headers: HeaderList = (),
     body: bytes = b"",
     *,
-    silence_seconds: float = _SILENCE_SECONDS,
+    silence_seconds: float | None = None,
 ) -> Response:
-    """POST a client's request to the leader, or raise `ForwardFailed`."""
+    """POST a client's request to the leader, or raise `ForwardFailed`.
+
+    `silence_seconds` detects a dead connection. Callers apply their own deadlines.
+    """
+    silence_seconds = silence_seconds or transport.timeouts.response_seconds
     peer = transport.peer(leader_id)
     if peer is None:
         raise ForwardFailed(f"member {leader_id:x} is not a known peer")

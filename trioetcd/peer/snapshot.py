@@ -116,8 +116,9 @@ class SnapshotSender:
 
     async def _post(self, frame: bytes, source: SnapshotSource) -> Response:
         fields = [*self._link.headers, (b"Content-Type", b"application/octet-stream"), (b"Connection", b"close")]
+        response_seconds = max(RESPONSE_SECONDS, self._link.timeouts.response_seconds)
         async with (
-            self._link.connection(receive_seconds=RESPONSE_SECONDS, send_seconds=RESPONSE_SECONDS) as connection,
+            self._link.connection(io_seconds=response_seconds) as connection,
             connection.stream("POST", "/raft/snapshot", fields) as exchange,
         ):
             try:

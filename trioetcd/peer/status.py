@@ -8,13 +8,18 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
-from trioetcd.log import Logger
+from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import ROUND_TRIP_BOUNDS_SECONDS
 from trioetcd.metrics.durations import Histogram
+
+REPEAT_SECONDS: Final = 60.0
+"""How often a persistent failure is logged again."""
+
+_NEW_REASON_SECONDS: Final = 1.0
 
 
 class RoundTrips(NamedTuple):
@@ -67,6 +72,24 @@ class PeerCounters:
         return replace(self)
 
 
+class Outage:
+    """Selects the failures of one outage to log: each distinct reason, once per `REPEAT_SECONDS`.
+
+    The first reason is often only "connection refused", and the lasting cause appears once the peer has started.
+    """
+
+    def __init__(self) -> None:
+        self._reasons = Throttle(interval_seconds=REPEAT_SECONDS, clock=trio.current_time, keys_max=16)
+        self._quiet_until = -math.inf  # a reason can quote the peer, which could vary it at will
+
+    def should_log(self, reason: str) -> bool:
+        now = trio.current_time()
+        if now < self._quiet_until or self._reasons.admit(reason) is None:
+            return False
+        self._quiet_until = now + _NEW_REASON_SECONDS
+        return True
+
+
 class Activity:
     """Tracks whether at least one inbound stream from a peer is open, and logs each change.
 
@@ -78,7 +101,7 @@ class Activity:
         self._counters = counters
         self._log = log
         self._live: set[str] = set()
-        self._reason: str | None = None
+        self._outage: Outage | None = None
         self.active_since: float | None = None
 
     @property
@@ -90,19 +113,21 @@ class Activity:
         self._live.add(channel)
         if self.active_since is None:
             self.active_since = trio.current_time()
-            self._reason = None
+            self._outage = None
             self._log.info(f"the connection with peer {self._peer_id:x} became active", peer_id=f"{self._peer_id:x}")
 
     def down(self, channel: str, reason: str) -> None:
-        """Record that a stream was lost or failed to open. Only the first reason for an outage is logged."""
+        """Record that a stream was lost or failed to open."""
         self._live.discard(channel)
-        if self._live or self._reason is not None:
+        if self._live:
             return
-        self._reason = reason
         if self.active_since is not None:
             self.active_since = None
             self._counters.disconnections += 1
-            message = f"the connection with peer {self._peer_id:x} became inactive"
+            state = "became inactive"
         else:
-            message = f"the connection with peer {self._peer_id:x} could not be established; retrying"
-        self._log.warning(message, peer_id=f"{self._peer_id:x}", reason=reason)
+            state = "could not be established; retrying" if self._outage is None else "is still down"
+        self._outage = self._outage or Outage()
+        if self._outage.should_log(reason):
+            peer_id = f"{self._peer_id:x}"
+            self._log.warning(f"the connection with peer {peer_id} {state}", peer_id=peer_id, reason=reason)

@@ -5,7 +5,7 @@
 
 The receiver dials: member A requests `GET /raft/stream/append/<ID of A>` from B, and B writes to that connection. The
 side that detects a dead stream is therefore the side that reconnects. The writer sends an empty frame every 5/3
-seconds, and the reader times out after 5 seconds without data.
+seconds, and the reader times out after at least 5 seconds without data.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from trioetcd.node.parking import Signal
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
 from trioetcd.peer.guarded import GuardedStream
-from trioetcd.peer.link import IO_SECONDS, Link
+from trioetcd.peer.link import Link
 from trioetcd.peer.mailbox import Mailbox
+from trioetcd.peer.timeouts import HEARTBEAT_SECONDS
 from trioetcd.raft.types import Message
 from trioetcd.storage.requests import NEWEST_REQUEST
 
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
 REDIAL_SECONDS: Final = 0.1
 HANDSHAKE_FAILED_SECONDS: Final = 1.0
 """Redial delay after a TLS failure. Certificate problems tend to persist, and handshakes are CPU-intensive."""
-HEARTBEAT_SECONDS: Final = IO_SECONDS / 3
 STREAM_QUEUE_CAPACITY: Final = 4096
 
 
@@ -94,7 +94,7 @@ class StreamReader:
             remote_peer_id=f"{link.peer_id:x}",
         )
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(frames.watch_silence, IO_SECONDS)
+            nursery.start_soon(frames.watch_silence, link.timeouts.io_seconds)
             while True:
                 self._deliver(await frames.receive())
 

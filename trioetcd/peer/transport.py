@@ -20,6 +20,7 @@ from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.snapshot import SnapshotSlots
 from trioetcd.peer.status import PeerCounters
 from trioetcd.peer.stream import StreamWriter
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, PeerTimeouts
 from trioetcd.raft.types import Message
 
 LOG_INTERVAL_SECONDS: Final = 10.0
@@ -51,8 +52,10 @@ class Transport:
         dialer: Dialer,
         wall_clock: Callable[[], float],
         log: Logger,
+        timeouts: PeerTimeouts = DEFAULT_TIMEOUTS,
     ) -> None:
         self.local = local
+        self.timeouts = timeouts
         self.throttle = Throttle(interval_seconds=LOG_INTERVAL_SECONDS, clock=trio.current_time)
         self.inbox = Inbox(local_id=local.member_id, handler=handler, log=log, throttle=self.throttle)
         self._handler = handler
@@ -162,6 +165,7 @@ class Transport:
             handler=self._handler,
             inbox=self.inbox,
             dialer=self._dialer,
+            timeouts=self.timeouts,
             log=self._log,
             throttle=self.throttle,
         )

@@ -26,8 +26,8 @@ from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream
 
-HANDSHAKE_SECONDS: Final = 7.0
-"""Overall handshake timeout, for peers that trickle data. It exceeds the read timeout, which gives a clearer error."""
+_HANDSHAKE_EXTRA_SECONDS: Final = 2.0
+"""The whole handshake may take this much longer than one read or write, whose own timeout gives a clearer error."""
 _RECEIVE_BYTES: Final = 64 * 1024
 _REASON_BYTES_MAX: Final = 200
 
@@ -243,7 +243,7 @@ class _HandshakeStream(trio.abc.HalfCloseableStream):
 
 async def _within_handshake(stream: GuardedStream, handshake: Awaitable[_T]) -> _T:
     """Wait for a handshake, raising `PeerFailure` on timeout or disconnect."""
-    with trio.move_on_after(HANDSHAKE_SECONDS) as scope:
+    with trio.move_on_after(stream.send_seconds + _HANDSHAKE_EXTRA_SECONDS) as scope:
         stream.on_end = scope.cancel
         opened = await handshake
         stream.on_end = None

@@ -14,6 +14,7 @@ from trioetcd.log import Logger
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.startup.ownership import CERTIFICATES, check_owner
+from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.storage.filesystem import FileSystem
 
 
@@ -38,7 +39,9 @@ def member_tls(
     settings = config.peer_tls
     if secure := _secure(config.listen_peer_urls):
         settings = generator.complete(settings, "--peer-auto-tls", folder / "peer", secure)
-        peers = TlsServer(settings, endpoint="peer", log=log)
+        peers = TlsServer(
+            settings, endpoint="peer", log=log, handshake_seconds=PeerTimeouts.of(config).response_seconds
+        )
     others = [url for member in config.initial_members for url in member.peer_urls]
     if peers is not None or _secure(others) or _is_given(config.peer_tls):
         dialling = TlsClient(settings, log=log)

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import trio
 
 from trioetcd.config import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, parse_url
-from trioetcd.net.sockets import LeanSocketStream
+from trioetcd.net.sockets import LeanSocketStream, connect
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.listener import TlsListener
 from trioetcd.net.tls.server import TlsServer
@@ -100,7 +100,7 @@ class TcpDialer:
         """
         try:
             return await self._dial(url)
-        except ValueError as error:  # an invalid URL or port, or a DNS label longer than 63 bytes
+        except ValueError as error:  # an invalid URL or port
             raise OSError(f"{url!r:.100} cannot be dialed: {error}") from error
 
     async def _dial(self, url: str) -> trio.abc.Stream:
@@ -119,15 +119,3 @@ class TcpDialer:
         if is_secure and self._tls is not None:
             return await self._tls.secure(stream, host=host)
         return LeanSocketStream.take_over(stream)
-
-
-async def connect(host: str, port: int) -> trio.SocketStream:
-    """Open a TCP connection. Raises `ConnectionRefusedError` if every address refuses it, or another `OSError`."""
-    try:
-        return await trio.open_tcp_stream(host, port)
-    except OSError as error:
-        cause = error.__cause__  # Trio reports the per-address failures as a group or a single error
-        causes = cause.exceptions if isinstance(cause, BaseExceptionGroup) else (cause,)
-        if all(isinstance(one, ConnectionRefusedError) for one in causes):
-            raise ConnectionRefusedError(str(error)) from error
-        raise

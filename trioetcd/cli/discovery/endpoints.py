@@ -16,8 +16,8 @@ from trioetcd.config import StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile, TlsConfig
 from trioetcd.log import Logger
+from trioetcd.net.sockets import connect, step_timeout
 from trioetcd.net.tls.client import TlsClient
-from trioetcd.production.tcp import connect
 
 _SERVICES: Final = {"https": "_etcd-client-ssl", "http": "_etcd-client"}
 _VERIFY_SECONDS: Final = 5.0
@@ -46,12 +46,10 @@ async def discover_endpoints(
 
 async def _is_verified(url: Url, client: TlsClient, log: Logger) -> bool:
     try:
-        with trio.fail_after(_VERIFY_SECONDS):
+        with step_timeout(_VERIFY_SECONDS, "connecting"):
             stream = await client.secure(await connect(url.host, url.port), host=url.host)
-    except (OSError, trio.TooSlowError) as error:
-        log.warning(
-            "skipping a discovered endpoint that cannot be verified", endpoint=str(url), error=str(error) or "timed out"
-        )
+    except OSError as error:
+        log.warning("skipping a discovered endpoint that cannot be verified", endpoint=str(url), error=str(error))
         return False
     await trio.aclose_forcefully(stream)
     return True

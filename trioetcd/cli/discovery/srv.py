@@ -23,9 +23,9 @@ import trio
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, join_urls, same_urls
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.log import Logger
+from trioetcd.net.sockets.steps import LOOKUP_SECONDS
 from trioetcd.production.names import resolve
 
-QUERY_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
 WAIT_SECONDS: Final = 30.0
 """How long to wait for records to appear. Records for new pods are often delayed."""
@@ -131,7 +131,7 @@ async def _search(resolver: dns.asyncresolver.Resolver, text: str) -> dns.resolv
     failures = {}
     for name in [text, *searched] if text.count(".") >= (resolver.ndots or 1) else [*searched, text]:
         try:
-            return await resolver.resolve(name, dns.rdatatype.SRV, lifetime=QUERY_SECONDS, search=False)
+            return await resolver.resolve(name, dns.rdatatype.SRV, lifetime=LOOKUP_SECONDS, search=False)
         except dns.exception.DNSException as error:
             failures[name] = error
     raise failures[text]

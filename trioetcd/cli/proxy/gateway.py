@@ -18,7 +18,8 @@ from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
 from trioetcd.log import Logger, make_logger, open_sink
-from trioetcd.production.tcp import TcpNetwork, connect
+from trioetcd.net.sockets import connect
+from trioetcd.production.tcp import TcpNetwork
 from trioetcd.proxy.gateway import Endpoint, Gateway
 
 

@@ -1,6 +1,7 @@
 """Protocol-independent I/O for many sockets.
 
     accept, BurstListener   accept connections
+    connect, step_timeout   open connections, even if DNS is slow
     LeanSocketStream        a Trio stream with less overhead than `trio.SocketStream`
     EpollReader             waits on all sockets and dispatches data as soon as it arrives
     pace                    spreads mass disconnects over several event loop iterations
@@ -23,9 +24,11 @@ from __future__ import annotations
 
 from trioetcd.net.sockets.accepting import BurstListener, accept
 from trioetcd.net.sockets.busy_poll import BusyPoll
+from trioetcd.net.sockets.dialing import connect
 from trioetcd.net.sockets.epoll_reader import EpollReader
 from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.net.sockets.pacing import pace, wait_paced
+from trioetcd.net.sockets.steps import begin_step, step_timeout
 from trioetcd.net.sockets.stream import LeanSocketStream, take_socket
 
 __all__ = [
@@ -37,7 +40,10 @@ __all__ = [
     "InlineStream",
     "LeanSocketStream",
     "accept",
+    "begin_step",
+    "connect",
     "pace",
+    "step_timeout",
     "take_socket",
     "wait_paced",
 ]

@@ -10,7 +10,7 @@ import trio
 
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger
-from trioetcd.net.sockets import take_socket
+from trioetcd.net.sockets import begin_step, take_socket
 from trioetcd.net.tls.files import BadFile, ReadFile
 from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
@@ -49,5 +49,6 @@ async def secure_as_client(sock: socket.socket, new_session: Callable[[str], Ses
 
     On failure, closes the socket and raises `OSError`.
     """
+    begin_step(f"the TLS handshake with {host}")
     with sock:  # closing has no effect once `SecureSocket` owns the descriptor
         return SecureStream(await Handshake(sock, new_session(host)).run(is_server=False))

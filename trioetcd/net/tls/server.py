@@ -10,10 +10,11 @@ import trio
 
 from trioetcd.config.tls import TlsConfig
 from trioetcd.log import Logger, Throttle
-from trioetcd.net.sockets import EpollReader, take_socket
+from trioetcd.net.sockets import EpollReader, step_timeout, take_socket
 from trioetcd.net.tls.files import BadFile, ReadFile, read_revoked
 from trioetcd.net.tls.handshake import Handshake, SecureStream
-from trioetcd.net.tls.names import allowlist_violation, may_connect_from
+from trioetcd.net.tls.names import allowlist_violation
+from trioetcd.net.tls.peer_address import may_connect_from
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.session import Session
@@ -85,10 +86,10 @@ class TlsServer:
         remote = ""
         try:
             remote = _host_of(sock)
-            with trio.fail_after(self.handshake_seconds):
+            with step_timeout(self.handshake_seconds, "the handshake"):
                 return await self._secure(sock, remote, protocols, reader)
-        except trio.TooSlowError as error:
-            failure = TlsFailure(f"the handshake did not finish within {self.handshake_seconds:g} s")
+        except TimeoutError as error:
+            failure = TlsFailure(str(error))
             self._note_refused(remote, failure)
             raise failure from error
         except ConnectionAbortedError:

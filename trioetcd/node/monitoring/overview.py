@@ -16,6 +16,7 @@ from trioetcd import __version__
 from trioetcd.api import messages as m
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics import Metrics
+from trioetcd.net.sockets import step_timeout
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
@@ -170,11 +171,10 @@ class ClusterOverview:
     async def _fetch(self, member: Member) -> Mapping[str, Any]:
         if member.id == self._components.leadership.member_id:
             return {"overview": self._own()}
-        with trio.move_on_after(STATUS_TIMEOUT_SECONDS):
-            try:
+        try:
+            with step_timeout(STATUS_TIMEOUT_SECONDS, "connecting", lookup_seconds=STATUS_TIMEOUT_SECONDS):
                 return {"overview": await self._source.fetch(member.peer_urls)}
-            except NotReached as error:
-                return {"error": str(error)}
-            except HasNoOverview:
-                return {"is_silent": True}
-        return {"error": f"no response within {STATUS_TIMEOUT_SECONDS:g} s"}
+        except (NotReached, TimeoutError) as error:
+            return {"error": str(error)}
+        except HasNoOverview:
+            return {"is_silent": True}

@@ -1,0 +1,28 @@
+"""A replacement for the system resolver, with controllable records and latency."""
+
+from __future__ import annotations
+
+import socket
+
+import trio
+
+
+class NameServer(trio.abc.HostnameResolver):
+    """Serves all lookups of the current Trio run. `records` maps names to addresses."""
+
+    def __init__(self, records, *, seconds=0.0):
+        self.records = records
+        self.seconds = seconds
+        self.queries = []
+        trio.socket.set_custom_hostname_resolver(self)
+
+    async def getaddrinfo(self, host, port, *_):
+        self.queries.append(host.decode())
+        await trio.sleep(self.seconds)
+        if host.decode() not in self.records:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (one, port or 0)) for one in self.records[host.decode()]]
+
+    async def getnameinfo(self, *_):
+        await trio.sleep(self.seconds)
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")

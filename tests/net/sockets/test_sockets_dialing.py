@@ -1,0 +1,122 @@
+"""Dialing while DNS is slow or down."""
+
+from __future__ import annotations
+
+import math
+import socket
+import threading
+from contextlib import suppress
+
+import pytest
+import trio
+import trio.testing
+
+from tests.net.sockets.name_server import NameServer
+from trioetcd.config.tls import TlsConfig
+from trioetcd.log import null_logger
+from trioetcd.net.sockets import begin_step, connect, step_timeout
+from trioetcd.net.sockets.resolver import PATIENCE_SECONDS, RESULT_SECONDS_MAX, addresses_of
+from trioetcd.net.tls.client import TlsClient
+from trioetcd.production.tcp import TcpDialer
+
+
+@pytest.fixture
+def port():
+    """A port that accepts connections and never responds."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener.getsockname()[1]
+
+
+async def test_each_step_gets_the_full_timeout(autojump_clock) -> None:
+    async def exchange() -> None:
+        with step_timeout(2, "the first step"):
+            await trio.sleep(1.5)
+            begin_step("the lookup", is_lookup=True)
+            await trio.sleep(10)
+            begin_step("the last step")
+            await trio.sleep_forever()
+
+    with pytest.raises(TimeoutError, match=r"^the last step did not finish within 2 s$"):
+        await exchange()
+    assert trio.current_time() == 13.5
+
+
+async def test_a_timeout_names_the_lookup(autojump_clock) -> None:
+    NameServer({}, seconds=math.inf)
+    with pytest.raises(TimeoutError, match="DNS lookup of peer did not finish within 15 s"), step_timeout(2, "dialing"):
+        await TcpDialer().dial("http://peer:1")
+
+
+async def test_a_timeout_names_the_tls_handshake_after_a_slow_lookup(autojump_clock, port: int) -> None:
+    autojump_clock.autojump_threshold = 0.2  # virtual time must not skip ahead of the TCP handshake
+    NameServer({"peer": ["127.0.0.1"]}, seconds=5)
+    dialer = TcpDialer(tls=TlsClient(TlsConfig(is_automatic=True), log=null_logger()))
+    with pytest.raises(TimeoutError, match="the TLS handshake with peer"), step_timeout(2, "dialing"):
+        await dialer.dial(f"https://peer:{port}")
+
+
+async def test_a_retry_joins_the_lookup_that_timed_out(autojump_clock) -> None:
+    server = NameServer({"peer": ["10.0.0.1"]}, seconds=3)
+    with trio.move_on_after(2):
+        await addresses_of("peer")
+    assert await addresses_of("peer") == ("10.0.0.1",)
+    assert (trio.current_time(), server.queries) == (3, ["peer"])
+
+
+async def test_the_previous_address_is_used_only_while_dns_is_slow(autojump_clock) -> None:
+    server = NameServer({"peer": ["10.0.0.1"]})
+    assert await addresses_of("peer") == ("10.0.0.1",)
+    server.records["peer"] = ["10.0.0.2"]
+    assert await addresses_of("peer") == ("10.0.0.2",)
+
+    server.records["peer"], server.seconds = ["10.0.0.3"], 5
+    assert await addresses_of("peer") == ("10.0.0.2",)
+    assert trio.current_time() == PATIENCE_SECONDS
+    await trio.sleep(5)
+    assert await addresses_of("peer") == ("10.0.0.3",)
+
+    await trio.sleep(5 + RESULT_SECONDS_MAX + 1)
+    server.records["peer"] = ["10.0.0.4"]
+    assert await addresses_of("peer") == ("10.0.0.4",)
+
+
+async def test_a_deleted_name_is_forgotten(autojump_clock) -> None:
+    server = NameServer({"peer": ["10.0.0.1"]})
+    await addresses_of("peer")
+    del server.records["peer"]
+    for server.seconds in (0, 5):
+        with pytest.raises(OSError, match=r"the DNS lookup of 'peer' failed: .*not known"):
+            await addresses_of("peer")
+
+
+async def test_hanging_lookups_leave_threads_for_other_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    released = threading.Event()
+
+    def getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002 # the standard library's name
+        if not flags & socket.AI_NUMERICHOST:
+            released.wait()
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    async def dial(number: int) -> None:
+        with suppress(OSError):
+            await TcpDialer().dial(f"http://peer{number}.test:1")
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    threads = trio.to_thread.current_default_thread_limiter()
+    try:
+        async with trio.open_nursery() as nursery:
+            for number in range(100):
+                nursery.start_soon(dial, number)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        assert 0 < threads.borrowed_tokens <= threads.total_tokens / 2
+    finally:
+        released.set()
+
+
+async def test_every_address_is_tried(port: int) -> None:
+    NameServer({"peer": ["127.0.0.2", "127.0.0.1"], "gone": ["127.0.0.2", "127.0.0.3"]})
+    async with await connect("peer", port) as stream:
+        assert stream.socket.getpeername() == ("127.0.0.1", port)
+    with pytest.raises(ConnectionRefusedError, match=r"127\.0\.0\.2.*127\.0\.0\.3"):
+        await connect("gone", port)

@@ -1,0 +1,54 @@
+"""Opens TCP connections to host names. `trio.open_tcp_stream` alone would bypass `resolver` and `steps`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from trioetcd.net.sockets.resolver import addresses_of
+from trioetcd.net.sockets.steps import begin_step
+
+_NEXT_ADDRESS_SECONDS: Final = 0.25
+"""How long an attempt may take before the next address is also tried (RFC 8305, section 5)."""
+
+
+async def connect(host: str, port: int) -> trio.SocketStream:
+    """Open a TCP connection. Raises `ConnectionRefusedError` if every address refuses it, or another `OSError`."""
+    begin_step(f"the DNS lookup of {host}", is_lookup=True)
+    addresses = await addresses_of(host)
+    begin_step(f"the TCP connection to {' or '.join(addresses)}")
+    streams: list[trio.SocketStream] = []
+    try:
+        failures = await _race(addresses, port, streams)
+        if streams:
+            return streams.pop(0)
+    finally:
+        for stream in streams:
+            stream.socket.close()
+    kind = ConnectionRefusedError if all(isinstance(one, ConnectionRefusedError) for one in failures) else OSError
+    raise kind(", ".join(one.strerror or str(one) for one in failures) or f"{host} has no address")
+
+
+async def _race(addresses: Sequence[str], port: int, streams: list[trio.SocketStream]) -> list[OSError]:
+    """Try the addresses until one connects. Add the connections to `streams`, and return the failures."""
+    failures: list[OSError] = []
+
+    async def attempt(address: str, failed: trio.Event) -> None:
+        try:
+            streams.append(await trio.open_tcp_stream(address, port))
+        except OSError as error:
+            cause = error.__cause__  # Trio wraps the system's error, possibly in a group
+            cause = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else cause
+            failures.append(cause if isinstance(cause, OSError) else error)
+            failed.set()
+        else:
+            attempts.cancel_scope.cancel()
+
+    async with trio.open_nursery() as attempts:
+        for address in addresses:
+            attempts.start_soon(attempt, address, failed := trio.Event())
+            with trio.move_on_after(_NEXT_ADDRESS_SECONDS):
+                await failed.wait()
+    return failures
