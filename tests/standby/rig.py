@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
@@ -15,8 +15,9 @@ from trioetcd.client import Client, EtcdError, delete_op, put_op
 from trioetcd.client.blocks import background
 from trioetcd.log import null_logger
 from trioetcd.node.startup.restore import restore
+from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promoted, Promotion
-from trioetcd.standby.replication import follow
+from trioetcd.standby.replication import Follower
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
@@ -37,9 +38,9 @@ def simulated_runtime(seed: int = 0) -> Runtime:
     return Runtime(lambda: START_OF_TIME + trio.current_time(), run_inline, Random(seed), null_logger())
 
 
-def root_client(cluster: MemoryCluster) -> Any:
+def root_client(cluster: MemoryCluster, password: str = "secret") -> Any:
     urls = [member.client_url for member in cluster.members]
-    return open_client(cluster.network, urls, Random(0), credentials=("root", "secret"), retry_seconds=5)
+    return open_client(cluster.network, urls, Random(0), credentials=("root", password), retry_seconds=5)
 
 
 def machine_of(cluster: MemoryCluster) -> StateMachine:
@@ -82,6 +83,21 @@ async def start_from(
     await cluster.wait_leader()
 
 
+class Intercepted:
+    """A client that passes requests of one type, or with one action, to `handle` instead of sending them."""
+
+    def __init__(self, client: Any, kind: object, handle: Callable[[Any], Awaitable[object]]) -> None:
+        self._client, self._kind, self._handle = client, kind, handle
+        self.watch, self.snapshot = client.watch, client.snapshot
+
+    def at(self, endpoint: str) -> Intercepted:
+        return Intercepted(self._client.at(endpoint), self._kind, self._handle)
+
+    async def call(self, request: object) -> object:
+        is_match = type(request) is self._kind or getattr(request, "action", None) is self._kind
+        return await (self._handle if is_match else self._client.call)(request)
+
+
 class Pair(NamedTuple):
     source: MemoryCluster
     standby: MemoryCluster
@@ -95,7 +111,7 @@ class Pair(NamedTuple):
         return {"source": self.source_client, "standby": self.standby_client, "runtime": self.runtime}
 
     async def follow(self) -> None:
-        await follow(hash_seconds=5, **self.arguments)
+        await Follower(hash_seconds=5, **self.arguments).run()
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:
@@ -112,15 +128,37 @@ class Pair(NamedTuple):
                 if replicated_state(machine_of(self.source)) == replicated_state(machine_of(self.standby)):
                     return
 
+    @property
+    def _promotion_arguments(self) -> dict[str, Any]:
+        return self.arguments | {"source_endpoints": [member.client_url for member in self.source.members]}
+
     async def promote(self, **options: Any) -> Promoted:
-        return await Promotion(**self.arguments | options).run()
+        return await Promotion(**self._promotion_arguments | options).run()
+
+    async def force(self, **options: Any) -> Any:
+        return await force_promotion(bump=1000, **self._promotion_arguments | options)
+
+
+async def writable(pair: Pair) -> list[str]:
+    names = []
+    for name, client in (("source", pair.source_client), ("standby", pair.standby_client)):
+        try:
+            await client.put("probe", "v")
+            names.append(name)
+        except EtcdError as error:
+            if "corrupt" not in error.message and "is a standby" not in error.message:
+                raise
+    return names
 
 
 @asynccontextmanager
-async def open_pair(folder: Path, size: int = 1, *, seed: int = 0, **settings: Any) -> AsyncIterator[Pair]:
+async def open_pair(
+    folder: Path, size: int = 1, *, seed: int = 0, standby_settings: dict[str, Any] | None = None, **settings: Any
+) -> AsyncIterator[Pair]:
+    standby_settings = settings | {"initial_cluster_token": "standby"} | (standby_settings or {})
     async with (
         MemoryCluster(size, seed=seed, bcrypt_cost=4, **settings) as source,
-        MemoryCluster(size, seed=seed + 1, start=False, initial_cluster_token="standby", **settings) as standby,
+        MemoryCluster(size, seed=seed + 1, start=False, **standby_settings) as standby,
         root_client(source) as source_client,
         root_client(standby) as standby_client,
     ):

@@ -22,7 +22,8 @@ from tests.node.faults import Faults, mend
 from tests.standby.rig import Pair, machine_of, open_pair, random_write
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
-from trioetcd.standby.promotion import PromotionFailed, unfence
+from trioetcd.standby.fence import unfence
+from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import NotStandby
 from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster

@@ -2,45 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from pathlib import Path
-from typing import Any
+from contextlib import nullcontext
+from dataclasses import replace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Pair, enable_auth, machine_of, open_pair
+from tests.standby.rig import Intercepted, Pair, enable_auth, machine_of, writable
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest
-from trioetcd.client import Client, Compacted, EtcdError, Unavailable
-from trioetcd.standby.promotion import PromotionFailed, force_promotion, unfence
+from trioetcd.client import EtcdError, Unavailable
+from trioetcd.standby.fence import unfence
+from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.standby.session import NotStandby, StandbySession
 from trioetcd.storage.changes import Changes, Put, Revision
-
-
-class Intercepted:
-    """A client that passes requests with one action to `handle` instead of sending them."""
-
-    def __init__(self, client: Client, action: int, handle: Callable[[Any], Awaitable[object]]) -> None:
-        self._client, self._action, self._handle = client, action, handle
-        self.watch, self.snapshot = client.watch, client.snapshot
-
-    async def call(self, request: object) -> object:
-        return await (self._handle if getattr(request, "action", None) is self._action else self._client.call)(request)
-
-
-async def writable(pair: Pair) -> list[str]:
-    names = []
-    for name, client in (("source", pair.source_client), ("standby", pair.standby_client)):
-        try:
-            await client.put("probe", "v")
-            names.append(name)
-        except EtcdError as error:
-            if "corrupt" not in error.message and "is a standby" not in error.message:
-                raise
-    return names
 
 
 @pytest.mark.parametrize("hash_seconds", [10, -1], ids=["hash before opening", "hash after opening"])
@@ -184,46 +161,90 @@ async def test_the_switch_may_stop_the_source(autojump_clock: MockClock, pair: P
     await pair.standby_client.put("k", "v")
 
 
-async def test_force_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
-    with pytest.raises(PromotionFailed, match="running and not fenced"):
-        await force_promotion(bump=1000, **pair.arguments)
-    assert await writable(pair) == ["source"]
-
-
-async def test_force_cancels_watches_and_needs_only_a_quorum(autojump_clock: MockClock, tmp_path: Path) -> None:
-    async with open_pair(tmp_path, 3) as pair:
-        async with pair.following():
-            await pair.source_client.put("kept", "v")
-        lost = (await pair.source_client.put("lost", "v")).header.revision
-        for member in (*pair.source.members, *pair.standby.members):
-            await member.kill()
-        async with trio.open_nursery() as nursery:
-            for member in pair.standby.members[:2]:
-                nursery.start_soon(member.start)
-        client = pair.standby_client
-        async with client.watch("lost", start_revision=lost + 1) as watch:
-            last = await force_promotion(bump=1000, **pair.arguments)
-            assert (await client.put("lost", "new")).header.revision == 1004
-            with pytest.raises(Compacted):
-                await anext(watch)
-        assert last.header.revision == 3
-        await pair.standby.start_all()
-        await pair.standby.wait_converged()
-
-
-async def test_a_failing_attempt_cannot_unfence_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
-    async def force_then_fail() -> None:
-        await force_promotion(bump=1000, **pair.arguments)
-        raise PromotionFailed("the switch failed")
-
-    with pytest.raises(PromotionFailed):
-        await pair.promote(switch=force_then_fail)
-    assert await writable(pair) == ["standby"]
-
-
 async def test_a_gateway_switched_to_the_standby_is_not_taken_for_the_source(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     gateway = Intercepted(pair.source_client, m.AlarmAction.DEACTIVATE, pair.standby_client.call)
     with pytest.raises(PromotionFailed, match="could not be lifted"):
         await pair.promote(source=gateway, switch=trio.sleep_forever, pause_seconds_max=1)
+
+
+async def test_a_delayed_fence_is_lifted_by_the_rollback(autojump_clock: MockClock, pair: Pair) -> None:
+    async with trio.open_nursery() as nursery:
+        with pytest.raises(PromotionFailed, match="fence was lifted"):
+            await pair.promote(source=delaying_fence(pair, nursery, 5), pause_seconds_max=1)
+    assert await writable(pair) == ["source"]
+
+
+async def test_a_fence_that_arrives_after_the_rollback_is_lifted_by_the_replicator(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async with pair.following():
+        async with trio.open_nursery() as nursery:
+            with pytest.raises(PromotionFailed, match="may still take effect"):
+                await pair.promote(source=delaying_fence(pair, nursery, 100), pause_seconds_max=1)
+        await trio.sleep(5)
+        assert await writable(pair) == ["source"]
+
+
+def delaying_fence(pair: Pair, nursery: trio.Nursery, seconds: float) -> Intercepted:
+    async def deliver(request: object) -> None:
+        await trio.sleep(seconds)
+        await pair.source_client.call(request)
+
+    async def delay(request: object) -> None:
+        nursery.start_soon(deliver, request)
+        await trio.sleep_forever()
+
+    return Intercepted(pair.source_client, m.AlarmAction.ACTIVATE, delay)
+
+
+async def test_a_failed_retry_reports_the_earlier_fence(autojump_clock: MockClock, pair: Pair) -> None:
+    with pytest.raises(PromotionFailed, match="stays fenced"):
+        await pair.promote(switch=pair.standby.members[0].kill)
+    await pair.standby.start_all()
+    with pytest.raises(PromotionFailed, match="still fenced by another attempt"):
+        await pair.promote(switch=trio.sleep_forever, pause_seconds_max=1)
+    async with pair.following():  # the operator must decide, because clients may have been switched
+        await trio.sleep(20)
+    assert await writable(pair) == []
+
+
+def as_version(pair: Pair, version: str) -> Intercepted:
+    async def status(request: object) -> object:
+        return replace(await pair.source_client.call(request), version=version)
+
+    return Intercepted(pair.source_client, m.StatusRequest, status)
+
+
+@pytest.mark.parametrize(
+    ("version", "has_auth", "is_refused"),
+    [
+        ("3.5.1", True, True),
+        ("3.5.35", True, True),
+        ("3.5.36", True, False),
+        ("3.6.0-rc.1", True, False),
+        ("3.5.1", False, False),
+    ],
+)
+async def test_a_fence_that_would_disable_permission_checks_is_refused(
+    autojump_clock: MockClock, pair: Pair, version: str, has_auth: bool, is_refused: bool
+) -> None:
+    if has_auth:
+        await enable_auth(pair.source_client)
+    with pytest.raises(PromotionFailed, match="--allow-unsafe-fence") if is_refused else nullcontext():
+        await pair.promote(source=as_version(pair, version))
+    assert await writable(pair) == ["source" if is_refused else "standby"]
+
+
+async def test_auth_changes_behind_an_unsafe_fence_are_not_copied(autojump_clock: MockClock, pair: Pair) -> None:
+    async def fence_then_add_user(request: object) -> object:
+        response = await pair.source_client.call(request)
+        await pair.source_client.call(m.AuthUserAddRequest(name="behind", password="pw"))
+        await trio.sleep(3)
+        return response
+
+    await enable_auth(pair.source_client)
+    source = Intercepted(as_version(pair, "3.5.1"), m.AlarmAction.ACTIVATE, fence_then_add_user)
+    await pair.promote(source=source, allows_unsafe_fence=True)
+    assert [user.name for user in machine_of(pair.standby).auth.users()] == ["root"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -10,15 +11,26 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.standby.rig import Pair, enable_auth, machine_of, open_pair, random_write, save_snapshot, start_from
+from tests.standby.rig import (
+    Pair,
+    enable_auth,
+    machine_of,
+    open_pair,
+    random_write,
+    root_client,
+    save_snapshot,
+    start_from,
+)
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
-from trioetcd.client import EtcdError, InvalidArgument, Unavailable, delete_op, put_op
-from trioetcd.standby.replication import follow
-from trioetcd.standby.session import NotStandby, StandbySession, read_status
+from trioetcd.client import AuthFailed, EtcdError, InvalidArgument, Unavailable, delete_op, put_op
+from trioetcd.client.blocks import background
+from trioetcd.standby.replication import Follower
+from trioetcd.standby.session import NotStandby, StandbyClient, StandbySession, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
 from trioetcd.storage.slices import SliceSize
+from trioetcd.testing.cluster import MemoryCluster
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 
@@ -152,17 +164,15 @@ async def test_swapped_endpoints_add_nothing_to_a_normal_clusters_log(autojump_c
     await trio.sleep(10)
     before = machine_of(pair.source).applied
     with pytest.raises(NotStandby):
-        await follow(source=pair.standby.client, standby=pair.source.client, hash_seconds=1, runtime=pair.runtime)
+        await pair._replace(source_client=pair.standby.client, standby_client=pair.source.client).follow()
     assert machine_of(pair.source).applied == before
 
 
-async def test_a_member_of_unknown_version_blocks_standby_entries(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_new_member_becomes_part_of_the_standby(autojump_clock: MockClock, pair: Pair) -> None:
     session = await StandbySession.claim(pair.standby_client)
     added = await pair.standby.call_member_add(is_learner=True)
-    with pytest.raises(Unavailable, match=f"{added.member.ID:x}"):
-        await pair.standby_client.call(StandbyRequest(Action.CLAIM))
-    await pair.standby.new_member(added).start()
     await session.write(NEXT)
+    await pair.standby.new_member(added).start()
     await pair.standby.wait_converged()
     assert pair.standby.members[1].parts.machine.standby.active
 
@@ -214,3 +224,54 @@ async def test_a_spare_replicator_waits_and_then_takes_over(autojump_clock: Mock
         await pair.source_client.put("k", "v")
         await pair.wait_equal()
         await pair.promote()  # ends the spare replicator
+
+
+def limit_bandwidth(cluster: MemoryCluster, bytes_per_second: int) -> None:
+    """Limit each connection by letting only one buffer be in transit."""
+
+    async def deliver(arrive: Callable[[], None]) -> None:
+        await trio.sleep(0.25)
+        arrive()
+
+    cluster.network.buffer_bytes = bytes_per_second // 4
+    cluster.network.transit = lambda _, __, arrive: trio.lowlevel.spawn_system_task(deliver, arrive)
+
+
+@pytest.mark.parametrize("side", ["source", "standby"])
+async def test_a_backlog_is_copied_over_a_slow_link(autojump_clock: MockClock, pair: Pair, side: str) -> None:
+    """The backlog is one revision, which takes more than a minute to arrive."""
+    await pair.source_client.txn(success=[put_op(f"k{number}", bytes(100_000)) for number in range(12)])
+    limit_bandwidth(getattr(pair, side), 20_000)
+    async with background() as nursery:
+        nursery.start_soon(pair.follow)
+        await pair.standby.wait_for(lambda: machine_of(pair.standby).store.get(b"k0"), "the keys", timeout_seconds=200)
+
+
+async def test_a_rejected_password_is_reported_and_can_be_corrected(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        await enable_auth(pair.source_client)
+    await pair.source_client.call(m.AuthUserChangePasswordRequest(name="root", password="new"))
+    with pytest.raises(AuthFailed):
+        await pair.follow()
+    assert "authentication failed" in (await read_status(pair.standby_client)).error
+    async with root_client(pair.source, "new") as source, root_client(pair.standby, "new") as renewed:
+        standby = StandbyClient(pair.standby_client, renewed)
+        async with pair._replace(source_client=source, standby_client=standby).following():
+            await trio.sleep(10)
+            await source.put("k", "v")
+        assert not (await read_status(renewed)).error
+
+
+async def test_health_and_lag_follow_the_source(autojump_clock: MockClock, pair: Pair) -> None:
+    follower = Follower(hash_seconds=5, **pair.arguments)
+    async with background() as nursery:
+        nursery.start_soon(follower.run)
+        await trio.sleep(2)
+        assert (follower.problem, follower.is_active, follower.revision) == ("", True, 2)
+        await pair.source.members[0].kill()
+        await trio.sleep(20)
+        assert "cannot connect" in follower.problem
+        assert (follower.is_active, follower.lag_seconds >= 20, follower.interruptions > 0) == (False, True, True)
+        await pair.source.start_all()
+        await trio.sleep(10)
+        assert (follower.problem, follower.lag_seconds < 1) == ("", True)

@@ -27,6 +27,14 @@ from trioetcd.client import EtcdError, blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
 
+FAILING_SWITCHES = (
+    ("exit 3", 1),
+    ('kill "$(cat pid)"; sleep 5', 5),
+    ('kill -HUP "$(cat pid)"; sleep 5', 5),
+    ('kill -9 "$(cat pid)"', -9),
+)
+"""Scripts, and the exit status of `promote` that each causes."""
+
 
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[Page]:
@@ -128,7 +136,10 @@ def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str
             old.put("leased", "v", lease=old.lease_grant(900, lease_id=9).ID)
             old.put("gone", "v")
             deleted = old.delete("gone").header.revision
-            for script, code in (("exit 3", 1), ('kill "$(cat pid)"; sleep 5', 5), ('kill -9 "$(cat pid)"', -9)):
+            if kind == "etcd":
+                assert "--allow-unsafe-fence" in page.run(f"! {promote.strip()} 2>&1")
+                promote = f"{promote.strip()} --allow-unsafe-fence"
+            for script, code in FAILING_SWITCHES:
                 set_switch(page, script)
                 attempt = page.talk(promote)
                 (page.folder / "pid").write_text(str(attempt.pid))

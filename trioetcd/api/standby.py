@@ -53,4 +53,6 @@ class StandbyResponse:
     promoted_revision: int = int64(10)
     error: str = string(11)
     membership: int = uint32(12)
-    """Identifies the last set of members that were all found to support standby entries."""
+    """Only used by 0.3.0: identifies the last set of members that were all found to support standby entries."""
+    is_full: bool = boolean(13)
+    """The data exceeds the responding member's quota. Not replicated, and only set in response to STATUS."""

@@ -1,134 +1,155 @@
-"""Keeps a standby up to date, and compares its hash with the source's."""
+"""Keeps a standby up to date."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 import trio
 
-from trioetcd.api import messages as m
-from trioetcd.api.errors import Code
-from trioetcd.client import Client, Compacted, EtcdError, FutureRevision, Unavailable
+from trioetcd.api.standby import StandbyResponse
+from trioetcd.client import Client, EtcdError
+from trioetcd.client.blocks import background
+from trioetcd.standby.fence import lift_fence, own_fences
+from trioetcd.standby.hashes import Inconclusive, verify
 from trioetcd.standby.replicator import Replicator
-from trioetcd.standby.session import NotStandby, StandbySession, read_status
-from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, call, is_permanent
+from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
+from trioetcd.standby.source import Caller, Runtime, Source, is_permanent
 from trioetcd.storage.changes import Diverged
 
 TAKEOVER_SECONDS: Final = 5.0
 """How long another session must be idle before a replicator takes over. This affects only progress, not safety."""
+HEALTHY_LAG_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 1.0
 _REHASH_SECONDS: Final = 60.0
-_HASH_ATTEMPTS: Final = 5
+_FENCE_POLL_SECONDS: Final = 2.0
+_REJECTED: Final = "the replicator was rejected: "
 
 
-class _Inconclusive(Unavailable):
-    """Compactions prevented a hash comparison. Replication can continue."""
+class Follower:
+    """The process behind `standby follow`: it claims the standby, and starts a new `Replicator` after each error."""
 
+    def __init__(self, *, source: Client, standby: Caller, hash_seconds: float, runtime: Runtime) -> None:
+        self._source = source
+        self._standby = standby
+        self._hash_seconds = hash_seconds
+        self._runtime = runtime
+        self._started_ms = runtime.now_ms()
+        self._hash_due = trio.current_time()
+        self._status = StandbyResponse()  # as last read, for use while there is no session
+        self._session: StandbySession | None = None
+        self._last_session = 0
+        self._earlier_fences: set[int] | None = None  # those that existed when this process took over
+        self._error = ""
+        self.interruptions = 0
 
-async def follow(*, source: Client, standby: Client, hash_seconds: float, runtime: Runtime) -> None:
-    """Replicate until the standby is promoted. Raises `Diverged`, `NotStandby` and permanent `EtcdError`s."""
-    own_session, hash_due, was_standby = 0, trio.current_time(), False
-    while True:
-        try:
-            status = await read_status(standby)
-            was_standby = status.active or bool(status.promoted_revision)
-            if status.active and status.session != own_session:
-                await trio.sleep(TAKEOVER_SECONDS)
-                later = await read_status(standby)
-                if (later.session, later.sequence) != (status.session, status.sequence):
-                    continue
-            if status.active:
-                await Source(source, runtime).head()  # leaves the standby to a process that can reach the source
-            session = await StandbySession.claim(standby)
-            own_session = session.status.session
-            replicator = await session.replicator(source, runtime)
-            async with replicator.running():
-                runtime.log.info("following the source", revision=replicator.position.revision)
-                while True:
-                    await trio.sleep_until(hash_due)
-                    is_verified = await _try_verify(replicator, session, runtime)
-                    hash_due = trio.current_time() + (
-                        hash_seconds if is_verified else min(hash_seconds, _REHASH_SECONDS)
-                    )
-        except NotStandby:
-            if not was_standby:
+    @property
+    def is_active(self) -> bool:
+        return self._session is not None
+
+    @property
+    def status(self) -> StandbyResponse:
+        return self._status if self._session is None else self._session.status
+
+    @property
+    def revision(self) -> int:
+        return header_of(self.status).revision
+
+    @property
+    def lag_seconds(self) -> float:
+        """The time since the standby was last complete, or since this process started if that is unknown."""
+        return max(self._runtime.now_ms() - (self.status.synced_ms or self._started_ms), 0) / 1000
+
+    @property
+    def problem(self) -> str:
+        """Why replication is unhealthy, or an empty string."""
+        is_late = self.lag_seconds > HEALTHY_LAG_SECONDS_MAX
+        return self._error or (f"the standby is {self.lag_seconds:.0f} s behind" if is_late else "")
+
+    async def run(self) -> None:
+        """Replicate until the standby is promoted. Raises `Diverged`, `NotStandby` and permanent `EtcdError`s."""
+        while True:
+            try:
+                await self._wait_for_turn()
+                await self._follow(await self._claim())
+            except NotStandby:
+                if not (self._status.active or self._status.promoted_revision):
+                    raise
+                self._runtime.log.info("the standby has been promoted")
+                return
+            except Diverged as error:
+                await self._record(str(error))
                 raise
-            runtime.log.info("the standby has been promoted")
-            return
-        except Diverged as error:
-            await _record(error, standby, runtime)
-            raise
-        except EtcdError as error:
-            if is_permanent(error):
-                raise
-            runtime.log.warning("replication was interrupted", error=error.message)
+            except EtcdError as error:
+                if is_permanent(error):
+                    await self._record(_REJECTED + error.message)
+                    raise
+                self._runtime.log.warning("replication was interrupted", error=error.message)
+                self._error = error.message
+                self.interruptions += 1
+            finally:
+                self._status, self._session = self.status, None
             await trio.sleep(_RETRY_SECONDS)
 
+    async def _wait_for_turn(self) -> None:
+        self._status = await read_status(self._standby)
+        while self._status.active and self._status.session != self._last_session:
+            await trio.sleep(TAKEOVER_SECONDS)
+            before, self._status = self._status, await read_status(self._standby)
+            if (before.session, before.sequence) == (self._status.session, self._status.sequence):
+                break
+            self._error = ""
+        if self._status.active:  # leave the standby to a process that can reach the source
+            await Source(self._source, self._runtime).head()
 
-async def _try_verify(replicator: Replicator, session: StandbySession, runtime: Runtime) -> bool:
-    try:
-        revision = await verify(replicator, session)
-    except _Inconclusive as error:
-        runtime.log.warning(error.message)
-        return False
-    runtime.log.info("the hashes of the source and the standby match", revision=revision)
-    return True
+    async def _claim(self) -> StandbySession:
+        session = self._session = await StandbySession.claim(self._standby)
+        if session.status.session != self._last_session + 1:
+            self._earlier_fences = None
+        self._last_session = session.status.session
+        return session
 
+    async def _follow(self, session: StandbySession) -> None:
+        replicator = await session.replicator(self._source, self._runtime)
+        async with background() as nursery:
+            nursery.start_soon(session.keep)
+            nursery.start_soon(self._lift_late_fences, session, replicator.source)
+            async with replicator.running():
+                self._runtime.log.info("following the source", revision=replicator.position.revision)
+                self._error = ""
+                while True:
+                    await trio.sleep_until(self._hash_due)
+                    await self._verify(replicator, session)
 
-async def _record(divergence: Diverged, standby: Client, runtime: Runtime) -> None:
-    try:
-        session = await StandbySession.claim(standby)
-        await session.report(error=str(divergence))
-    except (EtcdError, NotStandby) as error:
-        runtime.log.warning("failed to record the error in the standby", error=str(error))
-
-
-async def verify(replicator: Replicator, session: StandbySession) -> int:
-    """Compare hashes while the replicator runs, and record the result. Returns the verified revision."""
-    revision = await compare_hashes(replicator.source, session.standby, partial(_align, replicator))
-    await session.report(verified_revision=revision)
-    return revision
-
-
-async def _align(replicator: Replicator) -> None:
-    await replicator.catch_up()
-    await replicator.sync_compaction()
-
-
-async def compare_hashes(source: Source, standby: Client, align: Callable[[], Awaitable[None]]) -> int:
-    """Compare HashKV at the source's current revision and return that revision. Raises `Diverged` on a mismatch.
-
-    Hashes depend on the compact revision, so a concurrent compaction makes an attempt inconclusive. etcd's hash can
-    also include records that an unfinished compaction is about to remove, so a mismatch must occur twice.
-    """
-    has_mismatch = False
-    for _ in range(_HASH_ATTEMPTS):
-        await source.head()
-        theirs = await source.call(m.HashKVRequest(), SCAN_SECONDS)
-        revision, compacted = _scope_of(theirs)
-        await align()
-        await read_status(standby)  # HashKV reads the member's local state
+    async def _verify(self, replicator: Replicator, session: StandbySession) -> None:
         try:
-            # Naming the compact revision would return the hash from before the compaction.
-            ours = await call(standby, m.HashKVRequest(revision if revision > compacted else 0), SCAN_SECONDS)
-        except (Compacted, FutureRevision):
-            continue
-        if _scope_of(ours) != (revision, compacted):
-            continue
-        if ours.hash == theirs.hash:
-            return revision
-        if has_mismatch:
-            raise Diverged(f"at revision {revision}, the source has hash {theirs.hash} and the standby has {ours.hash}")
-        has_mismatch = True
-        await trio.sleep(_RETRY_SECONDS)
-    raise _Inconclusive(
-        Code.UNAVAILABLE, "the hashes could not be compared, because the compact revisions differed in every attempt"
-    )
+            revision = await verify(replicator, session)
+        except Inconclusive as error:
+            self._runtime.log.warning(error.message)
+            self._hash_due = trio.current_time() + min(self._hash_seconds, _REHASH_SECONDS)
+        else:
+            self._runtime.log.info("the hashes of the source and the standby match", revision=revision)
+            self._hash_due = trio.current_time() + self._hash_seconds
 
+    async def _lift_late_fences(self, session: StandbySession, source: Source) -> None:
+        """Lift fences that appear during this session. They can only be delayed requests of abandoned promotions.
 
-def _scope_of(response: m.HashKVResponse) -> tuple[int, int]:
-    """Return the hashed revision and the compact revision. Compacting at revision 1 or lower removes nothing."""
-    assert response.header is not None
-    return response.hash_revision or response.header.revision, max(response.compact_revision, 1)
+        Earlier fences stay, because their promotions may have switched clients to the standby.
+        """
+        while True:
+            fences = await own_fences(source, session.status)
+            if self._earlier_fences is None:
+                self._earlier_fences = fences
+            for fence_id in sorted(fences - self._earlier_fences):
+                await session.confirm()
+                await lift_fence(source, fence_id)
+                self._runtime.log.warning("lifted a fence that arrived after its promotion was abandoned")
+            await trio.sleep(_FENCE_POLL_SECONDS)
+
+    async def _record(self, failure: str) -> None:
+        """Show a failure in the standby's status. A rejection never replaces the record of a divergence."""
+        try:
+            session = await StandbySession.claim(self._standby)
+            if not (session.status.error and failure.startswith(_REJECTED)):
+                await session.report(error=failure)
+        except (EtcdError, NotStandby) as error:
+            self._runtime.log.warning("failed to record the error in the standby", error=str(error))

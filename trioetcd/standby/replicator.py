@@ -9,6 +9,7 @@ history: the same cluster ID, no lower revision, and the same content in the cop
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -18,6 +19,7 @@ from typing import Final
 
 import trio
 
+from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, Unavailable
 from trioetcd.client.blocks import background
@@ -29,6 +31,7 @@ from trioetcd.storage.changes import Changes, Diverged, Put, Revision, revision_
 HEARTBEAT_SECONDS: Final = 0.25
 _POLL_SECONDS: Final = 1.0
 _STALL_SECONDS: Final = 60.0
+_RESPONSE_SECONDS_MAX: Final = 3600.0
 _BUFFER_BYTES_MAX: Final = 32 << 20
 _BATCH_BYTES_MAX: Final = 900 << 10
 _EVENT_BYTES: Final = 400
@@ -36,6 +39,15 @@ _EVENT_BYTES: Final = 400
 
 Write = Callable[[Changes], Awaitable[None]]
 """Returns once the changes are durable."""
+
+
+class FellBehind(Diverged):
+    """The source has compacted revisions that the copy lacks, so only a snapshot can update it."""
+
+    PREFIX: Final = "the source was compacted past"
+
+    def __init__(self, revision: int) -> None:
+        super().__init__(f"{self.PREFIX} revision {revision}, so the changes after it are gone")
 
 
 class Replicator:
@@ -59,10 +71,7 @@ class Replicator:
         """Follow the source during the block. Raises `Diverged`, `EtcdError` and any error from `write`."""
         async with background() as nursery:
             await self._read_revision()
-            with trio.move_on_after(_STALL_SECONDS) as timeout:
-                await nursery.start(self._watch)
-            if timeout.cancelled_caught:
-                raise Unavailable(Code.UNAVAILABLE, "the watch on the source did not start")
+            await nursery.start(self._watch)
             nursery.start_soon(self._write_revisions)
             nursery.start_soon(self._send_heartbeats)
             for poll in (self.sync_leases, self.sync_compaction, self.sync_auth):
@@ -73,10 +82,7 @@ class Replicator:
         """Wait until all revisions that the source has committed so far are written, and return the latest."""
         revision = await self._read_revision()
         while self.position.revision < revision:
-            with trio.move_on_after(_STALL_SECONDS) as timeout:
-                await self._changed.wait()
-            if timeout.cancelled_caught:
-                raise Unavailable(Code.UNAVAILABLE, f"replication stalled at revision {self.position.revision}")
+            await self._changed.wait()
         return revision
 
     async def sync_leases(self) -> bool:
@@ -110,14 +116,20 @@ class Replicator:
     async def sync_auth(self) -> None:
         async with self._polling_auth:
             version = await self.source.auth_version()
+            if version == self.position.auth_version or await self._is_auth_untrusted():
+                return
             if version < self.position.auth_version:
                 raise Diverged(f"the source went back to auth revision {version[0]}: it was restored")
-            if version > self.position.auth_version:
-                self._runtime.log.info("users or roles changed; reading them from a snapshot", auth_revision=version[0])
-                auth = await self.source.read_auth()
+            self._runtime.log.info("users or roles changed; reading them from a snapshot", auth_revision=version[0])
+            auth = await self.source.read_auth()
+            if not await self._is_auth_untrusted():  # the fence may have been raised during the download
                 await self.catch_up()
                 async with self._writing:
                     await self._write(Changes(auth=auth))
+
+    async def _is_auth_untrusted(self) -> bool:
+        _, is_enabled = self.position.auth_version
+        return is_enabled and await self.source.is_unprotected()
 
     async def _read_revision(self) -> int:
         seen = max(self._source_revision, self.position.revision)
@@ -132,8 +144,7 @@ class Replicator:
         # deletions older etcd releases drop.
         last, checksum, _ = self.position
         try:
-            async with self.source.client.watch(b"\0", range_end=b"\0", start_revision=last) as watch:
-                watch.reconnects = False
+            async with self._open_watch(last) as watch:
                 received: list[tuple[Revision, int]] = []
                 if await self._has_events(last):
                     received = await self._receive(watch)
@@ -142,7 +153,7 @@ class Replicator:
                             f"revision {last} has different content in the source: the histories have diverged"
                         )
                 elif await self.source.is_compacted(last):
-                    raise _compacted_past(last)
+                    raise FellBehind(last)
                 task_status.started()
                 while True:
                     for revision, size_bytes in received:
@@ -157,7 +168,33 @@ class Replicator:
                         await self._changed.wait()
                     received = await self._receive(watch)
         except Compacted as error:
-            raise _compacted_past(last) from error
+            raise FellBehind(last) from error
+
+    @asynccontextmanager
+    async def _open_watch(self, revision: int) -> AsyncIterator[Watch]:
+        with trio.move_on_after(_STALL_SECONDS) as timeout:
+            async with self.source.client.watch(b"\0", range_end=b"\0", start_revision=revision) as watch:
+                timeout.deadline, watch.reconnects = math.inf, False
+                yield watch
+        if timeout.cancelled_caught:
+            raise Unavailable(Code.UNAVAILABLE, "the watch on the source did not start")
+
+    async def _next_response(self, watch: Watch) -> m.WatchResponse:
+        """Wait for as long as the watch's member makes progress, because one response can take minutes on a slow link.
+
+        The client drops a connection on which no bytes arrive. That leaves a member that is connected but has stopped
+        applying entries, and such a member cannot serve a linearizable read.
+        """
+        overdue_seconds = 0.0
+        while overdue_seconds < _RESPONSE_SECONDS_MAX:
+            is_due = self._source_revision >= watch.next_revision
+            with trio.move_on_after(_STALL_SECONDS):
+                return await watch.next_response()
+            if is_due:
+                overdue_seconds += _STALL_SECONDS
+                if (await self.source.head()).member_id != watch.header.member_id:
+                    break
+        raise Unavailable(Code.UNAVAILABLE, f"the watch on the source stalled at revision {watch.next_revision}")
 
     async def _has_events(self, revision: int) -> bool:
         return revision > 1 and not await self.source.is_compacted(revision - 1)
@@ -166,7 +203,7 @@ class Replicator:
         """Return at least one revision, each with its estimated size."""
         received: list[tuple[Revision, int]] = []
         while not received:
-            response = await watch.next_response()
+            response = await self._next_response(watch)
             self.source.check_identity(response.header)
             self._source_revision = max(self._source_revision, watch.next_revision - 1)
             versions = (event.kv for event in response.events if event.kv is not None)
@@ -211,10 +248,6 @@ class Replicator:
     def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
-
-
-def _compacted_past(revision: int) -> Diverged:
-    return Diverged(f"the source was compacted past revision {revision}, so the changes after it are gone")
 
 
 def _granted(ttls: dict[int, int]) -> dict[int, int]:

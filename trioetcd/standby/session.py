@@ -2,30 +2,58 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections import deque
+from typing import Any, Final
 
 import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
-from trioetcd.client import Client, EtcdError
+from trioetcd.client import AuthFailed, Client, EtcdError
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
-from trioetcd.standby.source import Runtime, Source, call, is_permanent
+from trioetcd.standby.source import Caller, Runtime, Source, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.standby import NOT_STANDBY
 
 CHUNK_BYTES: Final = 1 << 20
 _RETRY_SECONDS: Final = 15.0
 _FIRST_TIMEOUT_SECONDS: Final = 2.0
+_BYTES_PER_SECOND_MIN: Final = 8 << 10
+"""Timeouts allow for sending a request at this speed. The client detects a dead connection sooner by itself."""
 
 
 class NotStandby(Exception):
     """The cluster was never a standby, or it has been promoted."""
 
 
-async def read_status(standby: Client) -> StandbyResponse:
+class StandbyClient:
+    """Logs in to the standby with its own credentials, or with the source's if those are rejected.
+
+    The standby's users are a copy of the source's, so its passwords change while a command is running.
+    """
+
+    def __init__(self, own: Caller, as_source_user: Caller | None) -> None:
+        self._clients = [own] if as_source_user is None else [own, as_source_user]
+
+    async def call(self, request: object) -> Any:
+        for client in self._clients:
+            try:
+                response = await client.call(request)
+            except AuthFailed as error:
+                refusal = error
+            else:
+                self._clients = sorted(self._clients, key=lambda one: one is not client)
+                return response
+        raise AuthFailed(
+            refusal.code,
+            f"the standby rejected the login ({refusal.message}). It keeps an old password until the change has been "
+            "replicated: pass the old one with --user, and the new one with --source-user",
+        ) from refusal
+
+
+async def read_status(standby: Caller) -> StandbyResponse:
     return await _send(standby, StandbyRequest(Action.STATUS))
 
 
@@ -36,14 +64,14 @@ def header_of(status: StandbyResponse) -> m.ResponseHeader:
 class StandbySession:
     """Exclusive write access to a standby. Methods raise `EtcdError` with code ABORTED after another claim."""
 
-    def __init__(self, standby: Client, status: StandbyResponse) -> None:
+    def __init__(self, standby: Caller, status: StandbyResponse) -> None:
         self.standby = standby
         self.status = status
         self._lock = trio.Lock()
-        self._unconfirmed: StandbyRequest | None = None
+        self._unconfirmed: deque[StandbyRequest] = deque()
 
     @classmethod
-    async def claim(cls, standby: Client) -> StandbySession:
+    async def claim(cls, standby: Caller) -> StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
         return cls(standby, await _send(standby, StandbyRequest(Action.CLAIM)))
 
@@ -58,13 +86,24 @@ class StandbySession:
         """Apply a batch. If this fails or is cancelled, the session must not write further batches."""
         data = encode_changes(changes)
         *staged, last = range(0, len(data), CHUNK_BYTES)
-        for start in staged:
-            await self._send_next(StandbyRequest(Action.STAGE, data=data[start : start + CHUNK_BYTES]))
         deletions = sum(revision.deletions for revision in changes.revisions)
-        await self._send_next(StandbyRequest(Action.APPLY, data=data[last:], deletions=deletions))
+        await self._send_next(
+            *(StandbyRequest(Action.STAGE, data=data[start : start + CHUNK_BYTES]) for start in staged),
+            StandbyRequest(Action.APPLY, data=data[last:], deletions=deletions),
+        )
 
     async def report(self, *, verified_revision: int = 0, error: str = "") -> None:
         await self._send_next(StandbyRequest(Action.REPORT, revision=verified_revision, error=error))
+
+    async def keep(self) -> None:
+        """Keep the session active until cancelled, so that a waiting replicator does not take over."""
+        while True:
+            await trio.sleep(1)
+            await self.confirm()
+
+    async def confirm(self) -> None:
+        """Check that no other session has started."""
+        await self.write(Changes())
 
     async def open(self, revision: int, *, bump: int = 0) -> None:
         """Enable writes. If this raises `EtcdError`, the request may still take effect until the next claim."""
@@ -75,22 +114,25 @@ class StandbySession:
                 raise
             # The session is still ours, so an attempt whose response was lost has opened the standby.
 
-    async def _send_next(self, request: StandbyRequest) -> None:
+    async def _send_next(self, *requests: StandbyRequest) -> None:
+        """Send requests in order. After an interruption, the next call sends the remaining ones first."""
         async with self._lock:
-            if self._unconfirmed is not None:  # its sequence number may or may not be used up
-                self.status = await _send(self.standby, self._unconfirmed)
-            request.session, request.sequence = self.status.session, self.status.sequence + 1
-            self._unconfirmed = request
-            self.status = await _send(self.standby, request)
-            self._unconfirmed = None
+            self._unconfirmed += requests
+            while self._unconfirmed:
+                request = self._unconfirmed[0]
+                request.session, request.sequence = self.status.session, self.status.sequence + 1
+                self.status = await _send(self.standby, request)
+                self._unconfirmed.popleft()
 
 
-async def _send(standby: Client, request: StandbyRequest) -> StandbyResponse:
+async def _send(standby: Caller, request: StandbyRequest) -> StandbyResponse:
     """Send a request, and resend it while the standby elects a leader."""
     deadline, seconds = trio.current_time() + _RETRY_SECONDS, _FIRST_TIMEOUT_SECONDS
     while True:
         try:
-            response: StandbyResponse = await call(standby, request, seconds)
+            response: StandbyResponse = await call(
+                standby, request, seconds + len(request.data) / _BYTES_PER_SECOND_MIN
+            )
             return response
         except EtcdError as error:
             if (error.code, error.message) == NOT_STANDBY:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import tempfile
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 from functools import partial
 from io import BufferedIOBase
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import trio
 
@@ -31,8 +33,16 @@ from trioetcd.storage.changes import Auth, Diverged
 
 CALL_SECONDS: Final = 10.0
 SCAN_SECONDS: Final = 600.0
-"""The timeout for a hash or the first bytes of a snapshot, which may need a scan of the whole database."""
+"""The timeout for a response that grows with the database, or that may need a scan of it."""
+_QUEUED_SECONDS: Final = 60.0
+"""The timeout for other responses, which may be queued behind watch events on a slow link."""
 _LEASE_LOOKUPS_MAX: Final = 64
+_SAFE_FENCE_VERSION: Final = (3, 5, 36)
+"""Earlier releases of etcd drop their auth applier when a CORRUPT alarm is raised (`Alarm` in etcdserver/apply.go)."""
+
+
+class Caller(Protocol):
+    async def call(self, request: Any) -> Any: ...
 
 
 class WrongCluster(Diverged):
@@ -56,7 +66,7 @@ def is_permanent(error: EtcdError) -> bool:
     return isinstance(error, AuthFailed | PermissionDenied | InvalidArgument | Unimplemented)
 
 
-async def call(client: Client, request: object, seconds: float = CALL_SECONDS) -> Any:
+async def call(client: Caller, request: object, seconds: float = CALL_SECONDS) -> Any:
     with trio.move_on_after(seconds):
         return await client.call(request)
     raise Unavailable(Code.UNAVAILABLE, f"no response to a {type(request).__name__} within {seconds:g} s")
@@ -83,7 +93,7 @@ class Source:
                 "it was restored or replaced, or the endpoints are wrong"
             )
 
-    async def call(self, request: object, seconds: float = CALL_SECONDS) -> Any:
+    async def call(self, request: object, seconds: float = _QUEUED_SECONDS) -> Any:
         response = await call(self.client, request, seconds)
         self.check_identity(response.header)
         return response
@@ -113,7 +123,7 @@ class Source:
     async def lease_ids(self) -> set[int]:
         """List leases linearizably. LeaseLeases reads local state, so the same member must serve a read first."""
         head = await self.head()
-        response = await self.call(m.LeaseLeasesRequest())
+        response = await self.call(m.LeaseLeasesRequest(), SCAN_SECONDS)
         if response.header.member_id != head.member_id:
             raise Unavailable(Code.UNAVAILABLE, "the connection moved to another member while listing leases")
         return {lease.ID for lease in response.leases}
@@ -141,14 +151,33 @@ class Source:
         status = await self.call(m.AuthStatusRequest())
         return status.authRevision, status.enabled
 
+    async def corrupt_alarms(self, seconds: float = _QUEUED_SECONDS) -> list[int]:
+        """Return the member IDs of the CORRUPT alarms. The request goes through the log, so it needs a quorum."""
+        response = await self.call(m.AlarmRequest(m.AlarmAction.GET), seconds)
+        return [one.memberID for one in response.alarms if one.alarm == m.AlarmType.CORRUPT]
+
+    async def is_fence_unsafe(self) -> bool:
+        """Return whether the member would stop checking permissions under a CORRUPT alarm."""
+        version = (await self.call(m.StatusRequest(), CALL_SECONDS)).version
+        return tuple(map(int, re.findall(r"\d+", version)[:3])) < _SAFE_FENCE_VERSION
+
+    async def is_unprotected(self) -> bool:
+        """Return whether anyone can change users and roles right now, because of a CORRUPT alarm."""
+        return await self.is_fence_unsafe() and bool(await self.corrupt_alarms())
+
     async def read_auth(self) -> Auth:
         """Read users and roles from a temporary snapshot, because no other RPC returns password hashes."""
-        with tempfile.TemporaryDirectory(prefix="trioetcd-auth-") as directory:
+        async with self.temporary_snapshot() as path:
+            auth: Auth = await self._runtime.run_blocking(partial(read_auth, path))
+            return auth
+
+    @asynccontextmanager
+    async def temporary_snapshot(self) -> AsyncIterator[Path]:
+        with tempfile.TemporaryDirectory(prefix="trioetcd-snapshot-") as directory:
             path = Path(directory, "snapshot")
             with await self._runtime.run_blocking(partial(path.open, "wb")) as file:
                 await self.download(file)
-            auth: Auth = await self._runtime.run_blocking(partial(read_auth, path))
-            return auth
+            yield path
 
     async def download(self, file: BufferedIOBase) -> None:
         """Write a snapshot to `file`. Its checksum is verified when it is read."""

@@ -5,29 +5,46 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-import trio
 
 from trioetcd.cli.ctl.command import Invocation, connected, open_client, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
-from trioetcd.cli.ctl.settings import CtlGroup, Duration, credentials_of, tls_of
+from trioetcd.cli.ctl.settings import CtlGroup, Duration, Settings, credentials_of, tls_of
 from trioetcd.cli.files.utl import member_flags, member_options
 from trioetcd.cli.process import UMASK
+from trioetcd.cli.replication.monitoring import metrics_option, serving_status
 from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
+from trioetcd.cli.replication.switch import run_switch, until_hangup
 from trioetcd.client import Client
-from trioetcd.standby import promotion, replication
+from trioetcd.client.transport.endpoints import parse_endpoints
+from trioetcd.metrics.families import Row
+from trioetcd.standby import fence
 from trioetcd.standby.archive import format_time
-from trioetcd.standby.session import header_of, read_status
+from trioetcd.standby.forced_promotion import force_promotion
+from trioetcd.standby.promotion import Promotion
+from trioetcd.standby.replication import Follower
+from trioetcd.standby.session import StandbyClient, header_of, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.standby import BUMP_MAX
+
+_METRICS = (
+    Row("trioetcd_replicator_active", "1 if this process is the one that updates the standby.", lambda f: f.is_active),
+    Row("trioetcd_replicator_lag_seconds", "Time since the standby had every revision.", lambda f: f.lag_seconds),
+    Row("trioetcd_replicator_revision", "The standby's latest revision.", lambda f: f.revision),
+    Row(
+        "trioetcd_replicator_interruptions_total",
+        "Errors after which replication restarted.",
+        lambda f: f.interruptions,
+    ),
+)
 
 _SOURCE_OPTIONS = {
     "endpoints": "Comma-separated client URLs of the source.",
@@ -46,7 +63,7 @@ def _source_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _open_source(call: Invocation, options: dict[str, str]) -> AbstractAsyncContextManager[Client]:
+def _source_settings(call: Invocation, options: dict[str, Any]) -> Settings:
     endpoints, user, ca, cert, key = (options[f"source_{name}"] for name in _SOURCE_OPTIONS)
     settings = call.settings
     if not endpoints:
@@ -57,7 +74,22 @@ def _open_source(call: Invocation, options: dict[str, str]) -> AbstractAsyncCont
         given = click.get_current_context().params
         identity = (cert, key) if cert or key else (given["global_cert"], given["global_key"])
         settings = replace(settings, tls=tls_of(ca or given["global_cacert"], *identity))
-    return open_client(settings, endpoints.replace(",", " ").split())
+    parsed = parse_endpoints(endpoints.replace(",", " ").split(), scheme="http" if settings.tls is None else "https")
+    return replace(settings, endpoints=tuple(one.url for one in parsed))
+
+
+@asynccontextmanager
+async def _open_both(
+    call: Invocation, settings: Settings, *, retries: bool = True
+) -> AsyncIterator[tuple[Client, StandbyClient]]:
+    """Open clients for the source, whose `settings` are given, and for the standby."""
+    async with AsyncExitStack() as stack:
+        source = await stack.enter_async_context(open_client(settings, settings.endpoints, retries=retries))
+        as_source_user = None
+        if settings.credentials != call.settings.credentials:
+            own = replace(call.settings, credentials=settings.credentials, token="")
+            as_source_user = await stack.enter_async_context(open_client(own, own.endpoints))
+        yield source, StandbyClient(call.client, as_source_user)
 
 
 @click.group(cls=CtlGroup)
@@ -88,13 +120,16 @@ def init(snapshot: Path, **settings: str) -> None:
 @click.option(
     "--hash-interval", type=PositiveDuration(), default="15m", show_default=True, help="Time between hash checks."
 )
+@metrics_option
 @unbounded
-async def follow(call: Invocation, hash_interval: float, **options: str) -> None:
+async def follow(call: Invocation, hash_interval: float, **options: Any) -> None:
     """Copy the source's changes until the standby is promoted."""
     runtime = real_runtime()
     with explained_failures():
-        async with _open_source(call, options) as source, until_signal(runtime):
-            await replication.follow(source=source, standby=call.client, hash_seconds=hash_interval, runtime=runtime)
+        async with _open_both(call, _source_settings(call, options)) as (source, copy), until_signal(runtime):
+            follower = Follower(source=source, standby=copy, hash_seconds=hash_interval, runtime=runtime)
+            async with serving_status(options["metrics_urls"], status=lambda: follower, rows=_METRICS, log=runtime.log):
+                await follower.run()
 
 
 @standby.command()
@@ -142,6 +177,11 @@ async def status(call: Invocation) -> None:
     show_default=True,
     help="If hashing takes longer than this, compare the final hashes after writes have resumed.",
 )
+@click.option(
+    "--allow-unsafe-fence",
+    is_flag=True,
+    help="Fence etcd older than 3.5.36 even though that turns off its permission checks.",
+)
 @click.option("--force", is_flag=True, help="Promote without the source. Its latest writes may be lost.")
 @click.option(
     "--bump-revision",
@@ -162,14 +202,16 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
             raise bad_arguments("--switch requires --fence-source")
         await _force(call, options)
         return
-    runtime = real_runtime()
+    runtime, settings = real_runtime(), _source_settings(call, options)
     with explained_failures():
-        async with _open_source(call, options) as source, until_signal(runtime):
-            promoted = await promotion.Promotion(
+        async with _open_both(call, settings) as (source, copy), until_signal(runtime), until_hangup():
+            promoted = await Promotion(
                 source=source,
-                standby=call.client,
+                source_endpoints=settings.endpoints,
+                standby=copy,
                 runtime=runtime,
-                switch=partial(_run_switch, switch),
+                allows_unsafe_fence=options["allow_unsafe_fence"],
+                switch=partial(run_switch, switch),
                 pause_seconds_max=options["max_pause"],
                 fenced_hash_seconds_max=options["max_hash_pause"],
             ).run()
@@ -180,17 +222,15 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
     raise Refusal("interrupted; check `trioetcd standby status`", Exit.INTERRUPTED)
 
 
-async def _run_switch(command: str | None) -> None:
-    if command and (code := (await trio.run_process(["/bin/sh", "-c", command], check=False)).returncode):
-        raise promotion.PromotionFailed(f"the --switch command exited with status {code}")
-
-
 async def _force(call: Invocation, options: dict[str, Any]) -> None:
+    force = partial(force_promotion, bump=options["bump_revision"], runtime=real_runtime())
     with explained_failures():
-        async with _open_source(call, options) if options["source_endpoints"] else nullcontext() as source:
-            last = await promotion.force_promotion(
-                source=source, standby=call.client, bump=options["bump_revision"], runtime=real_runtime()
-            )
+        if options["source_endpoints"]:
+            settings = _source_settings(call, options)
+            async with _open_both(call, settings, retries=False) as (source, copy):
+                last = await force(source=source, source_endpoints=settings.endpoints, standby=copy)
+        else:
+            last = await force(source=None, source_endpoints=(), standby=call.client)
     revision = header_of(last).revision
     since = format_time(last.synced_ms) if last.synced_ms else "the snapshot"
     click.echo(f"Promoted with the data of revision {revision}. Writes to the source after {since} may be lost.")
@@ -207,6 +247,6 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
 async def unfence(call: Invocation, **options: str) -> None:
     """Unfence the source after an interrupted promotion."""
     with explained_failures():
-        async with _open_source(call, options) as source:
-            count = await promotion.unfence(source=source, standby=call.client, runtime=real_runtime())
+        async with _open_both(call, _source_settings(call, options)) as (source, copy):
+            count = await fence.unfence(source=source, standby=copy, runtime=real_runtime())
     click.echo("The fence was lifted." if count else "This standby has not fenced the source.")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import cast
-from zlib import crc32
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
@@ -30,14 +29,18 @@ class StandbyService:
             await components.reads.wait_linearizable()
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
         if request.action == Action.STATUS:
-            return replace(machine.standby.status, header=self._headers.current())
+            return replace(machine.standby.status, header=self._headers.current(), is_full=self._is_full)
         if not machine.standby.active:
             raise ApiError(*NOT_STANDBY)
-        # The result of the check is replicated. Otherwise a member that is down would block a promotion.
-        membership = crc32(repr(sorted(one.id for one in machine.members.members())).encode())
-        if membership != machine.standby.status.membership:
-            await components.known_requests.check(StandbyUpdated)
-        op = StandbyUpdated(request=request, membership=membership)
+        # The members' versions are not checked, because a member that is down must not block a promotion. One that is
+        # too old to be part of a standby stops at this entry, which is safer than letting it serve.
+        op = StandbyUpdated(request=request, membership=machine.standby.status.membership)
         response = cast("StandbyResponse", await components.proposals.submit(RaftRequest(op)))
         self._headers.complete(response.header)
         return response
+
+    @property
+    def _is_full(self) -> bool:
+        machine, limit_bytes = self._components.machine, self._components.quota.limit_bytes
+        is_measured = not machine.store.compaction.is_recovering
+        return limit_bytes is not None and is_measured and machine.used_bytes >= limit_bytes

@@ -1,0 +1,118 @@
+"""`promote --force` needs evidence that the source cannot accept writes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.standby.rig import Intercepted, Pair, machine_of, open_pair, writable
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
+from trioetcd.client import Compacted, EtcdError
+from trioetcd.standby.promotion import PromotionFailed
+
+
+@pytest.fixture
+async def large_pair(tmp_path: Path) -> AsyncIterator[Pair]:
+    async with open_pair(tmp_path, 3) as opened:
+        yield opened
+
+
+async def test_force_is_refused_while_the_source_is_writable(autojump_clock: MockClock, pair: Pair) -> None:
+    with pytest.raises(PromotionFailed, match="running and not fenced"):
+        await pair.force()
+    assert await writable(pair) == ["source"]
+
+
+async def test_force_cancels_watches_and_needs_only_a_quorum(autojump_clock: MockClock, tmp_path: Path) -> None:
+    async with open_pair(tmp_path, 3) as pair:
+        async with pair.following():
+            await pair.source_client.put("kept", "v")
+        lost = (await pair.source_client.put("lost", "v")).header.revision
+        for member in (*pair.source.members, *pair.standby.members):
+            await member.kill()
+        async with trio.open_nursery() as nursery:
+            for member in pair.standby.members[:2]:
+                nursery.start_soon(member.start)
+        client = pair.standby_client
+        async with client.watch("lost", start_revision=lost + 1) as watch:
+            last = await pair.force()
+            assert (await client.put("lost", "new")).header.revision == 1004
+            with pytest.raises(Compacted):
+                await anext(watch)
+        assert last.header.revision == 3
+        await pair.standby.start_all()
+        await pair.standby.wait_converged()
+
+
+async def test_a_failing_attempt_cannot_unfence_a_forced_promotion(autojump_clock: MockClock, pair: Pair) -> None:
+    async def force_then_fail() -> None:
+        await pair.force()
+        raise PromotionFailed("the switch failed")
+
+    with pytest.raises(PromotionFailed):
+        await pair.promote(switch=force_then_fail)
+    assert await writable(pair) == ["standby"]
+
+
+@pytest.mark.parametrize("is_only_endpoint", [False, True])
+async def test_an_isolated_member_does_not_mean_that_the_source_is_lost(
+    autojump_clock: MockClock, large_pair: Pair, is_only_endpoint: bool
+) -> None:
+    first = large_pair.source.members[0]
+    large_pair.source.isolate(first)
+    await trio.sleep(10)
+    options = {"source": first.client, "source_endpoints": [first.client_url]} if is_only_endpoint else {}
+    with pytest.raises(PromotionFailed, match="may still have a quorum" if is_only_endpoint else "not fenced"):
+        await large_pair.force(**options)
+    assert machine_of(large_pair.standby).standby.active
+
+
+async def test_a_timeout_does_not_mean_that_the_source_is_lost(autojump_clock: MockClock, pair: Pair) -> None:
+    pair.source.network.partition("client", "m0")
+    with pytest.raises(PromotionFailed, match=r"cannot tell whether .*10.0.0.1:2379"):
+        await pair.force()
+    assert machine_of(pair.standby).standby.active
+
+
+@pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE, Code.INTERNAL])
+async def test_an_error_does_not_mean_that_the_source_is_lost(
+    autojump_clock: MockClock, pair: Pair, code: Code
+) -> None:
+    async def fail(_: object) -> None:
+        raise EtcdError(code, "an error")
+
+    with pytest.raises(PromotionFailed):
+        await pair.force(source=Intercepted(pair.source_client, m.AlarmRequest, fail))
+    assert await writable(pair) == ["source"]
+
+
+async def test_the_source_is_lost_if_a_majority_is_down(autojump_clock: MockClock, large_pair: Pair) -> None:
+    for member in large_pair.source.members[1:]:
+        await member.kill()
+    await large_pair.force()
+    await large_pair.standby_client.put("k", "v")
+
+
+async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockClock, tmp_path: Path) -> None:
+    async with open_pair(tmp_path, standby_settings={"quota_backend_bytes": 100_000}) as pair:
+        async with pair.following():
+            await pair.source_client.put("large", pair.runtime.random.randbytes(200_000))
+        await pair.source.members[0].kill()
+        with pytest.raises(PromotionFailed, match="quota-backend-bytes"):
+            await pair.force()
+        assert machine_of(pair.standby).standby.active
+
+
+async def test_a_member_that_has_not_started_blocks_nothing(autojump_clock: MockClock, pair: Pair) -> None:
+    """This is the state while `member replace` waits for the new host."""
+    await pair.standby.call_member_add(is_learner=True)
+    async with pair.following():
+        await pair.source_client.put("k", "v")
+    await pair.source.members[0].kill()
+    await pair.force()
+    assert await pair.standby_client.get_value("k") == b"v"

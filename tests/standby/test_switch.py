@@ -1,0 +1,37 @@
+"""The `--switch` command, and the signals that interrupt `standby promote`."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import trio
+
+from trioetcd.cli.replication.switch import run_switch, until_hangup
+
+
+async def test_cancellation_stops_the_children_of_the_script(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    async with trio.lowlevel.FdStream(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)) as pipe:
+        with (tmp_path / "pipe").open("wb"):  # until the child has opened it too
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run_switch, f"(trap '' TERM; echo started; exec sleep 30) > {tmp_path}/pipe & wait")
+                await pipe.receive_some()
+                nursery.cancel_scope.cancel()
+        with trio.fail_after(20):
+            assert await pipe.receive_some() == b""
+
+
+async def test_repeated_hangups_let_the_rollback_finish() -> None:
+    steps = []
+    async with until_hangup():
+        try:
+            signal.raise_signal(signal.SIGHUP)
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                signal.raise_signal(signal.SIGHUP)
+                await trio.sleep(0.01)
+                steps.append("rolled back")
+    assert steps == ["rolled back"]
