@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-import orjson
 import pytest
 import trio
 from trio.testing import MockClock
 
+from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.config import Url
@@ -174,7 +174,7 @@ async def test_the_live_tree_names_every_task(autojump_clock: MockClock) -> None
                 assert name in text
         for peer in cluster.members[1:]:
             assert f"peer {peer.id:x}" in text
-        lines = orjson.loads(await debug_tasks(cluster, member, "?format=json"))
+        lines = json_text.loads(await debug_tasks(cluster, member, "?format=json"))
         assert {"depth", "name", "waits_at"} <= lines[0].keys()
 
 
@@ -182,7 +182,7 @@ async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clo
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         nursery.start_soon(trio.sleep_forever, name="the one that hangs")
         await trio.sleep(60)
-        lines = orjson.loads(await debug_tasks(cluster, cluster.members[0], "?json"))
+        lines = json_text.loads(await debug_tasks(cluster, cluster.members[0], "?json"))
         (hangs,) = (line for line in lines if line["name"] == "the one that hangs")
         assert 50 <= hangs["waits_seconds"] <= 60
         (ticks,) = (line for line in lines if line["name"].endswith("_tick"))

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import jwt
-import orjson
 import pytest
 
 from tests.conformance.cases import Call, Case, Open, Take, case, delete, get, put, txn, watch
 from tests.conformance.test_conformance_auth import ALICE, ROOT, alice, auth, grant, login, root
+from trioetcd import json_text
 
 pytestmark = pytest.mark.conformance
 KEY = Path(__file__).with_name("hs256.key")
@@ -37,7 +37,7 @@ SETUP = case(
 
 
 def signed(method: str = "HS256", secret: bytes | None = SECRET, **claims: Any) -> dict[str, str]:
-    return {"Authorization": jwt.PyJWS().encode(orjson.dumps(claims), secret, method)}
+    return {"Authorization": jwt.PyJWS().encode(json_text.dumps(claims), secret, method)}
 
 
 def made(name: str = "alice", revision: float = REVISION, **claims: Any) -> dict[str, str]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-import orjson
 from trio.testing import MockClock
 
+from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
@@ -54,7 +54,7 @@ async def test_one_member_reports_on_all(autojump_clock: MockClock) -> None:
         await leader.client.put("key", "value")
         await cluster.wait_converged()
         asked, other = cluster.others(leader)
-        overview = orjson.loads((await get(cluster, asked, "/ui/overview")).body)
+        overview = json_text.loads((await get(cluster, asked, "/ui/overview")).body)
         assert overview["id"] == f"{asked.id:x}"
         assert [one["name"] for one in overview["members"]] == ["m0", "m1", "m2"]
         for one in overview["members"]:
@@ -63,7 +63,7 @@ async def test_one_member_reports_on_all(autojump_clock: MockClock) -> None:
             assert bool(one["overview"]["behind"]) is (one["id"] == f"{leader.id:x}")
         await other.kill()
         autojump_clock.jump(1)
-        overview = orjson.loads((await get(cluster, asked, "/ui/overview")).body)
+        overview = json_text.loads((await get(cluster, asked, "/ui/overview")).body)
         errors = {one["id"]: one.get("error") for one in overview["members"]}
         assert errors.pop(f"{other.id:x}")
         assert set(errors.values()) == {None}
@@ -72,7 +72,7 @@ async def test_one_member_reports_on_all(autojump_clock: MockClock) -> None:
 async def test_an_older_member_is_up_but_has_no_overview(autojump_clock: MockClock, monkeypatch) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
         monkeypatch.setattr("trioetcd.peer.overviews.OVERVIEW_PATH", "/members/unknown")
-        overview = orjson.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)
+        overview = json_text.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)
         assert [one.get("is_silent", False) for one in overview["members"]] == [False, True, True]
 
 
@@ -90,4 +90,4 @@ async def test_the_overview_is_for_users_while_auth_is_on(autojump_clock: MockCl
         assert (await get(cluster, member, "/ui/overview", "nonsense")).status == 401
         answer = await member.client.call(m.AuthenticateRequest(name="root", password="secret"))
         overview = await get(cluster, member, "/ui/overview", answer.token)
-        assert orjson.loads(overview.body)["user"] == "root"
+        assert json_text.loads(overview.body)["user"] == "root"

@@ -18,7 +18,17 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 ROOT = Path(__file__).parents[2]
 SMOKE = Path(__file__).with_name("smoke.py")
 PINNED = ("--constraint", ROOT / "constraints.txt")
-NEWEST_PYTHON = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())[-1]
+NEWEST_PYTHON = "3.15"
+NEWEST_WITH_LEVELDB = "3.14"
+USES_THE_PLUGIN = """
+import subprocess, sys
+
+def test_the_cli(etcd):
+    command = [sys.executable, "-m", "trioetcd", "--endpoints", etcd.endpoints[0], "put", "k", "v"]
+    subprocess.run(command, check=True)
+    with etcd.connect() as client:
+        assert client.get_value("k") == b"v"
+"""
 
 
 def run(*command: str | Path, cwd: Path | None = None) -> str:
@@ -66,16 +76,35 @@ def test_the_lowest_declared_versions_work(wheel: Path, tmp_path: Path) -> None:
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
-def test_the_newest_python_and_dependencies_work(wheel: Path, tmp_path: Path) -> None:
-    python: str | Path | None = shutil.which(f"python{NEWEST_PYTHON}")
-    if python is None:
-        prefix = tmp_path / "python"
-        run(require("micromamba"), "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={NEWEST_PYTHON}")
-        python = prefix / "bin/python"
-    run(install(tmp_path, wheel, python=python), SMOKE, "client", "server", cwd=tmp_path)
+def find_python(version: str, folder: Path) -> str | Path:
+    if found := shutil.which(f"python{version}"):
+        return found
+    run(require("micromamba"), "create", "-qy", "-p", folder / "python", "-c", "conda-forge", f"python={version}")
+    return folder / "python/bin/python"
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.12", NEWEST_PYTHON])
+def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Path) -> None:
+    python = install(tmp_path, wheel, python=find_python(NEWEST_WITH_LEVELDB, tmp_path))
+    run(python, SMOKE, "client", "server", cwd=tmp_path)
+
+
+def test_the_newest_python_needs_no_compiler(wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """PyYAML has no wheel for this version, but falls back to pure Python."""
+    require_full_run()
+    base = find_python(NEWEST_PYTHON, tmp_path)
+    for compiler in ("CC", "CXX", "RUSTC"):
+        monkeypatch.setenv(compiler, "false")
+    python = install(tmp_path, wheel, *PINNED, "--no-cache", "pytest", python=base)
+    run(python, SMOKE, "client", cwd=tmp_path)
+    (tmp_path / "test_plugin.py").write_text(USES_THE_PLUGIN)
+    assert "1 passed" in run(python, "-m", "pytest", "-W", "error", cwd=tmp_path)
+    serve = subprocess.run([python, "-m", "trioetcd", "serve"], cwd=tmp_path, capture_output=True, check=False)
+    assert serve.returncode == 1
+    assert f"with Python 3.12 to {NEWEST_WITH_LEVELDB}".encode() in serve.stderr
+    assert not (tmp_path / "default.trioetcd").exists()
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.12", NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
 @pytest.mark.parametrize(
     ("platform", "leveldb_since"),
     [
@@ -87,5 +116,6 @@ def test_the_newest_python_and_dependencies_work(wheel: Path, tmp_path: Path) ->
 )
 def test_installing_needs_no_compiler(platform: str, leveldb_since: str | None, version: str) -> None:
     target = (f"--python-platform={platform}", f"--python-version={version}", "--python", sys.executable)
-    resolved = uv("pip", "compile", "--only-binary=:all:", *target, *PINNED, ROOT / "pyproject.toml")
-    assert ("\nplyvel" in resolved) == (leveldb_since is not None and version >= leveldb_since)
+    wheels = ["--only-binary=:all:", *(["--no-binary=pyyaml"] if version == NEWEST_PYTHON else [])]
+    resolved = uv("pip", "compile", *wheels, *target, *PINNED, ROOT / "pyproject.toml")
+    assert ("\nplyvel" in resolved) == (leveldb_since is not None and leveldb_since <= version <= NEWEST_WITH_LEVELDB)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.config.errors import ConfigError
 
 _SIZE_DEFAULT_MB: Final = 100
@@ -33,7 +32,7 @@ class Rotation(NamedTuple):
 def parse_rotation(text: str) -> Rotation:
     """Parse `--log-rotation-config-json`. Raises `ConfigError` if it is invalid."""
     try:
-        settings: Any = orjson.loads(text or "{}")
+        settings: Any = json_text.loads(text or "{}")
     except ValueError as error:
         raise ConfigError(f"--log-rotation-config-json={text} is not valid JSON: {error}") from error
     if not isinstance(settings, dict):

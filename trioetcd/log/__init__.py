@@ -11,7 +11,6 @@ member.
 
 from __future__ import annotations
 
-import json
 import os
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, MutableMapping
@@ -20,8 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, cast
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.config import ConfigError, LogConfig
 from trioetcd.config.log_rotation import Rotation
 from trioetcd.log.files import LogFile
@@ -214,10 +212,7 @@ def _render_json(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> b
 
 
 def _json(value: Any) -> bytes:
-    try:
-        return orjson.dumps(value, default=_plain, option=orjson.OPT_NON_STR_KEYS)
-    except TypeError:  # orjson rejects integers above 64 bits and strings with surrogates
-        return json.dumps(value, default=_plain, separators=(",", ":")).encode()
+    return json_text.dumps_any(value, _plain)
 
 
 def _render_console(_sink: Any, _method: str, event: MutableMapping[str, Any]) -> bytes:

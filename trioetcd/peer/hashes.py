@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Any, Final
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import HashUnavailable, PeerHash
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
@@ -41,7 +40,7 @@ class HashFetcher:
         raise HashUnavailable(reason)
 
     async def _fetch(self, url: str, revision: int) -> PeerHash:
-        body = orjson.dumps({"revision": revision})
+        body = json_text.dumps({"revision": revision})
         response = await get(self._dialer, url, "/members/hashkv", [(b"Content-Type", b"application/json")], body)
         if response.headers.get(b"x-etcd-cluster-id") != b"%x" % self._cluster_id:
             raise HashUnavailable("the response is from another cluster")
@@ -55,7 +54,7 @@ class HashFetcher:
 def decode_hash(body: bytes) -> PeerHash | None:
     """Decode a response body, or return None if it is malformed."""
     try:
-        response: Any = orjson.loads(body)
+        response: Any = json_text.loads(body)
         fields = (response["hash"], response["header"]["revision"], response["compact_revision"])
     except (ValueError, TypeError, KeyError):
         return None

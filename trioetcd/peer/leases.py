@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
 
-import orjson
 import trio
 
+from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError
@@ -98,12 +98,12 @@ async def handle_batch(handler: RaftHandler, body: bytes) -> LeaseReply:
         ttls = await handler.lease_keep_alive_many(_numbers(body))
     except (ValueError, NotPrimary) as error:
         return _refusal(error)
-    return LeaseReply(200, orjson.dumps(ttls))
+    return LeaseReply(200, json_text.dumps(ttls))
 
 
 def _numbers(body: bytes) -> list[int]:
     """Parse a JSON array of integers, or raise `ValueError`."""
-    numbers = orjson.loads(body)
+    numbers = json_text.loads(body)
     if not isinstance(numbers, list) or not all(type(one) is int for one in numbers):
         raise ValueError("expected an array of integers")
     return numbers
@@ -155,7 +155,7 @@ class LeaseForwarder:
 
     async def _send_batch(self, member_id: int, batch: Sequence[tuple[int, Parked]]) -> None:
         try:
-            body = orjson.dumps([lease_id for lease_id, _ in batch])
+            body = json_text.dumps([lease_id for lease_id, _ in batch])
             response = await forward(
                 self._transport, member_id, BATCH_PATH, [JSON], body, silence_seconds=_BATCH_SECONDS
             )

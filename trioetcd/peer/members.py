@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.storage.members import Member
 
 
@@ -25,13 +24,13 @@ def encode_members(members: Iterable[Member]) -> bytes:
         | ({"isLearner": True} if one.is_learner else {})
         for one in members
     ]
-    return orjson.dumps(rows) + b"\n"
+    return json_text.dumps(rows) + b"\n"
 
 
 def decode_members(data: bytes) -> tuple[Member, ...]:
     """Decode a member list, ignoring unknown fields, or raise `BadMembers`."""
     try:
-        rows = orjson.loads(data)
+        rows = json_text.loads(data)
     except ValueError as error:
         raise BadMembers(f"expected a JSON array of members, got {data[:80]!r}") from error
     if not isinstance(rows, list):

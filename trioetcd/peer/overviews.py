@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Any, Final
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.node.environment import Dialer
 from trioetcd.node.monitoring.overview import HasNoOverview, NotReached, Overview
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
@@ -37,7 +36,7 @@ class OverviewFetcher:
         if response.status != HTTPStatus.OK:
             raise HasNoOverview
         try:
-            overview: Any = orjson.loads(response.body)
+            overview: Any = json_text.loads(response.body)
         except ValueError as error:
             raise NotReached(f"its overview is malformed: {error}") from error
         if not isinstance(overview, dict):

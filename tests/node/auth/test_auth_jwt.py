@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import jwt
-import orjson
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
+from trioetcd import json_text
 from trioetcd.api.errors import ApiError
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
@@ -85,7 +85,7 @@ def signed(
 
 
 def token(claims: Claims, *, key: str = "rsa", method: str = "RS256", headers: dict[str, Any] | None = None) -> str:
-    return jwt.PyJWS().encode(orjson.dumps(claims), FILES[key], method, headers=headers)
+    return jwt.PyJWS().encode(json_text.dumps(claims), FILES[key], method, headers=headers)
 
 
 GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
@@ -169,7 +169,7 @@ def test_valid_claims_are_accepted() -> None:
 def _with_header(**header: object) -> str:
     """A token whose header was changed after it was signed."""
     _, claims, signature = token(GOOD).split(".")
-    return ".".join((urlsafe_b64encode(orjson.dumps(header)).rstrip(b"=").decode(), claims, signature))
+    return ".".join((urlsafe_b64encode(json_text.dumps(header)).rstrip(b"=").decode(), claims, signature))
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,7 @@ def _with_header(**header: object) -> str:
         token(GOOD).rsplit(".", 1)[0] + ".",
         jwt.PyJWS().encode(b"[]", FILES["rsa"], "RS256"),
         jwt.PyJWS().encode(b"{", FILES["rsa"], "RS256"),
-        jwt.PyJWS().encode(orjson.dumps(GOOD), None, "none"),
+        jwt.PyJWS().encode(json_text.dumps(GOOD), None, "none"),
     ],
 )
 def test_foreign_tokens_are_rejected(made: str) -> None:
@@ -205,7 +205,7 @@ def test_foreign_tokens_are_rejected(made: str) -> None:
 def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
     """The algorithm confusion attack: the token is signed with HMAC, using the public key as the secret."""
     algorithm = jwt.algorithms.HMACAlgorithm(jwt.algorithms.HMACAlgorithm.SHA256)
-    parts = [orjson.dumps({"alg": "HS256", "typ": "JWT"}), orjson.dumps(GOOD)]
+    parts = [json_text.dumps({"alg": "HS256", "typ": "JWT"}), json_text.dumps(GOOD)]
     body = b".".join(urlsafe_b64encode(part).rstrip(b"=") for part in parts)
     made = b".".join((body, urlsafe_b64encode(algorithm.sign(body, FILES["rsa.pub"])).rstrip(b"="))).decode()
     assert signed("RS256", None, "rsa.pub").find(made, 1) is None

@@ -1,8 +1,8 @@
-r"""Decodes JSON into messages, using orjson and generated code.
+r"""Decodes JSON into messages, using msgspec and generated code.
 
 The generated decoders accept only input that Go also accepts. Everything else falls back to `exact.py`, which either
-decodes it or produces etcd's error. This covers input that orjson rejects but Go allows: invalid UTF-8, unpaired
-surrogates, numbers too large for a double, and nesting deeper than 1024. Input with \u escapes always uses
+decodes it or produces etcd's error. This covers input that msgspec rejects but Go allows: invalid UTF-8, unpaired
+surrogates, numbers too large for a double, and very deep nesting. Input with \u escapes always uses
 `exact.py`, because Go's result can depend on the raw bytes.
 """
 
@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final, TypeVar
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.api.go_compat.scanner import LONG_BYTES
 from trioetcd.api.json_codec.compiled import DECODERS
 
@@ -32,7 +31,7 @@ def decode(cls: type[T], data: bytes) -> T:
     # Searching for one byte, given as an int, uses memchr and is much faster than a substring search.
     if _BACKSLASH not in data or b"\\u" not in data:
         try:
-            message: T = DECODERS[cls](orjson.loads(data))
+            message: T = DECODERS[cls](json_text.loads(data))
         except (ValueError, TypeError):
             pass  # fall back to `exact.py`
         else:
@@ -46,7 +45,7 @@ def decode_single(cls: type[T], data: bytes) -> T | None:
     """Decode exactly one message with the generated decoder, or return None if it cannot."""
     if b"\\u" not in data:
         try:
-            message: T = DECODERS[cls](orjson.loads(data))
+            message: T = DECODERS[cls](json_text.loads(data))
         except (ValueError, TypeError):
             return None
         else:

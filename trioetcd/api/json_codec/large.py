@@ -10,9 +10,9 @@ import re
 from collections.abc import Generator, Iterator
 from typing import Any, Final, TypeVar
 
-import orjson
 from pybase64 import b64decode
 
+from trioetcd import json_text
 from trioetcd.api.go_compat import json as go_json
 from trioetcd.api.go_compat.scanner import LONG_BYTES, PLAIN_TEXT, Scanner, scanned_value
 from trioetcd.api.json_codec import exact as json_exact
@@ -211,7 +211,7 @@ def _decode_short(cls: type, text: bytes, depth: int) -> Any:
     if b"\\u" not in text:
         deeper = (depth,) if depth and contains_itself(cls) else ()
         try:
-            message = DECODERS[cls](orjson.loads(text), *deeper)
+            message = DECODERS[cls](json_text.loads(text), *deeper)
         except (ValueError, TypeError):
             pass  # fall back to `exact.py`
         else:

@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_unary_error
 from trioetcd.frontend.metadata import call_context
@@ -79,7 +78,7 @@ class OverviewPage:
             head = self._errors.of(error).prepared(request.headers)
             await connection.respond_prepared(head, encode_unary_error(error))
         else:
-            await connection.respond_prepared(self._ok, orjson.dumps(overview))
+            await connection.respond_prepared(self._ok, json_text.dumps(overview))
 
 
 def ui_routes(*, overview: GetOverview) -> dict[str, Route]:

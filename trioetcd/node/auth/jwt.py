@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeGuard
 
 import jwt
-import orjson
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
+from trioetcd import json_text
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
@@ -86,8 +86,8 @@ class SignedTokens:
         if self._private_key is None:
             raise ApiError(*VERIFY_ONLY)
         expires_at = int(self._wall_seconds() + self._ttl_seconds)
-        header = orjson.dumps({"alg": self._name, "typ": "JWT"})
-        claims = orjson.dumps({"exp": expires_at, "revision": revision, "username": username})
+        header = json_text.dumps({"alg": self._name, "typ": "JWT"})
+        claims = json_text.dumps({"exp": expires_at, "revision": revision, "username": username})
         signed = b".".join((_base64(header), _base64(claims)))
         signature = self._algorithm.sign(signed, self._private_key)
         return b".".join((signed, _base64(signature))).decode()
@@ -108,8 +108,8 @@ class SignedTokens:
 def _read_claims(payload: bytes) -> _Checked | None:
     """Parse the claims, or return None if any is missing or mistyped (see etcd issue 15676)."""
     try:
-        claims = orjson.loads(payload)
-    except orjson.JSONDecodeError:
+        claims = json_text.loads(payload)
+    except ValueError:
         return None
     if not isinstance(claims, dict):
         return None

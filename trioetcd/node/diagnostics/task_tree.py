@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-import orjson
 import trio
+
+from trioetcd import json_text
 
 POLL_SECONDS: Final = 5.0
 TASKS_PER_SLICE: Final = 500
@@ -79,7 +80,7 @@ def task_lines(times: TaskTimes = NO_TIMES) -> Iterator[TaskLine]:
 def render(*, as_json: bool, times: TaskTimes = NO_TIMES) -> bytes:
     """Render the task tree as JSON or indented text."""
     if as_json:
-        return orjson.dumps([line._asdict() for line in task_lines(times)])
+        return json_text.dumps([line._asdict() for line in task_lines(times)])
     return "".join(f"{_text(line)}\n" for line in task_lines(times)).encode()
 
 

@@ -9,13 +9,11 @@ call is abbreviated, so that an anonymous client cannot write long lines.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-import orjson
-
+from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import Rpc
@@ -108,10 +106,7 @@ def _only_reads(request: object) -> bool:
 
 
 def _encode(line: dict[str, Any]) -> bytes:
-    try:
-        return orjson.dumps(line, default=_text, option=orjson.OPT_APPEND_NEWLINE)
-    except orjson.JSONEncodeError:  # orjson rejects deep nesting and lone surrogates
-        return json.dumps(line, default=_text, separators=(",", ":")).encode() + b"\n"
+    return json_text.dumps_any(line, _text) + b"\n"
 
 
 def _text(value: object) -> str:
