@@ -220,7 +220,7 @@ INTERNAL = {
     "Lease": {"abandon", "catch_up", "guarding", "keep", "lost_error"},
     "Mirror": {"apply", "replace", "replicate"},
     "Transaction": {"commit"},
-    "Watch": {"aclose", "next_revision_events", "start"},
+    "Watch": {"aclose", "next_nowait", "next_revision_events", "start"},
 }
 
 

@@ -40,7 +40,12 @@ async def test_a_watch_sends_its_options_and_yields_events_in_order() -> None:
     async def handle(call: Call) -> None:
         assert call.headers[b"grpc-metadata-hasleader"] == b"true"
         assert await call.begin() == m.WatchCreateRequest(
-            key=b"a", range_end=b"b", start_revision=3, prev_kv=True, filters=[m.FilterType.NODELETE]
+            key=b"a",
+            range_end=b"b",
+            start_revision=3,
+            prev_kv=True,
+            progress_notify=True,
+            filters=[m.FilterType.NODELETE],
         )
         await call.tell(created(9))
         await call.tell(batch(3, 4))

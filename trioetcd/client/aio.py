@@ -311,10 +311,11 @@ class Client(ClientFacade[Runner]):
             transaction = attempts.begin()
             try:
                 result = await function(Transaction(self.runner, Handle(transaction)))
-            except core.Compacted:  # the read revision was compacted
-                continue
-            if await self.runner.run(partial(attempts.commit, transaction)):
-                return result
+            except* core.Compacted:  # concurrent reads raise it in an exception group
+                pass  # the next attempt reads at a newer revision
+            else:
+                if await self.runner.run(partial(attempts.commit, transaction)):
+                    return result
 
 
 def in_thread(

@@ -45,7 +45,12 @@ def background_tasks(
         components.leaderless.run,
         components.quota.run,
         WatchResync(machine=machine).run,
-        ProgressNotifier(machine=machine, interval_seconds=progress_seconds, random=environment.random).run,
+        ProgressNotifier(
+            machine=machine,
+            compactor=components.compactor,
+            interval_seconds=progress_seconds,
+            random=environment.random,
+        ).run,
         VersionMonitor(machine=machine, transport=transport, leadership=leadership, proposals=proposals, log=log).run,
         LeaseExpiry(lessor=components.lessor, leadership=leadership, proposals=proposals, log=log).run,
         Purge(

@@ -5,7 +5,8 @@ a stream, so a slow reader's watch is cancelled and later recreated (see `grpc_w
 
 A watch resumes at `next_revision`, which is one past the revision of the latest event or progress notification. Without
 a start revision, it is initialized from the `created` response. This relies on servers never splitting a revision's
-events across responses.
+events across responses. Every watch requests progress notifications, because a quiet watch would otherwise resume at a
+revision that has long been compacted.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client.backoff import Backoff
+from trioetcd.client.blocks import Reads
 from trioetcd.client.errors import Compacted, DeadlineExceeded, EtcdError, RolledBack, Unavailable, error_of_reason
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 from trioetcd.client.transport.channel import STALE_TOKEN, Caller
@@ -38,7 +40,7 @@ class Watch:
 
     The watch resumes automatically after a connection or member fails. Iteration raises `Compacted` if the next
     revision has been compacted, or another `EtcdError` if the server rejects the watch. Cancellation does not lose
-    events. Use a watch from one task at a time.
+    events. The iteration ends when the block exits.
     """
 
     def __init__(self, *, channel: Caller, request: m.WatchCreateRequest, random: Random) -> None:
@@ -46,7 +48,8 @@ class Watch:
         self._request = request
         self._backoff = Backoff(random)
         self._next_revision = request.start_revision  # if 0, set by the `created` response
-        self.header = m.ResponseHeader()  # from the latest response
+        self.header: m.ResponseHeader = m.ResponseHeader()
+        """The header of the latest response."""
         self.reconnects = True
         """If False, a broken connection raises Unavailable instead of resuming the watch."""
         self._highest_revision = 0  # in any response header
@@ -54,6 +57,7 @@ class Watch:
         self._failure: EtcdError | None = None
         self._connection = AsyncExitStack()
         self._messages: Messages | None = None
+        self._reads = Reads("watch")
 
     @property
     def next_revision(self) -> int:
@@ -68,27 +72,22 @@ class Watch:
         return self
 
     async def __anext__(self) -> m.Event:
-        if self._events:
-            await trio.lowlevel.checkpoint()
-        elif self._failure is not None:
-            await trio.lowlevel.checkpoint()
-            raise self._failure
-        while not self._events:
-            await self._receive()
+        await self._wait_events()
         return self._events.popleft()
 
+    def next_nowait(self) -> m.Event:
+        """Return the next event if it has already been received. Raises `trio.WouldBlock` otherwise."""
+        try:
+            return self._events.popleft()
+        except IndexError:
+            raise trio.WouldBlock from None
+
     async def next_response(self) -> m.WatchResponse:
-        """Return the next response that contains events or a progress notification."""
-        while True:
-            if self._failure is not None:
-                await trio.lowlevel.checkpoint()
-                raise self._failure
-            response = await self._receive()
-            if response is not None and not response.created:
-                events = [*self._events]
-                self._events.clear()
-                if events or not response.events:
-                    return replace(response, events=events)
+        """Return the next response that contains events or, with `progress_notify`, a progress notification.
+
+        Raises RuntimeError if the block exits first.
+        """
+        return await self._reads.run(self._receive_response)
 
     def revisions(self) -> Revisions:
         """Iterate over the events grouped by revision, so that each transaction's changes arrive in one list."""
@@ -96,11 +95,8 @@ class Watch:
 
     async def next_revision_events(self) -> list[m.Event]:
         """Return all events of the next revision."""
-        events = [await anext(self)]
-        revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
-        while self._events and _revision_of(self._events[0]) == revision:
-            events.append(self._events.popleft())
-        return events
+        await self._wait_events()
+        return self._pop_revision()
 
     async def start(self) -> None:
         """Wait until a server has created the watch. All later writes will be reported.
@@ -125,12 +121,46 @@ class Watch:
                 return
 
     async def aclose(self) -> None:
-        """Close the watch and cancel it on the server."""
+        """End the iteration, and cancel the watch on the server."""
+        await self._reads.aclose()
+        self._events.clear()
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
         self._messages = None
         await self._connection.aclose()
 
+    async def _wait_events(self) -> None:
+        if self._events:
+            await trio.lowlevel.checkpoint()
+        while not self._events:
+            await self._reads.next(self._receive_events)
+
+    async def _receive_events(self) -> None:
+        while not self._events:
+            await self._receive()
+
+    async def _receive_response(self) -> m.WatchResponse:
+        while True:
+            response = await self._receive()
+            if response is not None and not response.created:
+                events = [*self._events]
+                self._events.clear()
+                if events or (self._request.progress_notify and not response.events):
+                    return replace(response, events=events)
+
+    def _pop_revision(self) -> list[m.Event]:
+        events = [self.next_nowait()]
+        revision = _revision_of(events[0])  # servers never split a revision, so the rest is already buffered
+        while self._events and _revision_of(self._events[0]) == revision:
+            events.append(self._events.popleft())
+        return events
+
     async def _receive(self) -> m.WatchResponse | None:
         """Return the next response, or None after losing or reopening the connection."""
+        if self._failure is not None:
+            await trio.lowlevel.checkpoint()
+            raise self._failure
         try:
             if self._messages is None:
                 await self._connect()
@@ -140,7 +170,7 @@ class Watch:
                 self._take(response)
                 return response
         except FellBehind:  # the next call recreates the watch at `next_revision`
-            await self.aclose()
+            await self._disconnect()
         except _BROKEN as error:
             self._messages = None
             # Passing the error on lets the channel move away from the endpoint that failed.
@@ -188,7 +218,7 @@ class Watch:
             key=original.key,
             range_end=original.range_end,
             start_revision=self._next_revision,
-            progress_notify=original.progress_notify,
+            progress_notify=True,
             filters=original.filters,
             prev_kv=original.prev_kv,
         )
@@ -235,6 +265,10 @@ class Revisions:
 
     async def __anext__(self) -> list[m.Event]:
         return await self._watch.next_revision_events()
+
+    def next_nowait(self) -> list[m.Event]:
+        """Return the next revision's events if they have already been received. Raises `trio.WouldBlock` otherwise."""
+        return self._watch._pop_revision()  # noqa: SLF001 # the watch's own iterator
 
 
 def _cancellation(response: m.WatchResponse) -> EtcdError:

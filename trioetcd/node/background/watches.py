@@ -6,6 +6,7 @@ from random import Random
 
 import trio
 
+from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.parking import Signal
 from trioetcd.node.slicing import run_slices
 from trioetcd.storage.engine import EngineClosed
@@ -39,16 +40,29 @@ class WatchResync:
 
 
 class ProgressNotifier:
-    """Sends periodic progress notifications to idle watchers, with up to 10% jitter."""
+    """Sends progress notifications: periodically to idle watchers, and after each compaction.
 
-    def __init__(self, *, machine: StateMachine, interval_seconds: float, random: Random) -> None:
-        self._hub = machine.watch_hub
+    etcd only sends the periodic ones. Until the next of those, a quiet watch could not resume after a compaction.
+    """
+
+    def __init__(self, *, machine: StateMachine, compactor: Compactor, interval_seconds: float, random: Random) -> None:
+        self._machine = machine
+        self._compactor = compactor
         self._interval_seconds = interval_seconds
         self._random = random
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Notify until cancelled."""
-        task_status.started()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_compactions)
+            task_status.started()
+            while True:
+                await trio.sleep(self._interval_seconds * (1 + _JITTER * self._random.random()))
+                await run_slices(self._machine.watch_hub.notify_progress())
+
+    async def _follow_compactions(self) -> None:
+        revision = 0
         while True:
-            await trio.sleep(self._interval_seconds * (1 + _JITTER * self._random.random()))
-            await run_slices(self._hub.notify_progress())
+            await self._compactor.wait_compacted(revision + 1)
+            revision = self._machine.store.compaction.finished_revision
+            await run_slices(self._machine.watch_hub.notify_progress(only_idle=False))

@@ -288,12 +288,12 @@ class WatchHub:
         self._progress_requested[stream] = None
         self._send_progress()
 
-    def notify_progress(self) -> Generator[None, None, None]:
-        """Send periodic progress notifications to idle watchers that requested them."""
+    def notify_progress(self, *, only_idle: bool = True) -> Generator[None, None, None]:
+        """Send progress notifications to the watchers that requested them."""
         watchers = 0
         for stream in tuple(self._streams):
             if stream in self._streams:  # it may have closed between steps
-                stream.notify_progress()
+                stream.notify_progress(only_idle=only_idle)
                 watchers += stream.watcher_count
             if watchers >= _WATCHERS_PER_SLICE:
                 watchers = 0

@@ -104,15 +104,17 @@ class WatchStream:
         """Queue a progress notification with watch ID -1 once all watchers are synced."""
         self._hub.request_progress(self)
 
-    def notify_progress(self) -> None:
-        """Queue progress notifications for watchers that requested them and had no events since the last call.
+    def notify_progress(self, *, only_idle: bool = True) -> None:
+        """Queue progress notifications for watchers that requested them.
 
-        Nothing is queued if the stream has unsent responses.
+        `only_idle` skips watchers that had events since the last call. Nothing is queued if the stream has unsent
+        responses.
         """
         revision = self._hub.store.revision
         quiet = not self._queue
         for watcher in self._watchers.values():
-            if watcher.progress_notify and watcher.idle and quiet and self._can_report_progress(watcher, revision):
+            is_due = watcher.progress_notify and (watcher.idle or not only_idle)
+            if is_due and quiet and self._can_report_progress(watcher, revision):
                 self.push(WatchDelivery(watcher.id, revision))
             watcher.idle = True
 

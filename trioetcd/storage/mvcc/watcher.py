@@ -63,8 +63,8 @@ class Receiver(Protocol):
     def push(self, delivery: WatchDelivery) -> None:
         """Queue a response."""
 
-    def notify_progress(self) -> None:
-        """Queue progress notifications for idle watchers that requested them."""
+    def notify_progress(self, *, only_idle: bool) -> None:
+        """Queue progress notifications for the watchers that requested them."""
 
     def push_events(self, watcher: Watcher, events: Sequence[SharedEvent], revision: int) -> None:
         """Queue a watcher's events. `revision` is the store's current revision."""
