@@ -50,6 +50,7 @@ from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.metrics import follower_stats, peer_metrics
 from trioetcd.peer.overviews import OverviewFetcher
 from trioetcd.peer.promotion import PromotionForwarder
+from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
 
 GRACE_SECONDS: Final = 5.0
@@ -231,6 +232,7 @@ class _Tree:
             ),
             handler=self._peer_handler,
             dialer=self._environment.dialer,
+            timeouts=PeerTimeouts.of(self._config),
             wall_clock=self._environment.wall_seconds,
             log=self._log,
         )
