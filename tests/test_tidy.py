@@ -74,7 +74,7 @@ BANS = (
         "threading.",
         "there is one thread, and Trio has it",
         owners=(
-            "production/wal_thread.py",
+            *("production/wal_thread.py", "storage/engine/leveldb.py"),
             *("client/blocking.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
         ),
     ),
