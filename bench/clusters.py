@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench import generator
 from bench.requests import fill
-from tests.harness.calls import call, status, wait_leader
+from tests.harness.calls import call, wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, running
@@ -78,8 +78,3 @@ def _enable_auth(server: Server) -> None:
 def log_in(server: Server) -> str:
     """Return a token for the non-root user."""
     return str(call(server, "/v3/auth/authenticate", {"name": USER, "password": USER})["token"])
-
-
-def leader_seen_by(server: Server) -> int:
-    """Return the leader ID that a member reports, or 0 if it has no leader."""
-    return int(status(server).get("leader", 0))

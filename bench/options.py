@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.clusters import KINDS
-from bench.go_generator import LINES, STANDARD_LINES
+from bench.go_generator import LINES, SCENARIOS, STANDARD_LINES
 from bench.json_workloads import WORKLOADS
 
 EXAMPLES = """examples:
@@ -17,6 +17,7 @@ EXAMPLES = """examples:
     python -m bench workloads --fsync-ms 3 --objects 4000
     python -m bench workloads --servers HEAD~1,trioetcd --lines update,list
     python -m bench workloads --servers trioetcd --lines update --rounds 1 --profile
+    python -m bench stress --scenarios kill,freeze --faults 10
     python -m bench keys scale --keys 100000
     python -m bench load --workloads put,range --connections 1,64 --members 3
 
@@ -34,6 +35,9 @@ class Options:
     rounds: int
     members: int | None
     lines: tuple[str, ...]
+    turns: int
+    scenarios: tuple[str, ...]
+    faults: int
     objects: int
     fsync_ms: float
     profile: bool
@@ -55,6 +59,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     names = [name for name, _ in benchmarks]
     given["benchmarks"] = tuple(given["benchmarks"]) or (("load",) if given["workloads"] else tuple(names))
     known = {"benchmarks": names, "workloads": [workload.name for workload in WORKLOADS], "lines": LINES}
+    known["scenarios"] = SCENARIOS
     if given["benchmarks"] != ("workloads",):
         known["servers"] = KINDS
         if given["fsync_ms"] or given["profile"]:
@@ -64,7 +69,7 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     for option, choices in known.items():
         if unknown := set(given[option]) - set(choices):
             parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
-    for option in ("seconds", "rounds", "members", "objects", "keys", "scale", "soak_minutes"):
+    for option in ("seconds", "rounds", "turns", "faults", "members", "objects", "keys", "scale", "soak_minutes"):
         if given[option] is not None and not 0 < given[option] < math.inf:
             parser.error(f"--{option.replace('_', '-')} must be positive")
     if not 0 <= given["fsync_ms"] < math.inf:
@@ -95,16 +100,21 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
 
     add = parser.add_argument_group("options for `workloads`").add_argument
     add("--lines", type=_names, default=STANDARD_LINES, help=f"any of {', '.join(LINES)} (default: all but compact)")
+    add("--turns", type=int, default=3, help="alternating turns into which each measurement is divided (default: 3)")
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
     add("--profile", action="store_true", help="write a py-spy profile of each member and line to DIR/profiles")
+
+    add = parser.add_argument_group("options for `stress`").add_argument
+    add("--scenarios", type=_names, default=SCENARIOS, help=f"any of {', '.join(SCENARIOS)} (default: all)")
+    add("--faults", type=int, default=3, help="leader failures per round (default: 3)")
 
     add = parser.add_argument_group("options for the other benchmarks").add_argument
     add("--workloads", type=_names, default=(), help="for `load`, any of " + ", ".join(w.name for w in WORKLOADS))
     add("--connections", type=_numbers, default=(), help="connection counts (default: depends on the workload)")
     add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="load generator for JSON requests")
     add("--keys", type=int, default=1_000_000, help="number of keys for `keys` and `waits` (default: 1,000,000)")
-    add("--scale", type=float, default=1.0, help="size factor for scale, catch-up, rewrite, capacity and standby")
+    add("--scale", type=float, default=1.0, help="size factor for stress, scale, catch-up, rewrite and others")
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
 

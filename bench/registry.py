@@ -11,7 +11,6 @@ from bench import (
     catch_up,
     clients,
     durability,
-    failover,
     fixtures,
     grpc,
     keys,
@@ -19,6 +18,7 @@ from bench import (
     rewrite,
     scale,
     standby,
+    stress,
     waits,
     workloads,
 )
@@ -39,6 +39,7 @@ BENCHMARKS = (
     Benchmark(
         "workloads", "Kubernetes, registry and lock traffic over gRPC with TLS", workloads.measure, workloads.page
     ),
+    Benchmark("stress", "a bystander's latency and errors during failures and overload", stress.measure, stress.page),
     Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark(
         "load",
@@ -70,7 +71,6 @@ BENCHMARKS = (
     Benchmark("capacity", "one large member: restart, compaction, a new follower", capacity.measure, capacity.page),
     Benchmark("scale", "cost per lease, watcher and key", scale.measure, scale.page),
     Benchmark("waits", "latency of other clients during one large request", waits.measure, waits.page),
-    Benchmark("failover", "time without a leader after kill -9", failover.measure, failover.page),
     Benchmark("catch-up", "time for a restarted follower to catch up", catch_up.measure, catch_up.page),
     Benchmark("standby", "lag of a standby of etcd, and the write pause at promotion", standby.measure, standby.page),
     Benchmark("layers", "CPU time per operation, by layer", layers.measure, layers.page),

@@ -1,8 +1,7 @@
-"""Target ratios to etcd for the JSON, failover and memory benchmarks."""
+"""Target ratios to etcd for the JSON and memory benchmarks."""
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -75,16 +74,8 @@ COST_TARGETS = (
 
 def targets_table(results: Results) -> str:
     rows = [row for target in RATE_TARGETS if (row := target.row(results))]
-    rows += [*_failover(results), *_costs(results)]
+    rows += _costs(results)
     return table(("trioetcd / etcd", "target", "measured", ""), rows) if rows else "No benchmark with a target was run."
-
-
-def _failover(results: Results) -> list[tuple[str, str, str, str]]:
-    kills = results.get("failover", {}).get("kills", {})
-    if len(kills) < 2:
-        return []
-    medians = {kind: statistics.median(kill["leader"] for kill in each) for kind, each in kills.items()}
-    return [_row("time without a leader after kill -9", medians["trioetcd"] / medians["etcd"], 1.0, at_most=True)]
 
 
 def _costs(results: Results) -> Iterator[tuple[str, str, str, str]]:

@@ -1,12 +1,13 @@
 """Kubernetes, service registry and lock traffic from etcd's Go client, over mutual TLS.
 
-Each round starts a fresh cluster of every server. The servers then take turns line by line, because the speed of a
-shared machine drifts within minutes. A waiting cluster stays idle instead of being suspended, which would cause
-elections. RESULTS.md describes the workloads.
+Each round starts a fresh cluster of every server. The servers then alternate in turns of about a second, and each turn
+is compared only with its counterpart, because the speed of a shared machine drifts. A waiting cluster stays idle
+instead of being suspended, which would cause elections. RESULTS.md describes the workloads.
 """
 
 from __future__ import annotations
 
+import itertools
 import re
 import statistics
 import tempfile
@@ -32,13 +33,15 @@ from tests.harness.servers import Server, cluster_of, running
 QUOTA_BYTES = 8 << 30
 """The standard lines never compact, so long runs would exceed the default quota."""
 COLUMNS = {"rate": "ops/s", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op", "peak_rss_mb": "peak RSS MB"}
+STEADY_COLUMNS = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op"}
+"""The `steady` line has a fixed rate, so it has its own table and is not part of the mean."""
 
 GROWTH_LINES = ("update", "get", "list")
 """The workloads that touch all objects and can be repeated on one cluster."""
 
 Figures = dict[str, float]
 Samples = dict[str, dict[str, list[Figures]]]
-"""Each round's figures, by subject and workload."""
+"""Each turn's figures, by subject and workload."""
 
 
 class Subject(NamedTuple):
@@ -75,8 +78,8 @@ def measure_growth(options: Options) -> dict[str, Any]:
 
 
 def _run_round(number: int, subjects: list[Subject], options: Options, samples: Samples) -> None:
-    for line in options.lines:
-        for subject in subjects:
+    for line, turn in itertools.product(options.lines, range(options.turns)):
+        for subject in subjects[::-1] if turn % 2 else subjects:
             try:
                 figures = measure_line(subject, line, options)
             except BenchError as error:
@@ -93,33 +96,47 @@ def _result(samples: Samples, options: Options) -> dict[str, Any]:
         "fsync delay ms": options.fsync_ms,
         "seconds": options.seconds,
         "rounds": options.rounds,
+        "turns": options.turns,
     }
     return {"settings": settings, "samples": samples}
+
+
+def secured_cluster(name: str, members: int, folder: Path) -> tuple[list[Server], Certificates]:
+    """Configure a cluster of "etcd", "trioetcd" or a git revision with mutual TLS, without starting it."""
+    kind = "newest-etcd" if name == "etcd" else "trioetcd"
+    servers = cluster_of(kind, folder, count=members, extra=[f"--quota-backend-bytes={QUOTA_BYTES}"])
+    certificates = Certificates(folder, key_type=trustme.KeyType.RSA)
+    certificates.secure(servers)
+    tree = None if name in KINDS else extract_earlier_version(folder / "source", name)
+    for server in servers:
+        server.separate_http_port()
+        if tree is not None:
+            server.use_program(earlier_command(tree))
+    return servers, certificates
 
 
 @contextmanager
 def start(name: str, members: int, options: Options) -> Iterator[Subject]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-workloads-")))
-        kind = "newest-etcd" if name == "etcd" else "trioetcd"
-        servers = cluster_of(kind, folder, count=members, extra=[f"--quota-backend-bytes={QUOTA_BYTES}"])
-        certificates = Certificates(folder, key_type=trustme.KeyType.RSA)
-        certificates.secure(servers)
-        tree = None if name in KINDS else extract_earlier_version(folder / "source", name)
-        for server in servers:
-            server.separate_http_port()
-            if tree is not None:
-                server.use_program(earlier_command(tree))
-            if options.fsync_ms:
+        servers, certificates = secured_cluster(name, members, folder)
+        if options.fsync_ms:
+            for server in servers:
                 server.delay_fsync(options.fsync_ms)
         stack.enter_context(running(*servers))
         generator = GoGenerator(
-            servers, certificates, objects=options.objects, seconds=options.seconds, log_path=folder / "generator.log"
+            servers,
+            certificates,
+            objects=options.objects,
+            seconds=options.seconds,
+            turns=options.turns,
+            log_path=folder / "generator.log",
         )
         stack.enter_context(closing(generator))
         if "create" not in options.lines:
-            generator.prepare("create")
-            generator.run()
+            for _ in range(options.turns):
+                generator.prepare("create")
+                generator.run()
             wait_until_idle([server.pid for server in servers])
         yield Subject(name, servers, generator)
 
@@ -137,6 +154,7 @@ def measure_line(subject: Subject, line: str, options: Options) -> Figures:
         wait_until_idle(pids)
         return {
             "rate": sample.rate,
+            "p50_ms": sample.p50 / 1e3,
             "p99_ms": sample.p99 / 1e3,
             "cpu_us": (Usage.of(*pids).cpu_seconds - cpu) / sample.operations * 1e6,
             "peak_rss_mb": max(status_bytes(pid, "VmHWM") for pid in pids) / 1e6,
@@ -162,37 +180,53 @@ def _profile(subject: Subject, line: str, folder: Path) -> Iterator[None]:
 
 
 def page(result: dict[str, Any]) -> str:
-    """Compare the last server with each of the others, using the medians over the rounds."""
-    medians = {
-        name: {
-            line: {figure: statistics.median(each[figure] for each in rounds) for figure in rounds[0]}
-            for line, rounds in lines.items()
-        }
-        for name, lines in result["samples"].items()
-    }
-    *baselines, subject = medians
+    """Compare the last server with each of the others."""
+    samples: Samples = result["samples"]
+    *baselines, subject = samples
     if not baselines:
-        rows = [(*_label(line), *(_number(row[name]) for name in COLUMNS)) for line, row in medians[subject].items()]
-        return table(("workload", "callers", *COLUMNS.values()), rows)
-    return "\n\n".join(f"{subject} / {name}:\n\n{_comparison(medians[subject], medians[name])}" for name in baselines)
+        columns = COLUMNS | STEADY_COLUMNS
+        rows = [
+            (*_label(line), *(_median(turns, name) for name in columns)) for line, turns in samples[subject].items()
+        ]
+        return table(("workload", "callers", *columns.values()), rows)
+    sections = []
+    closed_loops = [line for line in samples[subject] if line != "steady"]
+    for name in baselines:
+        sections.append(f"{subject} / {name}:")
+        if closed_loops:
+            sections.append(_comparison(samples[subject], samples[name], closed_loops, COLUMNS))
+        if "steady" in samples[subject]:
+            sections.append(_comparison(samples[subject], samples[name], ["steady"], STEADY_COLUMNS))
+    return "\n\n".join(sections)
 
 
-def _comparison(subject: dict[str, Figures], baseline: dict[str, Figures]) -> str:
+def _comparison(
+    subject: dict[str, list[Figures]], baseline: dict[str, list[Figures]], lines: list[str], columns: dict[str, str]
+) -> str:
+    """Return a table with the median of the paired ratios, and their range for the first column."""
     header, footer = ["workload", "callers"], ["geometric mean", ""]
-    rows = {line: list(_label(line)) for line in subject}
-    for figure, title in COLUMNS.items():
-        ratios = []
+    rows = {line: list(_label(line)) for line in lines}
+    for number, (figure, title) in enumerate(columns.items()):
+        medians = []
         for line, row in rows.items():
-            ours, theirs = subject[line][figure], baseline[line][figure]
-            ratios.append(ours / theirs if theirs else 0.0)  # A very short line may use less than one CPU clock tick.
-            row += [f"{_number(ours)} / {_number(theirs)}", f"{ratios[-1]:.2f}" if ratios[-1] else "-"]
-        header += [title, "ratio"]
-        footer += ["", f"{statistics.geometric_mean(ratios):.2f}" if all(ratios) else "-"]
-    return table(header, [*rows.values(), footer])
+            pairs = zip(subject[line], baseline[line], strict=True)
+            # A very short turn may use less than one CPU clock tick.
+            ratios = [ours[figure] / theirs[figure] for ours, theirs in pairs if theirs[figure]] or [0.0]
+            medians.append(statistics.median(ratios))
+            spread = "" if number else f" ({min(ratios):.2f} to {max(ratios):.2f})"
+            row.append(f"{_median(subject[line], figure)} / {_median(baseline[line], figure)}")
+            row.append(f"{medians[-1]:.2f}{spread}" if medians[-1] else "-")
+        header += [title, "ratio" if number else "ratio (range)"]
+        footer += ["", f"{statistics.geometric_mean(medians):.2f}" if all(medians) else "-"]
+    return table(header, [*rows.values(), footer] if len(rows) > 1 else [*rows.values()])
+
+
+def _median(turns: list[Figures], figure: str) -> str:
+    return _number(statistics.median(turn[figure] for turn in turns))
 
 
 def _label(line: str) -> tuple[str, str]:
-    return LINES[line].operation, str(LINES[line].callers)
+    return LINES[line].operation, str(LINES[line].callers or "")
 
 
 def _number(value: float) -> str:

@@ -37,10 +37,10 @@ def told() -> dict[str, dict[str, Any]]:
     """Return sample results of a benchmark run."""
     common = {"machine": "a machine", "took_seconds": 1.0}
     load = [line("put", 256, 1000, 1400), line("put", 64, 9000, 27000), line("range", 64, 10, 30)]
-    kills = {"etcd": [{"leader": 1.0, "put": 1.1}], "trioetcd": [{"leader": 1.5, "put": 1.6}]}
+    kill = {"worst_seconds": 0.2, "errors": 0, "duplicates": 0, "recovery_seconds": 0.2, "peak_rss_mb": 60}
     return {
         "load": common | {"settings": {"members": 1}, "lines": load},
-        "failover": common | {"settings": {"members": 3, "flags": ["a", "b"]}, "kills": kills},
+        "stress": common | {"settings": {"members": 3, "flags": ["a", "b"]}, "samples": {"kill": {"etcd": [kill]}}},
     }
 
 
@@ -51,7 +51,7 @@ def test_the_page_is_built_from_the_results(tmp_path: Path, told: dict[str, dict
     write_results(folder, tmp_path / "RESULTS.md")
     page = (tmp_path / "RESULTS.md").read_text()
     assert load_results(folder) == json.loads(json.dumps(told))
-    assert page.index("a machine") < page.index("## load:") < page.index("## failover:")
+    assert page.index("a machine") < page.index("## stress:") < page.index("## load:")
     assert "![throughput](results/throughput.svg)" in page
     for name in ("throughput", "latency-put", "latency-range"):
         ET.fromstring((folder / f"{name}.svg").read_text())
@@ -64,7 +64,6 @@ def test_missed_targets_are_marked(told: dict[str, dict[str, Any]]) -> None:
     assert "3.00" in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections"]
     assert "missed" not in rows["put, 64 connections: p99"]
-    assert "missed" in rows["time without a leader after kill -9"]
     assert targets_table({}) == "No benchmark with a target was run."
 
 

@@ -23,25 +23,26 @@ def test_servers_and_lines_are_put_in_running_order() -> None:
     assert options.lines == ("replay", "lock")
 
 
-def test_table_has_ratios_of_medians_and_their_geometric_mean() -> None:
-    def rounds(*rates: float) -> list[dict[str, float]]:
-        return [{"rate": rate, "p99_ms": 2, "cpu_us": 1000 / rate, "peak_rss_mb": 50} for rate in rates]
+def test_table_has_medians_of_paired_ratios_and_their_geometric_mean() -> None:
+    def turns(*rates: float) -> list[dict[str, float]]:
+        return [{"rate": rate, "p50_ms": 1, "p99_ms": 2, "cpu_us": 1000 / rate, "peak_rss_mb": 50} for rate in rates]
 
     samples = {
-        "etcd": {"get": rounds(100), "update-1": rounds(100)},
-        "trioetcd": {"get": rounds(1, 800, 900), "update-1": rounds(50)},
+        "etcd": {"get": turns(100, 50, 200), "update-1": turns(100), "steady": turns(150)},
+        "trioetcd": {"get": turns(1, 400, 1800), "update-1": turns(50), "steady": turns(150)},
     }
     page = " ".join(workloads.page({"samples": samples}).split())
-    assert "| get | 32 | 800 / 100 | 8.00 |" in page
-    assert "| update | 1 | 50 / 100 | 0.50 |" in page
+    assert "| get | 32 | 400 / 100 | 8.00 (0.01 to 9.00) |" in page
+    assert "| update | 1 | 50 / 100 | 0.50 (0.50 to 0.50) |" in page
     assert "| geometric mean | | | 2.00 | | 1.00 | | 0.50 | | 1.00 |" in page
+    assert "| steady | | 1 / 1 | 1.00 (1.00 to 1.00) |" in page
 
 
 @pytest.mark.process
 @pytest.mark.slow
 def test_every_line_runs_on_three_members_with_slow_disks() -> None:
     require("go")
-    small = ("--objects=600", "--seconds=0.2", "--rounds=1")
+    small = ("--objects=600", "--seconds=0.2", "--rounds=1", "--turns=1")
     result = workloads.measure(parse("--servers=trioetcd", "--fsync-ms=20", f"--lines={','.join(LINES)}", *small))
     samples = result["samples"]["trioetcd"]
     assert [line for line, (sample,) in samples.items() if sample["rate"] > 0] == list(LINES)
@@ -54,7 +55,7 @@ def test_every_line_runs_on_three_members_with_slow_disks() -> None:
 )
 def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
     require("go")
-    options = parse("--objects=1", "--seconds=0.1", f"--lines={line}")
+    options = parse("--objects=1", "--seconds=0.1", "--turns=1", f"--lines={line}")
     with workloads.start("trioetcd", 1, options) as subject:
         (server,) = subject.servers
         (stored,) = call(server, "/v3/kv/range", {"key": b64(b"/"), "range_end": b64(b"0")})["kvs"]
@@ -67,7 +68,9 @@ def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
 @pytest.mark.process
 def test_growth_compares_two_sizes() -> None:
     require("go")
-    result = workloads.measure_growth(parse("--members=1", "--objects=50", "--seconds=0.1", "--lines=create,get"))
+    result = workloads.measure_growth(
+        parse("--members=1", "--objects=50", "--seconds=0.1", "--lines=create,get", "--turns=2")
+    )
     rounds = {name: {line: len(each) for line, each in lines.items()} for name, lines in result["samples"].items()}
-    assert rounds == {"50 objects": {"get": 2}, "500 objects": {"get": 2}}
+    assert rounds == {"50 objects": {"get": 4}, "500 objects": {"get": 4}}
     assert workloads.page(result).startswith("500 objects / 50 objects:")

@@ -1,7 +1,8 @@
-// Command workloads is the load generator of `python -m bench workloads`.
+// Command workloads is the load generator of `python -m bench workloads` and `python -m bench stress`.
 //
-// It reads a workload name from standard input, does the unmeasured setup and prints "ready". After the next input line
-// it runs the workload and prints a JSON result. Any failed call, wrong response or missing event exits with status 1.
+// It reads a name and a size from standard input, does the unmeasured setup and prints "{}". After the next input line it
+// runs the workload and prints a JSON result. A wrong response, a missing event or a failed call of a workload exits with
+// status 1.
 // CACERT, CERT and KEY name the files for mutual TLS.
 package main
 
@@ -32,6 +33,9 @@ type generator struct {
 	clients   []*clientv3.Client
 	duration  time.Duration
 	objects   *objects
+	turn      int // counts the runs, so that each picks different objects
+	turns     int
+	creations int // the runs of create so far
 }
 
 // A workload does its setup and returns the function to measure.
@@ -39,17 +43,18 @@ type workload func(g *generator, callers int) func() result
 
 var workloads = map[string]workload{
 	"create": create, "update": update, "get": get, "list": list, "replay": replay,
-	"register": register, "lock": lock, "connect": connect, "compact": compact,
+	"register": register, "lock": lock, "connect": connect, "compact": compact, "steady": steady,
 }
 
 func main() {
 	count := flag.Int("objects", 20000, "number of objects")
 	duration := flag.Duration("duration", 3*time.Second, "duration of each workload")
+	turns := flag.Int("turns", 1, "number of runs of create that it takes to create all objects")
 	endpoints := flag.String("endpoints", "", "comma-separated client URLs")
 	flag.Parse()
 	check(*endpoints != "", "-endpoints is required")
 
-	g := &generator{endpoints: strings.Split(*endpoints, ","), duration: *duration, objects: newObjects(*count)}
+	g := &generator{endpoints: strings.Split(*endpoints, ","), duration: *duration, turns: *turns, objects: newObjects(*count)}
 	g.tls = must(transport.TLSInfo{TrustedCAFile: os.Getenv("CACERT")}.ClientConfig())
 	// Load the key once. TLSInfo would parse it again in every handshake.
 	g.tls.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(os.Getenv("CERT"), os.Getenv("KEY")))}
@@ -61,13 +66,23 @@ func main() {
 		var name string
 		var callers int
 		must(fmt.Sscan(input.Text(), &name, &callers))
-		check(workloads[name] != nil, "unknown workload %q", name)
-		run := workloads[name](g, callers)
-		fmt.Println("ready")
+		run := g.prepare(name, callers)
+		fmt.Println("{}")
 		if input.Scan() {
 			fmt.Printf("%s\n", must(json.Marshal(run())))
 		}
 	}
+}
+
+func (g *generator) prepare(name string, size int) func() any {
+	g.turn++
+	if scenario := scenarios[name]; scenario != nil {
+		run := scenario(g, size)
+		return func() any { return run() }
+	}
+	check(workloads[name] != nil, "unknown workload %q", name)
+	run := workloads[name](g, size)
+	return func() any { return run() }
 }
 
 func (g *generator) dial(n int) *clientv3.Client {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -23,20 +24,16 @@ const (
 	serviceWatchers = 9
 	lockCount       = 8
 	leaseSeconds    = 600
-)
-
-// Workloads use different seeds, so that one does not read exactly what the previous one left in the caches.
-const (
-	updateSeed = iota << 16
-	getSeed
-	connectSeed
-	compactSeed
-	setupSeed
+	steadyRate      = 150 // updates per second
+	steadyDurations = 3   // a longer run than the other workloads', because it collects far fewer samples
 )
 
 func create(g *generator, callers int) func() result {
 	o := g.objects
 	order := rand.New(rand.NewPCG(2, 2)).Perm(len(o.keys))
+	order = order[len(order)*g.creations/g.turns : len(order)*(g.creations+1)/g.turns]
+	check(len(order) > 0, "there are fewer objects than turns")
+	g.creations++
 	watchers := g.watchers(clientCount, objectPrefix, o.verifyEvent)
 	return func() result {
 		r := newRecorder()
@@ -54,8 +51,27 @@ func update(g *generator, callers int) func() result {
 	watchers := g.watchers(clientCount, objectPrefix, o.verifyEvent)
 	return func() result {
 		r := g.measure(callers, func(ctx context.Context, _, n int) {
-			o.update(ctx, g.client(n), o.pick(updateSeed+callers, n))
+			o.update(ctx, g.client(n), o.pick(g.turn, n))
 		})
+		drain(o.updates.Load()-before, watchers...)
+		return r.result()
+	}
+}
+
+// steady starts updates at random times, regardless of whether earlier ones have completed.
+func steady(g *generator, _ int) func() result {
+	o := g.objects
+	before := o.updates.Load()
+	watchers := g.watchers(clientCount, objectPrefix, o.verifyEvent)
+	return func() result {
+		r, random := newRecorder(), rand.New(rand.NewPCG(3, uint64(g.turn)))
+		var group sync.WaitGroup
+		for n, at := 0, time.Duration(0); at < steadyDurations*g.duration; n++ {
+			time.Sleep(time.Until(r.start.Add(at)))
+			group.Go(func() { r.time(1, func(ctx context.Context) { o.update(ctx, g.client(n), o.pick(g.turn, n)) }) })
+			at += time.Duration(random.ExpFloat64() / steadyRate * float64(time.Second))
+		}
+		group.Wait()
 		drain(o.updates.Load()-before, watchers...)
 		return r.result()
 	}
@@ -67,14 +83,14 @@ func (g *generator) updateUntil(total int64) {
 	repeatWhile(setupCallers, func(int) bool { return o.updates.Load() < total }, func(_, n int) {
 		ctx, cancel := withDeadline()
 		defer cancel()
-		o.update(ctx, g.client(n), o.pick(setupSeed, n))
+		o.update(ctx, g.client(n), o.pick(-g.turn, n))
 	})
 }
 
 func get(g *generator, callers int) func() result {
 	return func() result {
 		return g.measure(callers, func(ctx context.Context, _, n int) {
-			g.objects.read(ctx, g.client(n), g.objects.pick(getSeed+callers, n))
+			g.objects.read(ctx, g.client(n), g.objects.pick(g.turn, n))
 		}).result()
 	}
 }
@@ -192,7 +208,7 @@ func connect(g *generator, callers int) func() result {
 		return g.measure(callers, func(ctx context.Context, _, n int) {
 			client := g.dial(n)
 			defer client.Close()
-			g.objects.read(ctx, client, g.objects.pick(connectSeed, n))
+			g.objects.read(ctx, client, g.objects.pick(g.turn, n))
 		}).result()
 	}
 }
@@ -215,7 +231,7 @@ func compact(g *generator, callers int) func() result {
 	return func() result {
 		r := newRecorder()
 		g.repeat(callers, func(_, n int) {
-			r.time(1, func(ctx context.Context) { o.update(ctx, g.client(n), o.pick(compactSeed, n)) })
+			r.time(1, func(ctx context.Context) { o.update(ctx, g.client(n), o.pick(g.turn, n)) })
 			if (n+1)%max(1, len(o.keys)/5) == 0 {
 				compactHistory()
 			}

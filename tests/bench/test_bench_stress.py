@@ -1,0 +1,31 @@
+"""Small runs of the `stress` benchmark. They check errors and duplicated writes, but not latency."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench import stress
+from bench.options import parse_arguments
+from tests.harness.tiers import require
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+
+def run(scenarios):
+    require("go")
+    small = ["--servers=trioetcd", "--rounds=1", "--faults=1", "--scale=0.03", "--seconds=0.5"]
+    return stress.measure(parse_arguments([("stress", "")], ["stress", f"--scenarios={scenarios}", *small]))
+
+
+@pytest.mark.parametrize("scenario", ["kill", "freeze", "partition"])
+def test_no_request_fails_or_is_duplicated_when_the_leader_fails(scenario):
+    (figures,) = run(scenario)["samples"][scenario]["trioetcd"]
+    assert (figures["errors"], figures["duplicates"]) == (0, 0)
+
+
+def test_an_overload_is_reported_with_its_calls():
+    result = run("flood-writes")
+    (figures,) = result["samples"]["flood-writes"]["trioetcd"]
+    assert figures["load_calls"] >= 300
+    assert (figures["load_errors"], figures["errors"]) == (0, 0)
+    assert f"0 / {figures['load_calls']:,}" in stress.page(result)
