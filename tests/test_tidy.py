@@ -68,7 +68,7 @@ BANS = (
     Ban(
         "trio.to_thread.",
         "blocking work is passed in",
-        owners=("production/environment.py", "cli/process/log_control.py", "cli/replication/runtime.py", "cli/ctl/snapshot.py"),
+        owners=("production/environment.py", "cli/process/log_control.py", "cli/replication/runtime.py"),
     ),
     Ban(
         "threading.",
