@@ -6,14 +6,18 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import etcd3gw
 import grpc
 import pytest
 import trio
 
+from tests.harness.servers import free_ports
 from trioetcd.api import messages as m
-from trioetcd.client import Compacted, EtcdError, Tls, Unavailable
+from trioetcd.client import Compacted, EtcdError, Tls, Unavailable, put_op
+from trioetcd.client.blocking import connect
+from trioetcd.config import ConfigError
 from trioetcd.node.calls import CallContext
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.simulation import simulate
@@ -104,6 +108,44 @@ def test_slow_disk_delays_every_write_until_it_is_reset() -> None:
                 assert trio.current_time() - started_at == pytest.approx(seconds, abs=0.002)
 
     simulate(main)
+
+
+def test_members_listen_on_fixed_ports() -> None:
+    (port,) = free_ports(1)
+    for _ in range(2):  # the next test can reuse the port immediately
+        with MemoryServer(port=port) as etcd, connect([f"http://127.0.0.1:{port}"]) as client:
+            assert etcd.port == port
+            assert client.put_if_absent("k", "v")
+            with pytest.raises(OSError, match=str(port)):
+                MemoryServer(2, port=port - 1)
+
+
+def test_the_settings_of_embed_are_accepted() -> None:
+    settings = {"max_txn_ops": "1", "auto_compaction_retention": "1h", "heartbeat_interval_ms": 10}
+
+    async def main() -> None:
+        async with VirtualEtcd(1, **settings).running() as etcd:
+            config = etcd.member(0).config
+            assert (config.max_txn_ops, config.heartbeat_interval_ms) == (1, 10)
+            assert config.auto_compaction is not None
+
+    simulate(main)
+    with MemoryServer(**settings) as etcd, etcd.connect() as client, pytest.raises(EtcdError, match="too many op"):
+        client.txn(success=[put_op("a", ""), put_op("b", "")])
+
+
+@pytest.mark.parametrize(
+    ("settings", "error", "message"),
+    [
+        ({"snapshot_cont": 5}, TypeError, "did you mean 'snapshot_count'"),
+        ({"auto_compaction_retention": "often"}, ConfigError, "auto-compaction-retention"),
+        ({"listen_client_urls": "http://127.0.0.1:2379"}, ConfigError, "pass port="),
+        ({"port": 65_536}, ValueError, "from 0 to 65535"),
+    ],
+)
+def test_invalid_settings_are_explained(settings: dict[str, Any], error: type[Exception], message: str) -> None:
+    with pytest.raises(error, match=message):
+        MemoryServer(**settings)
 
 
 def test_misuse_is_explained() -> None:

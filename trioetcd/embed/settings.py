@@ -1,14 +1,13 @@
-"""Converts the keyword arguments of `embed` to flags, so that they are validated as in `trioetcd serve`."""
+"""The defaults and restrictions for the settings of an embedded member."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
-from difflib import get_close_matches
 from typing import Final
 
 from trioetcd.config import ConfigError, join_urls, parse_initial_cluster
 from trioetcd.config.flags import BY_NAME
+from trioetcd.config.keywords import keyword_flags
 
 IN_PROCESS_URL: Final = "unix://in-process"
 """The client URL of a member that only its host program can reach. No socket file is created for it."""
@@ -16,14 +15,14 @@ IN_PROCESS_URL: Final = "unix://in-process"
 _UNSUPPORTED: Final = {
     ("log-", "enable-log-"): "configure the standard logger 'trioetcd' instead",
     ("enable-pprof", "experimental-memory-mlock"): "it would affect the whole host process",
-    ("discovery",): "pass initial_cluster instead",
+    ("discovery",): "pass initial_cluster or join instead",
     ("config-file",): "pass its settings as keyword arguments instead",
 }
 
 
-def to_flags(settings: Mapping[str, object]) -> dict[str, str]:
+def to_flags(settings: Mapping[str, object], *, joins: bool = False) -> dict[str, str]:
     """Return flags by name, with the defaults for embedding. Raises TypeError and ConfigError."""
-    flags = {_flag_name(keyword): _text(keyword, value) for keyword, value in settings.items() if value is not None}
+    flags = keyword_flags(settings, unsupported=_UNSUPPORTED)
     flags.setdefault("advertise-client-urls", flags.setdefault("listen-client-urls", IN_PROCESS_URL))
     flags.setdefault("busy-poll", "false")  # spinning would take the GIL from the host
     if cluster := flags.get("initial-cluster"):
@@ -35,29 +34,10 @@ def to_flags(settings: Mapping[str, object]) -> dict[str, str]:
     if peer_urls := flags.get("initial-advertise-peer-urls") or flags.get("listen-peer-urls"):
         flags.setdefault("initial-advertise-peer-urls", peer_urls)
         flags.setdefault("listen-peer-urls", peer_urls)
+    if joins:
+        if cluster:
+            raise ConfigError("pass initial_cluster to form a new cluster or join to enter a running one, not both")
+        if not peer_urls:
+            raise ConfigError("join needs listen_peer_urls, at which the other members can reach this one")
+        flags["initial-cluster-state"] = "existing"
     return flags
-
-
-def _flag_name(keyword: str) -> str:
-    name = keyword.replace("_", "-")
-    if name not in BY_NAME:
-        hint = "".join(f"; did you mean {one.replace('-', '_')!r}?" for one in get_close_matches(name, BY_NAME, n=1))
-        raise TypeError(f"embed() got an unknown setting {keyword!r}{hint}")
-    for prefixes, advice in _UNSUPPORTED.items():
-        if BY_NAME[name].name.startswith(prefixes):
-            raise ConfigError(f"{keyword} is not available in an embedded member: {advice}")
-    return name
-
-
-def _text(keyword: str, value: object) -> str:
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, str | int):
-        return str(value)
-    if isinstance(value, os.PathLike):
-        return os.fsdecode(value)
-    if isinstance(value, Mapping):
-        return ",".join(f"{key}={_text(keyword, item)}" for key, item in value.items())
-    if isinstance(value, list | tuple):
-        return ",".join(_text(keyword, item) for item in value)
-    raise TypeError(f"expected a str, int, bool, path, list or dict for {keyword}, not {type(value).__name__}")

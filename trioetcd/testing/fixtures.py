@@ -56,8 +56,9 @@ def virtual_etcd(request: pytest.FixtureRequest, etcd_seed: int) -> VirtualEtcd:
         )
     options = _options(request.node)
     options.pop("virtual_timeout", None)
-    if options.pop("tls", False):
-        pytest.fail("virtual_etcd has no sockets and no TLS; use etcd_cluster to test TLS", pytrace=False)
+    for name in ("tls", "port"):
+        if options.pop(name, None):
+            pytest.fail(f"virtual_etcd has no sockets; use etcd_cluster for {name}=", pytrace=False)
     cluster = VirtualEtcd(seed=etcd_seed, **options)
     request.node.stash.setdefault(_LOGS, {})["virtual_etcd"] = cluster.logs
     return cluster
@@ -106,7 +107,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "etcd(size, auth, tls, **settings): configure the etcd fixtures")
+    config.addinivalue_line("markers", "etcd(size, auth, tls, port, **settings): configure the etcd fixtures")
     config.addinivalue_line("markers", "etcd_seeds(count): repeat a virtual_etcd test with seeds 0 to count - 1")
 
 

@@ -31,15 +31,17 @@ from trioetcd.testing.virtual import VirtualEtcd
 T = TypeVar("T")
 
 _HOST: Final = "127.0.0.1"
+_PORT_MAX: Final = 65_535
 _RECEIVE_BYTES: Final = 65_536
-_FAST_ELECTIONS: Final = {"heartbeat_interval_ms": 20, "election_timeout_ms": 200}
+_FAST_ELECTIONS: Final = {"heartbeat_interval": 20, "election_timeout": 200}
 
 
 class MemoryServer:
     """A cluster of `size` members, numbered from 0. Its methods block, and may be called from any thread.
 
-    `auth` enables authentication. `tls=True` serves HTTPS, and `tls="mutual"` also requires a client certificate. Other
-    keyword arguments are passed to `MemoryCluster` or `MemberConfig`.
+    `auth` enables authentication. `tls=True` serves HTTPS, and `tls="mutual"` also requires a client certificate. With
+    `port`, the members listen on consecutive ports starting there, instead of on any free ones. Other keyword arguments
+    are the settings of `embed`, or are passed to `MemoryCluster` or `MemberConfig`.
 
     Attributes:
         host: the address of all members.
@@ -51,12 +53,15 @@ class MemoryServer:
     """
 
     def __init__(
-        self, size: int = 1, *, auth: bool = False, tls: bool | Literal["mutual"] = False, **options: Any
+        self, size: int = 1, *, auth: bool = False, tls: bool | Literal["mutual"] = False, port: int = 0, **options: Any
     ) -> None:
         if tls not in (False, True, "mutual"):
             raise ValueError(f"expected True, False or 'mutual' for tls, not {tls!r}")
+        if not 0 <= port <= _PORT_MAX + 1 - size:
+            raise ValueError(f"expected a port from 0 to {_PORT_MAX + 1 - size}, not {port!r}")
         with ExitStack() as stack:
-            self._sockets = [stack.enter_context(socket.create_server((_HOST, 0))) for _ in range(size)]
+            wanted = range(port, port + size) if port else [0] * size
+            self._sockets = [stack.enter_context(socket.create_server((_HOST, one))) for one in wanted]
             self.ports: list[int] = [one.getsockname()[1] for one in self._sockets]
             self.endpoints = [f"{'https' if tls else 'http'}://{_HOST}:{port}" for port in self.ports]
             urls = [parse_url(url) for url in self.endpoints]

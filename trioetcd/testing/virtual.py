@@ -25,6 +25,7 @@ from trioetcd.config.member import BCRYPT_COST_MIN
 from trioetcd.log import LogSink, make_logger
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember
+from trioetcd.testing.settings import cluster_options
 
 LOG_LINES_MAX: Final = 1000
 _SETTLE_SECONDS_MAX: Final = 5.0  # under constant load, the event loop may never become idle
@@ -34,7 +35,7 @@ class VirtualEtcd:
     """A cluster of `size` members, numbered from 0: `async with VirtualEtcd().running() as etcd`.
 
     `auth` enables authentication, and `credentials` then holds the user name and password. Other keyword arguments are
-    passed to `MemoryCluster`.
+    the settings of `embed`, or are passed to `MemoryCluster`.
     """
 
     def __init__(self, size: int = 3, *, seed: int = 0, auth: bool = False, **options: Any) -> None:
@@ -46,7 +47,7 @@ class VirtualEtcd:
         self._sink = _RecentLines()
         log = make_logger(LogConfig(format="console"), sink=self._sink, now=_member_time)
         defaults: dict[str, Any] = {"log": log, "bcrypt_cost": BCRYPT_COST_MIN}
-        self.cluster = MemoryCluster(size, seed=seed, **defaults | options)
+        self.cluster = MemoryCluster(size, seed=seed, **cluster_options(defaults | options))
         self._log = log.bind(logger="test")
 
     @asynccontextmanager
