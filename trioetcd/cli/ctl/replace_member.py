@@ -15,11 +15,11 @@ import click
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.add_member import RETRY_SECONDS, add_learner, promote, remove
 from trioetcd.cli.ctl.command import Invocation, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError
+from trioetcd.join.membership import RETRY_SECONDS, ChangeRefused, add_learner, promote, remove
 
 RESPONSE_SECONDS: Final = 3.0
 """The timeout after which the old member is considered down."""
@@ -39,6 +39,13 @@ class _Progress:
 
 async def replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     """Replace the member whose ID or name is `old`."""
+    try:
+        await _replace(call, old, peer_urls)
+    except ChangeRefused as error:
+        raise Refusal(str(error)) from error
+
+
+async def _replace(call: Invocation, old: str, peer_urls: list[str]) -> None:
     client, report = call.client, _Progress()
     members = tuple((await client.member_list()).members)
     leaving = _find(members, old, peer_urls)

@@ -3,34 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 import trio
 
-from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.add_member import RETRY_SECONDS, Added, add_learner, promote, remove
-from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
 from trioetcd.cli.member.serve import has_log, run_production_member, serve_production
-from trioetcd.client import Client, EtcdError, connect
-from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
+from trioetcd.config import MemberConfig
+from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import Logger
-from trioetcd.node.parking import cancel_at
-
-
-@dataclass(frozen=True, kw_only=True)
-class Cluster:
-    """The client connection settings of the cluster to join."""
-
-    endpoints: Sequence[str]
-    credentials: tuple[str, str] | None
-    tls: Any
-
-    def connect(self) -> Any:
-        return connect(self.endpoints, credentials=self.credentials, tls=self.tls)
 
 
 def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags: Mapping[str, str]) -> int:
@@ -38,129 +20,10 @@ def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags:
     given = {name.removeprefix("global_"): value for name, value in options.items()}
     tls = tls_of(given["cacert"], given["cert"], given["key"], skips_verify=given["insecure_skip_tls_verify"])
     credentials = credentials_of(given["user"], given["password"])
-    cluster = Cluster(endpoints=endpoints, credentials=credentials, tls=tls)
-    return serve_production({**flags, "initial-cluster-state": "existing"}, run=partial(run_joining, cluster))
+    cluster = Cluster(endpoints=endpoints, credentials=credentials, tls=tls, login_hint="use --user NAME:PASSWORD")
 
+    async def run(config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]) -> None:
+        is_new, member = not has_log(config.wal_directory), partial(run_production_member, log=log)
+        await run_joining(cluster, config, is_new=is_new, run=member, log=log, stop=stop, task_status=task_status)
 
-async def run_joining(
-    cluster: Cluster, config: MemberConfig, *, log: Logger, stop: trio.Event, task_status: trio.TaskStatus[object]
-) -> None:
-    """Add the member if it is new, then run it until it stops. Promotion happens in the background."""
-    added: Added | None = None
-    if not has_log(config.wal_directory):
-        added = await _add_unless_stopped(cluster, config, stop, log)
-        if added is None:
-            return
-        config = replace(config, initial_cluster=_initial_cluster(added, config))
-    status = _Status(task_status)
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_become_voter, cluster, config, status, log)
-            await run_production_member(config, log=log, stop=stop, task_status=status)
-            nursery.cancel_scope.cancel()
-    except BaseException:
-        if added is not None and not status.is_up.is_set():
-            await _undo_add(cluster, added, log)
-        raise
-
-
-class _Status:
-    """A task status that forwards `started` and also sets an event."""
-
-    def __init__(self, outer: trio.TaskStatus[object]) -> None:
-        self.is_up = trio.Event()
-        self._outer = outer
-
-    def started(self, value: object = None) -> None:
-        self.is_up.set()
-        self._outer.started(value)
-
-
-async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio.Event, log: Logger) -> Added | None:
-    added: Added | None = None
-    log.info("requesting to join the cluster", endpoints=list(cluster.endpoints))
-    async with trio.open_nursery() as waiting:
-        waiting.start_soon(cancel_at, stop, waiting.cancel_scope)
-        try:
-            async with cluster.connect() as client:
-                added = await _add(client, config, log)
-        except Refusal as refusal:
-            raise StartRefused(str(refusal)) from refusal
-        except (EtcdError, ValueError) as error:
-            hint = "; use --user NAME:PASSWORD" if str(error) == ErrorKind.USER_EMPTY.message else ""
-            where = ",".join(cluster.endpoints)
-            raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
-        waiting.cancel_scope.cancel()
-    return added
-
-
-async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
-    members = (await client.member_list(linearizable=False)).members  # there may be no quorum until this member starts
-    own = {str(url) for url in config.initial_advertise_peer_urls}
-    for one in members:
-        if one.name == config.name and not own.intersection(one.peerURLs):
-            raise Refusal(f"--name={config.name} is already used by member {one.ID:x}; choose a different --name")
-    others = [parse_url(url) for one in members for url in one.peerURLs if not own.intersection(one.peerURLs)]
-    local = [url for url in config.initial_advertise_peer_urls if url.is_loopback]
-    if local and not any(url.is_loopback for url in others):
-        raise Refusal(
-            f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
-            "an address that they can reach"
-        )
-    added = await add_learner(client, sorted(own), log.info)
-    log.info("this member was added to the cluster as a learner", member_id=f"{added.member.ID:x}")
-    return added
-
-
-def _initial_cluster(added: Added, config: MemberConfig) -> tuple[InitialMember, ...]:
-    return tuple(
-        InitialMember(config.name, config.initial_advertise_peer_urls)
-        if one.ID == added.member.ID
-        else InitialMember(f"{one.ID:x}", _urls(one))
-        for one in added.members
-    )
-
-
-def _urls(member: m.Member) -> tuple[Url, ...]:
-    return tuple(map(parse_url, member.peerURLs))
-
-
-async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status, log: Logger) -> None:
-    """Promote this member if it is a learner. Errors are logged and retried while the member keeps running."""
-    await status.is_up.wait()
-    urls = {str(url) for url in config.initial_advertise_peer_urls}
-    reported: set[str] = set()
-
-    def report(line: str) -> None:
-        if line not in reported:
-            reported.add(line)
-            log.info(line)
-
-    while True:
-        try:
-            async with cluster.connect() as client:
-                members = (await client.member_list()).members
-                own = next((one for one in members if urls.intersection(one.peerURLs)), None)
-                if own is not None and own.isLearner:
-                    await promote(client, own.ID, report)
-                    log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
-            return
-        except (EtcdError, Refusal) as error:
-            report(f"cannot confirm the promotion, retrying: {error}")
-        await trio.sleep(RETRY_SECONDS)
-
-
-async def _undo_add(cluster: Cluster, added: Added, log: Logger) -> None:
-    """Remove a member that was added but failed to start, so that the cluster does not wait for it."""
-    with trio.CancelScope(shield=True), trio.move_on_after(5):
-        try:
-            async with cluster.connect() as client:
-                await remove(client, added.member.ID, log.info)
-        except EtcdError as error:
-            log.warning(
-                "the member failed to start and could not be removed",
-                member_id=f"{added.member.ID:x}",
-                error=error.message,
-            )
-        else:
-            log.info("the member failed to start and was removed", member_id=f"{added.member.ID:x}")
+    return serve_production({**flags, "initial-cluster-state": "existing"}, run=run)

@@ -13,7 +13,6 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.client import Client, EtcdError, MemberNotFound, Unavailable
 
 RETRY_SECONDS: Final = 1.0
@@ -31,6 +30,10 @@ _TRANSIENT_ERRORS: Final = frozenset(
 """Transient errors, after which the request is retried."""
 
 
+class ChangeRefused(Exception):
+    """The membership change conflicts with the cluster's members, so retrying it cannot help."""
+
+
 class Added(NamedTuple):
     """A new member that has not started yet, and the member list that includes it."""
 
@@ -41,14 +44,14 @@ class Added(NamedTuple):
 async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
-    Raises `Refusal` if a member with one of the URLs has already started.
+    Raises `ChangeRefused` if a member with one of the URLs has already started.
     """
     while True:
         members = tuple((await client.member_list(linearizable=False)).members)  # there may be no quorum yet
         for one in members:
             if set(one.peerURLs).intersection(peer_urls):
                 if one.name:
-                    raise Refusal(
+                    raise ChangeRefused(
                         f"member {one.ID:x} ({one.name}) already uses the peer URL {one.peerURLs[0]}; choose a "
                         f"different URL or, if {one.name} has lost its data, run: "
                         f"trioetcd member replace {one.ID:x} {','.join(peer_urls)}"
@@ -65,13 +68,13 @@ async def add_learner(client: Client, peer_urls: Sequence[str], report: Report) 
 
 
 async def promote(client: Client, member_id: int, report: Report) -> None:
-    """Promote a learner once it has caught up. Raises `Refusal` if it is removed first."""
+    """Promote a learner once it has caught up. Raises `ChangeRefused` if it is removed first."""
     while True:
         try:
             await client.call(m.MemberPromoteRequest(ID=member_id))
             return
         except MemberNotFound as error:
-            raise Refusal(f"member {member_id:x} was removed from the cluster before its promotion") from error
+            raise ChangeRefused(f"member {member_id:x} was removed from the cluster before its promotion") from error
         except EtcdError as error:
             if error.message == ErrorKind.MEMBER_NOT_LEARNER.message:  # already promoted
                 return

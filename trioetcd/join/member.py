@@ -1,0 +1,166 @@
+"""Runs a member that adds itself as a learner, starts, and requests its own promotion."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client import Client, EtcdError, Tls, connect
+from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
+from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, promote, remove
+from trioetcd.log import Logger
+from trioetcd.node.parking import cancel_at
+
+
+@dataclass(frozen=True, kw_only=True)
+class Cluster:
+    """The client connection settings of the cluster to join."""
+
+    endpoints: Sequence[str]
+    credentials: tuple[str, str] | None
+    tls: Tls | ssl.SSLContext | None
+    login_hint: str
+    """Tells the user how to pass credentials."""
+
+    def connect(self) -> AbstractAsyncContextManager[Client]:
+        return connect(self.endpoints, credentials=self.credentials, tls=self.tls)
+
+
+async def run_joining(
+    cluster: Cluster,
+    config: MemberConfig,
+    *,
+    is_new: bool,
+    run: Callable[..., Awaitable[None]],
+    log: Logger,
+    stop: trio.Event,
+    task_status: trio.TaskStatus[object],
+) -> None:
+    """Add the member if it is new, then run it until it stops. Promotion happens in the background.
+
+    The member runs as `run(config, stop=..., task_status=...)`.
+    """
+    added: Added | None = None
+    if is_new:
+        added = await _add_unless_stopped(cluster, config, stop, log)
+        if added is None:
+            return
+        config = replace(config, initial_cluster=_initial_cluster(added, config))
+    status = _Status(task_status)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_become_voter, cluster, config, status, log)
+            await run(config, stop=stop, task_status=status)
+            nursery.cancel_scope.cancel()
+    except BaseException:
+        if added is not None and not status.is_up.is_set():
+            await _undo_add(cluster, added, log)
+        raise
+
+
+class _Status:
+    """A task status that forwards `started` and also sets an event."""
+
+    def __init__(self, outer: trio.TaskStatus[object]) -> None:
+        self.is_up = trio.Event()
+        self._outer = outer
+
+    def started(self, value: object = None) -> None:
+        self.is_up.set()
+        self._outer.started(value)
+
+
+async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio.Event, log: Logger) -> Added | None:
+    added: Added | None = None
+    log.info("requesting to join the cluster", endpoints=list(cluster.endpoints))
+    async with trio.open_nursery() as waiting:
+        waiting.start_soon(cancel_at, stop, waiting.cancel_scope)
+        try:
+            async with cluster.connect() as client:
+                added = await _add(client, config, log)
+        except ChangeRefused as refusal:
+            raise StartRefused(str(refusal)) from refusal
+        except (EtcdError, ValueError) as error:
+            hint = f"; {cluster.login_hint}" if str(error) == ErrorKind.USER_EMPTY.message else ""
+            where = ",".join(cluster.endpoints)
+            raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
+        waiting.cancel_scope.cancel()
+    return added
+
+
+async def _add(client: Client, config: MemberConfig, log: Logger) -> Added:
+    members = (await client.member_list(linearizable=False)).members  # there may be no quorum until this member starts
+    own = {str(url) for url in config.initial_advertise_peer_urls}
+    for one in members:
+        if one.name == config.name and not own.intersection(one.peerURLs):
+            raise ChangeRefused(f"--name={config.name} is already used by member {one.ID:x}; choose a different --name")
+    others = [parse_url(url) for one in members for url in one.peerURLs if not own.intersection(one.peerURLs)]
+    local = [url for url in config.initial_advertise_peer_urls if url.is_loopback]
+    if local and not any(url.is_loopback for url in others):
+        raise ChangeRefused(
+            f"the other members cannot reach {local[0]}; set --initial-advertise-peer-urls and --listen-peer-urls to "
+            "an address that they can reach"
+        )
+    added = await add_learner(client, sorted(own), log.info)
+    log.info("this member was added to the cluster as a learner", member_id=f"{added.member.ID:x}")
+    return added
+
+
+def _initial_cluster(added: Added, config: MemberConfig) -> tuple[InitialMember, ...]:
+    return tuple(
+        InitialMember(config.name, config.initial_advertise_peer_urls)
+        if one.ID == added.member.ID
+        else InitialMember(f"{one.ID:x}", _urls(one))
+        for one in added.members
+    )
+
+
+def _urls(member: m.Member) -> tuple[Url, ...]:
+    return tuple(map(parse_url, member.peerURLs))
+
+
+async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status, log: Logger) -> None:
+    """Promote this member if it is a learner. Errors are logged and retried while the member keeps running."""
+    await status.is_up.wait()
+    urls = {str(url) for url in config.initial_advertise_peer_urls}
+    reported: set[str] = set()
+
+    def report(line: str) -> None:
+        if line not in reported:
+            reported.add(line)
+            log.info(line)
+
+    while True:
+        try:
+            async with cluster.connect() as client:
+                members = (await client.member_list()).members
+                own = next((one for one in members if urls.intersection(one.peerURLs)), None)
+                if own is not None and own.isLearner:
+                    await promote(client, own.ID, report)
+                    log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
+            return
+        except (EtcdError, ChangeRefused) as error:
+            report(f"cannot confirm the promotion, retrying: {error}")
+        await trio.sleep(RETRY_SECONDS)
+
+
+async def _undo_add(cluster: Cluster, added: Added, log: Logger) -> None:
+    """Remove a member that was added but failed to start, so that the cluster does not wait for it."""
+    with trio.CancelScope(shield=True), trio.move_on_after(5):
+        try:
+            async with cluster.connect() as client:
+                await remove(client, added.member.ID, log.info)
+        except EtcdError as error:
+            log.warning(
+                "the member failed to start and could not be removed",
+                member_id=f"{added.member.ID:x}",
+                error=error.message,
+            )
+        else:
+            log.info("the member failed to start and was removed", member_id=f"{added.member.ID:x}")
