@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 
 import trio
 
@@ -13,6 +12,8 @@ from tests.simulation.operations import MEMBERS_MAX
 from tests.simulation.system import Processor, ThreadedMember
 from tests.simulation.world import World
 from trioetcd.node.consensus import write_behind
+from trioetcd.storage.mvcc.watch_hub import WatchHub
+from trioetcd.storage.mvcc.watcher import Watcher
 from trioetcd.testing.cluster import MemoryCluster
 
 _POLL_SECONDS = 0.3
@@ -89,10 +90,9 @@ class BackgroundChecks:
     def _watch_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """A lagging watcher with space in its queue must be served. Clients would hide this bug by reconnecting."""
         hub = member.parts.machine.watch_hub
-        if watcher := next(filter(hub._is_ready, hub._unsynced), None):
-            seconds = 0.2 + 3 * len(hub._unsynced) * self._world.catch_up_seconds
-            yield "a lagging watcher", seconds, partial(_was_served, hub, watcher, watcher.next_revision)
+        if positions := _ready_positions(hub):
+            yield "a lagging watcher", _POLL_SECONDS / 2, lambda: _ready_positions(hub) != positions
 
 
-def _was_served(hub: object, watcher: object, revision: int) -> bool:
-    return watcher.next_revision > revision or hub.is_synced(watcher) or not hub._is_ready(watcher)
+def _ready_positions(hub: WatchHub) -> dict[Watcher, int]:
+    return {watcher: watcher.next_revision for watcher in filter(hub._is_ready, hub._unsynced)}

@@ -18,6 +18,8 @@ from trioetcd.testing.cluster import MemoryCluster
 
 RECOVERY_SECONDS = 6.5
 """The time allowed after a fault starts or ends. It covers an election with two split votes."""
+_FAILOVER_SECONDS = 3.0
+"""The extra time for a request during a single fault that spares its member and a quorum. It must not fail."""
 _ELECTION_SECONDS = 3.0
 """The time allowed after each repeated election. Timeouts are random, so no fixed number of rounds always suffices."""
 
@@ -72,8 +74,28 @@ class Health:
         """Return the time by which a request that ends now had to succeed, or None if faults excuse it."""
         if self._is_electing(started) or url in self.learner_urls:
             return None
-        urls = {member.client_url for member in self._cluster.members} - self.learner_urls
         recent = [span for span in self._spans if span.end > started - RECOVERY_SECONDS]
+        return self._steady_deadline(url, started, recent) or self._failover_deadline(url, started, recent)
+
+    def _is_in_quorum(self, url: str, failed: set[str]) -> bool:
+        voters = {member.client_url for member in self._cluster.members} - self.learner_urls
+        return url in voters - failed and len(voters - failed) > len(voters) // 2
+
+    def _failover_deadline(self, url: str, started: float, recent: list[_Span]) -> float | None:
+        deadline = started + _FAILOVER_SECONDS + self._calls * self.bound_seconds
+        match [span for span in recent if span.start <= min(deadline, trio.current_time())]:
+            case [span] if span.kind in (*OUTAGES, "fail_over"):
+                failed = {span.url}
+            case [span] if span.kind in ("lose_forwards", "move_leader", "drop"):
+                failed = set()
+            case _:
+                return None
+        # A snapshot hides whether a write was applied, so the member must report an error.
+        member_ids = [member.id for member in self._cluster.running if member.client_url == url]
+        is_certain = all(self._monitor.snapshot_received_at[one] < started - self.bound_seconds for one in member_ids)
+        return deadline if is_certain and self._is_in_quorum(url, failed) else None
+
+    def _steady_deadline(self, url: str, started: float, recent: list[_Span]) -> float | None:
         deadline = started + self._calls * self.bound_seconds
         if any(span.kind == "slow_link" for span in recent):
             deadline += self._calls * 7 * SLOW_LINK_SECONDS
@@ -84,5 +106,4 @@ class Health:
         is_steady = all(
             one.kind in OUTAGES and one.start < started - RECOVERY_SECONDS and one.end > end for one in spans
         )
-        healthy = urls - {span.url for span in spans}
-        return deadline if is_steady and url in healthy and len(healthy) > len(urls) // 2 else None
+        return deadline if is_steady and self._is_in_quorum(url, {span.url for span in spans}) else None

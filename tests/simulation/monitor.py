@@ -84,6 +84,7 @@ class Monitor:
     def __init__(self, model: Model) -> None:
         self.reached: Counter[str] = Counter()
         self.election_repeated_at = -math.inf  # the last response to a candidate whose previous term had no leader
+        self.snapshot_received_at: defaultdict[int, float] = defaultdict(lambda: -math.inf)  # by member ID
         self.unpromoted: set[int] = set()  # the IDs of learners for which no promotion is committed
         self._voters: set[int] = set()  # past and present
         self._model = model
@@ -234,6 +235,7 @@ class Monitor:
         member_id, term = driver._leadership.member_id, driver._leadership.term
         if ready.snapshot is not None:
             self.note("snapshot received", member_id)
+            self.snapshot_received_at[member_id] = trio.current_time()
         if not driver._leadership.is_leader:
             return
         if term not in self._leaders:

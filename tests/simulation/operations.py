@@ -19,7 +19,7 @@ from tests.simulation.health import Health
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import Garbler, Processor
-from tests.simulation.workload import ALL_KEYS, KEYS, Workload
+from tests.simulation.workload import ALL_KEYS, KEYS, TTL_SECONDS_MAX, Workload
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import StartRefused
@@ -85,7 +85,11 @@ class Operations(Faults):
                 changes = self.add_member, self.remove_member, self.promote_learner, self.raise_alarm
                 nursery.start_soon(self._random.choice(changes), other, seconds)
             nursery.start_soon(self._write_steadily, other, 16, seconds / 12)
-            await self.isolate(member, seconds)
+            nursery.start_soon(self._write_steadily, member, 2, seconds * 1.2)
+            if self._random.random() < 0.5:  # its own writes then commit, and reach it only in the snapshot
+                await self.cut([(one.name, member.name) for one in self._cluster.others(member)], seconds)
+            else:
+                await self.isolate(member, seconds)
             await self.drop(member)
             sequels = self.slow_engine, self.stall, self.kill_during_io, self._kill_leader, self._kill_on_install
             await self._random.choice(sequels)(member, seconds)
@@ -134,6 +138,30 @@ class Operations(Faults):
             nursery.start_soon(self._write_steadily, leader, 8, 0.1)
             await trio.sleep(self._random.uniform(0.1, 0.4))
             await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4.5)
+
+    async def fail_over(self, member: MemoryMember, seconds: float) -> None:
+        """Take a member away while the others have writes, reads and renewals in flight."""
+        others = [self._clients.voter(self._cluster.others(member)) for _ in range(2)]
+        lease = await self._call(others[0], m.LeaseGrantRequest(TTL=TTL_SECONDS_MAX))
+        pause_seconds = 0.001 + member.disk_seconds / 2
+        async with trio.open_nursery() as nursery:
+            for other in others:
+                nursery.start_soon(self._write_steadily, other, 6, pause_seconds)
+            await trio.sleep(self._random.uniform(1, 5) * pause_seconds)
+            nursery.start_soon(self._random.choice([self.kill, self.isolate, self.stop]), member, seconds)
+            await trio.sleep(pause_seconds)
+            if lease:
+                await self._call(others[0], m.LeaseKeepAliveRequest(ID=lease.ID))
+
+    async def lose_forwards(self, member: MemoryMember, _: float) -> None:
+        """Break a follower's connections while they hold some of its writes."""
+        leader = self._cluster.leader() or member
+        follower = self._clients.voter(self._cluster.others(leader))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_steadily, follower, self._random.choice([2, 6]), 0.06)
+            await trio.sleep(0.03)
+            await self.cut([(follower.name, leader.name)], 0.2)
+            await self.drop(follower)
 
     async def stall_engine(self, member: MemoryMember, seconds: float) -> None:
         """Stall a member's database but not its WAL. The others apply its log, and may promote a learner meanwhile."""

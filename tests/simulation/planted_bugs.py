@@ -58,6 +58,13 @@ BUGS = [
     ),
     Bug("sole-voter-reads-before-apply", "reads", " and (applied.applied_index >= self._core.commit_index)", ""),
     Bug("half-is-a-commit-quorum", "quorum", "(len(acked) - 1) // 2", "len(acked) // 2"),
+    # Repeated proposals
+    Bug("forward-without-term", "forwarding", "core.id, core.term, 0, core.next_forward", "core.id, 0, 0, 0"),
+    Bug("forwards-not-ordered", "forwarding", "0 < message.index < lowest_accepted(core, message.from_)", "False"),
+    Bug("repeated-after-snapshot", "in_flight", "self._uncertain = set(self._batches)", "pass"),
+    Bug("repeated-in-the-same-term", "in_flight", "batch.term < applied_term", "batch.term <= applied_term"),
+    Bug("not-repeated-in-a-new-term", "in_flight", "batch.term < applied_term", "False"),
+    Bug("lost-forward-not-repeated", "in_flight", "applied is None or applied.term != self.ordered_term", "True"),
     # WAL, snapshots and engine
     Bug("new-segment-renamed-unsynced", "log", "file.write(0, data)\n            file.sync()", "file.write(0, data)"),
     Bug(

@@ -28,7 +28,7 @@ from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node import slicing
 from trioetcd.node.background.watches import WatchResync
 from trioetcd.peer.inbox import Inbox
-from trioetcd.raft.types import Message, MessageType
+from trioetcd.raft.types import Message
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember
@@ -188,7 +188,7 @@ class Garbler:
             for member in self.members:
                 if member.is_running and member.parts.driver._transport.inbox is inbox:
                     for message in messages:
-                        if message.type is not MessageType.PROP and self._random.random() < 0.25:
+                        if self._random.random() < 0.25:
                             self._nursery.start_soon(deliver_late, member, replace(message), sender)
                     messages = [message for message in messages if self._random.random() < 0.8]
             deliver(inbox, messages, sender=sender)

@@ -18,7 +18,7 @@ DISRUPTIONS = (
     *("kill_all", "kill_during_io", "abort", "fail_sync", "fill_disk", "slow_down", "slow_engine", "freeze"),
     *("split", "cut_one_way", "drop", "slow_link", "move_leader", "add_member", "remove_member", "fall_behind"),
     *("update_members", "diverge", "stall_engine", "slow_slices", "garble", "exceed_quota", "raise_alarm"),
-    *("add_learner", "promote_learner"),
+    *("add_learner", "promote_learner", "lose_forwards", "fail_over"),
 )
 KINDS = OUTAGES + HARMLESS + DISRUPTIONS
 TRIGGERS = (
@@ -145,7 +145,7 @@ def _draw_schedule(random: Random, size: int, has_learner: bool, quota_bytes: in
         kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
     # The first fault is alone, so that the latency bound applies.
     openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
-    openings |= {"crowd": 3.0}
+    openings |= {"crowd": 3.0, random.choice(["fail_over", "fail_over", "lose_forwards"]): 4.0}
     opening, at = random.choice(list(openings.items()))
     if size == 5 and random.random() < 0.5:  # only five members allow a minority with a follower in it
         opening, at = "diverge", 4.0
