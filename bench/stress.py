@@ -38,6 +38,7 @@ class Outcome(NamedTuple):
 
     calls: int
     errors: int
+    last_error: str
     duplicates: int
     worst_seconds: float
     disturbed_at: float
@@ -150,6 +151,8 @@ def _fail_leader(cluster: Cluster, fault: Callable[[Cluster, Server], Any]) -> F
 def _finish(stop_bystander: Callable[[], Outcome], began: float, *, ended: float) -> Figures:
     time.sleep(SETTLE_SECONDS)
     seen = stop_bystander()
+    if seen.errors:
+        print(f"the bystander's last error: {seen.last_error}")
     return {
         "worst_seconds": seen.worst_seconds,
         "errors": seen.errors,

@@ -3,12 +3,13 @@ package main
 import (
 	"context"
 	"fmt"
-	"log"
 	"os"
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -22,6 +23,7 @@ type outcome struct {
 	mutex      sync.Mutex
 	Calls      int     `json:"calls"`
 	Errors     int     `json:"errors"`
+	LastError  string  `json:"last_error"`
 	Duplicates int64   `json:"duplicates"`
 	Worst      float64 `json:"worst_seconds"`
 	Disturbed  float64 `json:"disturbed_at"` // Unix time at which the last slow or failed call ended
@@ -42,9 +44,8 @@ func (o *outcome) attempt(call func(context.Context) error) bool {
 		o.Disturbed = float64(time.Now().UnixMicro()) / 1e6
 	}
 	if err != nil {
-		if o.Errors++; o.Errors == 1 {
-			log.Printf("first error: %v", err)
-		}
+		o.Errors++
+		o.LastError = err.Error()
 	}
 	return err == nil
 }
@@ -81,6 +82,39 @@ func observe(clients []*clientv3.Client, callers int) func() *outcome {
 	}
 }
 
+// renewer keeps one stream open, as clientv3's KeepAlive does. Opening a stream would log in again.
+func renewer(client *clientv3.Client, lease clientv3.LeaseID) func(context.Context) error {
+	var stream pb.Lease_LeaseKeepAliveClient
+	var closeStream context.CancelFunc
+	exchange := func(ctx context.Context) (err error) {
+		if stream == nil {
+			var lifetime context.Context
+			lifetime, closeStream = context.WithCancel(context.Background())
+			if stream, err = clientv3.RetryLeaseClient(client).LeaseKeepAlive(lifetime, grpc.WaitForReady(true)); err != nil {
+				return err
+			}
+		}
+		defer context.AfterFunc(ctx, closeStream)()
+		if err = stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(lease)}); err == nil {
+			var response *pb.LeaseKeepAliveResponse
+			response, err = stream.Recv()
+			check(err != nil || response.TTL == leaseSeconds, "the lease was lost")
+		}
+		if err != nil {
+			closeStream()
+			stream = nil
+		}
+		return err
+	}
+	// A stream also ends when its member stops. KeepAlive would then reopen it without reporting an error.
+	return func(ctx context.Context) error {
+		if err := exchange(ctx); err == nil || ctx.Err() != nil {
+			return err
+		}
+		return exchange(ctx)
+	}
+}
+
 // writeReadRenew compares the key's version with the number of puts, which reveals lost and duplicated writes.
 func writeReadRenew(running context.Context, o *outcome, client *clientv3.Client, key string, lease clientv3.LeaseID) {
 	var sent, acknowledged, version int64
@@ -96,10 +130,7 @@ func writeReadRenew(running context.Context, o *outcome, client *clientv3.Client
 		check(err != nil || version >= acknowledged, "%s: version %d after %d puts", key, version, acknowledged)
 		return err
 	}
-	renew := func(ctx context.Context) error {
-		_, err := client.KeepAliveOnce(ctx, lease)
-		return err
-	}
+	renew := renewer(client, lease)
 	for ; running.Err() == nil; time.Sleep(bystanderPause) {
 		if sent++; o.attempt(put) {
 			acknowledged++

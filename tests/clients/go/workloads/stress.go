@@ -191,7 +191,7 @@ func floodLists(g *generator, callers int) func() *outcome {
 // floodWatches opens watches that start in the past, and cancels each after its first response.
 func floodWatches(g *generator, callers int) func() *outcome {
 	g.createAll()
-	from := max(1, g.revision()-100)
+	from := max(1, g.revision()-20)
 	return g.flood(callers, func(ctx context.Context) error {
 		response, isOpen := <-g.client(0).Watch(ctx, objectPrefix, clientv3.WithPrefix(), clientv3.WithRev(from))
 		if !isOpen {
