@@ -1,0 +1,38 @@
+"""The behavior of earlier releases' leaders on which repeating a lost write relies (`node/consensus/in_flight.py`)."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.releases import RELEASES, extract_earlier_version
+
+LEADER = """
+from random import Random
+from trioetcd.raft import Config, RawNode
+from trioetcd.raft.storage import MemoryStorage
+from trioetcd.raft.types import *
+
+storage = MemoryStorage()
+storage.apply_snapshot(Snapshot(SnapshotMetadata(ConfState((1, 2)), 1, 1)))
+storage.set_hard_state(HardState(1, 0, 1))
+node = RawNode(Config(id=1, election_tick=10, heartbeat_tick=1, storage=storage, random=Random(0), applied=1))
+node.campaign()
+node.advance(node.ready())
+node.step(Message(MessageType.VOTE_RESP, to=1, from_=2, term=2))
+for term, data in [(1, b"earlier"), (2, b"current")]:
+    node.step(Message(MessageType.PROP, to=1, from_=2, term=term, index=7, entries=(Entry(0, 0, data=data),)))
+node.tick()
+ready = node.ready()
+messages = [*ready.messages_now, *ready.messages_after_save]
+print([entry.data for entry in ready.entries], [one.index for one in messages if one.type is MessageType.HEARTBEAT])
+"""
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_leader_ignores_proposals_of_earlier_terms_and_does_not_claim_to_check_numbers(tmp_path, release):
+    tree = extract_earlier_version(tmp_path, release)
+    output = subprocess.run([sys.executable, "-c", LEADER], cwd=tree, check=True, stdout=subprocess.PIPE, text=True)
+    assert output.stdout == "[b'', b'current'] [0]\n"
