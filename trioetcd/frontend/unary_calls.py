@@ -141,6 +141,10 @@ class InlineCall:
         self._began_at = rpc.clock()
         self.is_waiting = True
 
+    @property
+    def concurrent_calls(self) -> int:
+        return 1
+
     def respond(self, response: object) -> None:
         """Send the response. May be called before `begin` has returned."""
         raise NotImplementedError

@@ -47,6 +47,11 @@ class Waiter(Protocol):
         """Whether the caller is still waiting for a result."""
         ...
 
+    @property
+    def concurrent_calls(self) -> int:
+        """The number of calls in progress on the caller's connection, or 1 if that is unknown."""
+        ...
+
     def wake(self, value: object) -> None:
         """Deliver the result if the caller is still waiting."""
         ...
@@ -64,6 +69,8 @@ class Parked:
     """A `Waiter` that blocks a task. The result is delivered at most once, and may arrive before `wait` is called."""
 
     __slots__ = ("_early", "_task", "is_waiting")
+
+    concurrent_calls = 1
 
     def __init__(self) -> None:
         self._task: trio.lowlevel.Task | None = None

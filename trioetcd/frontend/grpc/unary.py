@@ -164,6 +164,10 @@ class _InlineCall(InlineCall, StreamOwner):
         self._stream = stream
         self._expires: float | None = None
 
+    @property
+    def concurrent_calls(self) -> int:
+        return len(self._session.connection.streams)
+
     def wake(self, value: object) -> None:
         """Run the second step, postponing it if too much output is already queued."""
         session = self._session

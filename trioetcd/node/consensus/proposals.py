@@ -41,6 +41,8 @@ DROPPED: Final = (Code.UNKNOWN, "raft proposal dropped")
 """The error for a proposal that the core dropped (etcd-raft's ErrProposalDropped)."""
 WAITING_REQUESTS_MAX: Final = 5000
 """Maximum requests waiting to be proposed. Further requests are rejected."""
+RESERVED_REQUESTS: Final = 1000
+"""The last places in that queue are reserved for connections with at most this many calls in progress."""
 UNAPPLIED_ENTRIES_MAX: Final = 5000
 """Requests are rejected while more than this many committed entries are unapplied, as in etcd."""
 
@@ -106,7 +108,8 @@ class Proposals:
 
     def enqueue(self, request: RaftRequest, waiter: Waiter, bounded: bool = True) -> None:  # noqa: FBT001, FBT002 # positional is faster
         """Like `submit`, but deliver the outcome to `waiter`. Immediate rejections are raised."""
-        if bounded and len(self._waiting) >= self._waiting_max:
+        free = self._waiting_max - len(self._waiting)
+        if free <= RESERVED_REQUESTS and bounded and (free <= 0 or waiter.concurrent_calls > RESERVED_REQUESTS):
             raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
         encoded = encode_request(request)
         if len(encoded) >= self._checked_bytes_min:
