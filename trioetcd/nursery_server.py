@@ -13,7 +13,7 @@ the other levels from the inside out. An exception in any task stops the member.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
 from functools import partial
 from typing import Final
@@ -67,12 +67,14 @@ async def run_member(
     *,
     environment: Environment,
     stop: trio.Event,
+    check_recovered: Callable[[MemberConfig, Recovered], None] | None = None,
     task_status: trio.TaskStatus[MemberView] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run a member until `stop` is set or the member is removed from its cluster.
 
     Calls `task_status.started(view)` once clients can connect. A new member starts serving requests only when the
-    cluster has a leader, which requires a majority of members to be running.
+    cluster has a leader, which requires a majority of members to be running. `check_recovered` can refuse the start by
+    raising, before the member serves anything.
 
     Raises `StartRefused` or `OSError` for startup problems that need an operator's attention. Exceptions from the
     member's tasks propagate. Cancellation stops the member immediately, without transferring leadership, but still
@@ -81,6 +83,8 @@ async def run_member(
     await _check_environment(config, environment)
     joining = await probe_cluster(config, environment)
     with recover(config, environment, joining) as recovered:
+        if check_recovered is not None:
+            check_recovered(config, recovered)
         if recovered.has_no_known_peers:
             recovered = await fetch_peer_members(config, environment, recovered)
         if config.initial_corrupt_check:

@@ -53,6 +53,8 @@ class Recovered:
 
     member_id: int
     cluster_id: int
+    has_joined: bool
+    """Whether the member was added to a running cluster, instead of founding one."""
     initial_peers: tuple[PeerInfo, ...]
     """The peers to connect to until the membership has been applied from the log."""
     joins_as_learner: bool
@@ -149,6 +151,7 @@ def _recover(config: MemberConfig, environment: Environment, joining: Joining | 
     return Recovered(
         member_id=member_id,
         cluster_id=cluster_id,
+        has_joined=has_joined,
         initial_peers=()
         if is_forced
         else _peers_of(_known_members(contents, joining, has_joined=has_joined), member_id),
