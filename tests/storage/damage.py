@@ -49,7 +49,7 @@ class Damage(NamedTuple):
 
 
 @asynccontextmanager
-async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES) -> AsyncIterator[MemoryMember]:
+async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES, **settings) -> AsyncIterator[MemoryMember]:
     """Create a single-member cluster with files on a real disk and everything else simulated. It is not started."""
     async with MemoryCluster(
         1,
@@ -58,6 +58,7 @@ async def member_on(data_dir: Path, *, segment_bytes: int = SEGMENT_BYTES) -> As
         wal_segment_bytes=segment_bytes,
         snapshot_count=40,
         snapshot_catchup_entries=5,
+        **settings,
     ) as cluster:
         (member,) = cluster.members
         member.filesystem = OsFileSystem()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import resource
 import stat
 from contextlib import closing
-from itertools import islice
 from pathlib import Path
 from random import Random
 from threading import Thread
@@ -17,7 +16,7 @@ from hypothesis import strategies as st
 
 from tests.storage.damage import flip
 from trioetcd.storage.engine import Engine, EngineDamage, EngineMissing, LevelEngine, MemoryEngine, Reader
-from trioetcd.storage.engine.leveldb import BLOCK_BYTES
+from trioetcd.storage.engine.leveldb_files import BLOCK_BYTES
 
 keys = st.binary(max_size=3)
 values = st.binary(max_size=8)
@@ -211,11 +210,9 @@ def test_a_flipped_bit_in_a_table_is_an_error_when_it_is_read(tmp_path: Path) ->
     engine = LevelEngine.open(tmp_path / "db", create=False)
     with pytest.raises(EngineDamage, match="checksum"):
         list(engine.range(b"", None))
-    with engine.view() as view:
-        for reader in (engine, view):
-            answers = [answer(reader, b"%06d" % n) for n in range(300)]
-            assert "damage" in answers
-            assert set(answers) == {"damage", b"v" * 200}
+    for open_reader in (lambda: engine, engine.view):  # a view that has failed keeps failing
+        answers = [answer(open_reader(), b"%06d" % n) for n in range(300)]
+        assert set(answers) == {"damage", b"v" * 200}
     engine.close()
 
 
@@ -252,23 +249,6 @@ def test_compaction_reclaims_space_of_unflushed_data(tmp_path: Path, bounds: tup
         engine.compact(*bounds)
         assert engine.size_bytes() < 80_000
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
-
-
-def test_a_long_scan_of_a_view_does_not_keep_replaced_tables(tmp_path: Path) -> None:
-    pairs = [(b"%05d" % number + suffix, bytes(200)) for number in range(5000) for suffix in (b"", b"\0")]
-    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
-        engine.write(pairs)
-        engine.compact()
-        size_bytes = engine.size_bytes()
-        with engine.view() as view:
-            scan = view.range(pairs[1][0], pairs[-1][0])
-            found = [next(scan)]
-            engine.write([(b"04000", None), (b"04000-new", b"")])
-            engine.compact()
-            found += islice(scan, 5000)
-            engine.flush()  # LevelDB deletes unused tables after its next flush or merge
-            assert engine.size_bytes() < 1.2 * size_bytes
-            assert [*found, *scan] == pairs[1:-1]
 
 
 def test_files_are_checked_during_a_compaction(tmp_path: Path) -> None:

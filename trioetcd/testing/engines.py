@@ -219,6 +219,9 @@ class StoredEngine:
     def settle(self) -> None:
         """Do nothing, because there is no background work."""
 
+    def tidy(self) -> None:
+        """Return None, because there are no files to tidy."""
+
     def release_removed(self) -> None:
         """Return None, because there are no files to release."""
 

@@ -19,7 +19,7 @@ from trioetcd.metrics import Durations
 from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.maintenance import defragment
-from trioetcd.storage.engine import LevelEngine, MemoryEngine
+from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb
 from trioetcd.storage.machine import StateMachine
 
 
@@ -120,7 +120,26 @@ async def test_space_is_reclaimed_automatically_once_half_is_unused(
     assert sizes == [10, 14, 18, 10, 14]
 
 
-async def test_space_that_an_open_view_pinned_is_reclaimed_later(
+async def test_space_that_an_open_view_pinned_is_freed_when_it_closes(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with member_on(tmp_path / "data", segment_bytes=4 << 20) as member:
+        await member.start()
+        machine = member.parts.machine
+        for _ in range(10):
+            await member.client.put("key", bytes(100_000))
+        await member.client.call(m.DefragmentRequest())
+        with machine.engine.view():
+            await member.client.compact(machine.store.revision)
+            await member.client.call(m.DefragmentRequest())
+            await trio.sleep(2 * defragment.CHECK_SECONDS)
+            assert machine.size_bytes() > 1_000_000
+        await trio.sleep(2 * defragment.CHECK_SECONDS)
+        assert machine.size_bytes() < 200_000
+        await member.stop()
+
+
+async def test_space_that_an_interrupted_pass_left_is_reclaimed_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(defragment, "DISK_SLACK_BYTES", 100_000)
@@ -130,18 +149,36 @@ async def test_space_that_an_open_view_pinned_is_reclaimed_later(
         machine = member.parts.machine
         for _ in range(10):
             await member.client.put("key", bytes(100_000))
-        await member.parts.write_behind.flush()
-        with machine.engine.view():
-            await member.client.compact(machine.store.revision)
-            await member.client.call(m.DefragmentRequest())
+        await member.client.call(m.DefragmentRequest())
+        await member.client.compact(machine.store.revision, physical=True)
+        machine.store.compaction.finish()
+        await trio.sleep(3)
         assert machine.size_bytes() > 1_000_000
-        await trio.sleep(7)
+        await trio.sleep(4)
         assert machine.size_bytes() < 200_000
         await member.stop()
 
 
-def test_pieces_are_cut_by_size_and_always_advance(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(defragment, "PIECE_BYTES", 3000)
+async def test_passes_do_not_grow_leveldbs_own_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(leveldb, "BOOKKEEPING_BYTES", 16_000)
+    sizes = set()
+    async with member_on(tmp_path / "data") as member:
+        await member.start()
+        for number in range(40):
+            await member.client.put("key", b"%d" % number)
+            await member.client.compact(member.parts.machine.store.revision)
+            await member.client.call(m.DefragmentRequest())
+            await trio.sleep(defragment.CHECK_SECONDS)
+            sizes.add((await member.client.status()).dbSize)
+            assert await member.client.get_value("key") == b"%d" % number
+        await member.stop()
+    assert max(sizes) <= 24 << 10
+    assert sum(file.stat().st_size for file in (tmp_path / "data/member").glob("db*/*")) < 40_000
+
+
+def test_pieces_are_cut_by_size_and_always_advance() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *[m.PutRequest(key=b"k", value=bytes(size)) for size in (1000, 1000, 1000, 9000, 1, 1)])
-    assert [defragment.piece_end(machine.engine, start, 7) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]
+    assert [defragment.piece_end(machine.engine, start, 7, 3000) for start in (0, 5, 6, 7)] == [5, 6, 8, 8]

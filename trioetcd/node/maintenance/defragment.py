@@ -1,8 +1,8 @@
 """Reclaims disk space by deleting obsolete records and rewriting the tables that held them, while requests continue.
 
 A pass rewrites all data in use, so it starts automatically only when it will free about as much as it writes. That
-bounds both the disk use (twice the data in use) and the write amplification. The Defragment RPC starts a pass
-immediately.
+bounds both the disk use (twice the data in use) and the write amplification. Once the database nears the quota, a pass
+may write up to `AMPLIFICATION_MAX` times what it frees. The Defragment RPC starts a pass immediately.
 
 A pass works in pieces. That limits the extra disk space it needs, and how long snapshots wait for the engine lock.
 """
@@ -19,7 +19,7 @@ import trio
 from trioetcd.log import Logger
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
-from trioetcd.storage.engine import Engine
+from trioetcd.storage.engine import Engine, TidyingFailed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.revision import first_record_of
 
@@ -28,6 +28,14 @@ PIECE_BYTES: Final = 32 << 20
 
 CHECK_SECONDS: Final = 1.0
 OBSOLETE_BYTES_MIN: Final = 4 << 20
+
+QUOTA_PERCENT: Final = 80
+"""Space is reclaimed early above this percentage of the quota, because etcd's usual alert fires at 95."""
+AMPLIFICATION_MAX: Final = 8
+_PIECES_PER_QUOTA: Final = 16
+_PIECE_BYTES_MIN: Final = 4 << 20  # one table
+
+_READERS_SECONDS: Final = 0.01
 
 DISK_CHECK_SECONDS: Final = 600.0
 DISK_SLACK_BYTES: Final = 64 << 20
@@ -48,6 +56,7 @@ class Defragmenter:
         clock: Callable[[], float],
         observe: Callable[[float], None],
         log: Logger,
+        quota_bytes: int | None = None,
     ) -> None:
         self._machine = machine
         self._write_behind = write_behind
@@ -57,6 +66,10 @@ class Defragmenter:
         self._clock = clock
         self._observe = observe
         self._log = log
+        self._quota_bytes = quota_bytes
+        self._piece_bytes = PIECE_BYTES
+        if quota_bytes is not None:  # a piece is on disk twice while it is rewritten
+            self._piece_bytes = min(PIECE_BYTES, max(_PIECE_BYTES_MIN, quota_bytes // _PIECES_PER_QUOTA))
         self.running = 0
 
     async def defragment(self) -> None:
@@ -77,22 +90,49 @@ class Defragmenter:
         machine, disk_checked = self._machine, trio.current_time()
         while True:
             await trio.sleep(CHECK_SECONDS)
-            is_due = machine.store.compaction.obsolete.size_bytes >= max(machine.used_bytes, OBSOLETE_BYTES_MIN)
+            await self.tidy()
+            is_due = self._is_due()
             if not is_due and trio.current_time() >= disk_checked + DISK_CHECK_SECONDS:
-                # Deleted data stays in the tables if a crash interrupted a pass, or an open view still needed it.
+                # Deleted data stays in the tables if a crash interrupted a pass, and so does overwritten metadata.
                 disk_checked = trio.current_time()
-                is_due = machine.size_bytes() > 2 * machine.used_bytes + DISK_SLACK_BYTES
+                is_due = machine.engine.range_bytes(b"", b"\xff") > 2 * machine.used_bytes + DISK_SLACK_BYTES
             if is_due and not self.running:
                 before = machine.size_bytes()
                 await self._reclaim()
                 self._log.info("reclaimed disk space", size_bytes_before=before, size_bytes=machine.size_bytes())
+
+    def _is_due(self) -> bool:
+        machine = self._machine
+        obsolete_bytes, used_bytes = machine.store.compaction.obsolete.size_bytes, machine.used_bytes
+        if obsolete_bytes < max(used_bytes // AMPLIFICATION_MAX, OBSOLETE_BYTES_MIN):
+            return False
+        return obsolete_bytes >= used_bytes or (
+            self._quota_bytes is not None and 100 * machine.size_bytes() >= QUOTA_PERCENT * self._quota_bytes
+        )
+
+    async def tidy(self) -> None:
+        """Run the engine's own maintenance, if it needs any. Applied changes stay in the write buffer meanwhile."""
+        async with self._engine_lock:
+            steps = self._machine.engine.tidy()
+            if steps is None:
+                return
+            async with self._write_behind.paused():
+                try:
+                    with trio.CancelScope(shield=True):  # the engine cannot be written between two steps
+                        for step in steps:
+                            if step is None:
+                                await trio.sleep(_READERS_SECONDS)
+                            else:
+                                await self._run_blocking(step)
+                except TidyingFailed as error:
+                    self._log.warning("postponed trimming LevelDB's log and manifest", error=str(error))
 
     async def _reclaim(self) -> None:
         machine = self._machine
         await self._wait_compacted(machine.store.compact_revision)
         start, last = 0, machine.store.revision
         while start <= last:
-            end = piece_end(machine.engine, start, last)
+            end = piece_end(machine.engine, start, last, self._piece_bytes)
             while machine.store.compaction.delete_obsolete(end):
                 await self._write_behind.flush()
             await self._write_behind.flush()
@@ -103,10 +143,10 @@ class Defragmenter:
             start = end
 
 
-def piece_end(engine: Engine, start: int, last: int) -> int:
-    """Return the revision in (start, last + 1] that ends a piece of about `PIECE_BYTES` starting at `start`."""
+def piece_end(engine: Engine, start: int, last: int, piece_bytes: int) -> int:
+    """Return the revision in (start, last + 1] that ends a piece of about `piece_bytes` starting at `start`."""
 
     def size_bytes(end: int) -> int:
         return engine.range_bytes(first_record_of(start), first_record_of(end))
 
-    return start + 1 + bisect_left(range(start + 1, last + 1), PIECE_BYTES, key=size_bytes)
+    return start + 1 + bisect_left(range(start + 1, last + 1), piece_bytes, key=size_bytes)

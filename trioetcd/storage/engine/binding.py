@@ -14,7 +14,7 @@ except ImportError:
     except ModuleNotFoundError:
         plyvel = None
 
-__all__ = ["plyvel", "require_leveldb"]
+__all__ = ["plyvel", "require_leveldb", "text_of"]
 
 
 def require_leveldb() -> None:
@@ -24,3 +24,8 @@ def require_leveldb() -> None:
             "a data directory needs LevelDB, which is not available here; install trioetcd on Linux or macOS with "
             "Python 3.12 to 3.14, or build the plyvel package (see docs/INSTALLATION.md)"
         )
+
+
+def text_of(error: Exception) -> str:
+    """Return an error's message. plyvel reports its messages as bytes."""
+    return b" ".join(error.args).decode(errors="replace") if isinstance(error, plyvel.Error) else str(error)

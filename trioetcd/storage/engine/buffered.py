@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Final, Self
 
-from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, View
+from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, TidySteps, View
 
 WriteSteps = Iterator[Callable[[], None] | None]
 """Work in slices. A step that yields a function has blocking I/O to do: run it in a thread before the next step."""
@@ -108,6 +108,9 @@ class BufferedEngine:
 
     def release_removed(self) -> Callable[[], None] | None:
         return self.base.release_removed()
+
+    def tidy(self) -> TidySteps | None:
+        return self.base.tidy()
 
     def settle(self) -> None:
         self.base.settle()

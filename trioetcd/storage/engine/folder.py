@@ -5,6 +5,7 @@
     db.snap-INDEX.N    the Nth transfer since startup, still in progress; transfers can overlap after a retry
                        or a leader change
     db.snap-copy       a hard-linked copy of a received engine, which serves reads during the swap
+    db.snap-reopen     a hard-linked copy of the active engine, which serves reads while that is reopened
     db.old             the previous engine, during the swap
 
 A swap takes two renames and can be interrupted by a crash at any point. `swap_in` is idempotent, and startup repeats it
@@ -25,8 +26,9 @@ from typing import Final, Protocol
 
 from trioetcd.log import Logger
 from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
-from trioetcd.storage.engine.leveldb import CURRENT, LevelEngine, empty_engine, remove_engine
+from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
+from trioetcd.storage.engine.leveldb_files import CURRENT, empty_engine, remove_engine
 from trioetcd.storage.engine.leveldb_log import LevelDamage
 from trioetcd.storage.engine.protocol import Engine
 from trioetcd.storage.engine.transfer import EngineReceiver

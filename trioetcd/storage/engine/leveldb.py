@@ -11,6 +11,19 @@ this batch and all before it durable.
 Tables are not compressed. Snappy more than doubles the CPU cost of a write and triples that of a read, and uncompressed
 blocks are read straight from the mapped file. Compressed tables from earlier releases remain readable.
 
+The bindings contain LevelDB 1.22 and 1.23. These known bugs apply, with their numbers in google/leveldb's tracker:
+
+- Snapshots let merges revive deleted keys (887), so none are used. See `leveldb_reader.py`.
+- A memtable that is flushed during a manual merge can land within the range of the merge's output, and the overlapping
+  tables then hide each other's keys. While `compact` merges, a write that would cause a flush waits.
+- Version 1.22 does not sync a new database's first manifest (189), so `open` restarts such a creation.
+- Old logs are not synced, and torn logs are misread (193, 251). See `leveldb_log.py`.
+- CURRENT is renamed and old files are deleted with no directory sync in between (195). This needs a file system that
+  keeps the order of changes to one directory, as ext4, XFS and APFS do.
+- Errors from closing a log are ignored (1081), and those of a manual merge are not returned. `leveldb_log.py` detects
+  a short log, and LevelDB fails the next write after a failed merge.
+- LOG and the manifest grow until the database is closed, so `tidy` reopens it from time to time.
+
 Blocking behavior with plyvel and LevelDB 1.22:
 
 - A write stalls while merges have a backlog, but holds neither the GIL nor LevelDB's mutex while it waits.
@@ -22,24 +35,29 @@ Blocking behavior with plyvel and LevelDB 1.22:
 
 from __future__ import annotations
 
-import os
-import re
 import shutil
+import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final
 
-from trioetcd.config import how_to_replace
-from trioetcd.storage.engine.binding import plyvel, require_leveldb
-from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, prepare_open
+from trioetcd.storage.engine.binding import plyvel, require_leveldb, text_of
+from trioetcd.storage.engine.errors import EngineDamage, EngineMissing, TidyingFailed
+from trioetcd.storage.engine.leveldb_check import check_tables, prepare_open
+from trioetcd.storage.engine.leveldb_files import (
+    CURRENT,
+    bookkeeping_bytes,
+    copy_database,
+    data_bytes,
+    prepare_new,
+    restrict_modes,
+)
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, end_of_logs, note_synced, sync_logs
+from trioetcd.storage.engine.leveldb_reader import LevelReader, LevelView
 from trioetcd.storage.engine.live_files import LiveFiles
-from trioetcd.storage.engine.protocol import Batch
-from trioetcd.storage.engine.scans import scan_in_pieces
-from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
+from trioetcd.storage.engine.protocol import Batch, TidySteps
+from trioetcd.storage.filesystem import OsFileSystem
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
 # WAL fsyncs and nearly doubles the p99 latency of large puts.
@@ -48,63 +66,38 @@ _CACHE_BYTES: Final = 8 << 20  # only compressed blocks are cached
 # A merge starts a new table where its output would overlap ten tables of the level below. That cut separates metadata
 # from revisions (see `schema.POSITION`), so ten tables must be well below the 100 MB of level 2.
 _TABLE_BYTES: Final = 4 << 20
-_DATA_SUFFIXES: Final = frozenset([".log", ".ldb", ".sst"])
 _BLOOM_BITS: Final = 10  # 1 % false positives
 MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
-BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
-CURRENT: Final = "CURRENT"
-"""The file that names the manifest; without it there is no database."""
-
-_PAIRS_PER_ITERATOR: Final = 2048
 _LAST: Final = b"\xff" * 16
-_LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of LevelDB's property "sstables"
 
-
-class EngineDamage(Exception):
-    """The database is corrupt, or an I/O error occurred. The member must stop."""
-
-    def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(
-            f"database {path} failed: {reason}. It was not modified. Check the disk; or, {how_to_replace('MEMBER')}"
-        )
-        self.path = path
-        self.reason = reason
-
-
-class EngineMissing(EngineDamage):
-    """An expected database is missing. A lost database is never replaced with an empty one."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(path, "the database is missing (no CURRENT file)")
-
-
-class EngineClosed(Exception):
-    """The database was closed during a read, because a snapshot replaced it or the member is shutting down."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(f"database {path} was closed during a read")
+BOOKKEEPING_BYTES: Final = 1 << 20
+_DATA_PER_BOOKKEEPING_BYTE: Final = 256
+"""The database is reopened when LOG and the manifest exceed `BOOKKEEPING_BYTES` plus this fraction of the data."""
+_OVERDUE_FACTOR: Final = 8
+"""Open views postpone reopening until the files are this many times too large. Then the views expire."""
+_DRAIN_STEPS: Final = 100
+_COPY_SUFFIX: Final = ".snap-reopen"
 
 
 class LevelEngine:
     """An `Engine` backed by LevelDB. `cuts` lists the torn writes that `open` truncated."""
 
-    def __init__(self, *, path: Path, database: Any, cuts: Sequence[Cut]) -> None:
+    def __init__(self, *, path: Path, database: Any, write_buffer_bytes: int, cuts: Sequence[Cut]) -> None:
         self._path = path
-        self._database = database
+        self._write_buffer_bytes = write_buffer_bytes
+        self._main = LevelReader(path, database)  # receives all writes
+        self._copy: LevelReader | None = None  # made for reopening, and kept until its last reader has finished
+        self._reader = self._main  # serves new reads; the copy while `_main` is being reopened
+        self._reopen_after_bytes = 0  # raised by an attempt that had to give up
+        self._turn = threading.Condition()  # held during each write
+        self._is_merging = False  # guarded by `_turn`
         self._failure: EngineDamage | None = None
         self._files = LiveFiles(path)
         self._files.hold_existing()
         self.cuts = cuts
 
     @classmethod
-    def open(
-        cls,
-        path: Path,
-        *,
-        create: bool,
-        max_open_files: int = MAX_OPEN_FILES,
-        write_buffer_bytes: int | None = None,
-    ) -> LevelEngine:
+    def open(cls, path: Path, *, create: bool, write_buffer_bytes: int | None = None) -> LevelEngine:
         """Open the database in the directory `path`, creating it if it is missing and `create` is true.
 
         Pass `create` only for a member that has no WAL yet. An interrupted creation is restarted. An existing database
@@ -114,53 +107,56 @@ class LevelEngine:
         Raises `EngineMissing` if the database was lost, or `EngineDamage` if it is corrupt.
         """
         require_leveldb()
-        is_new = create and _prepare_new(path)
+        write_buffer_bytes = write_buffer_bytes or WRITE_BUFFER_BYTES
+        is_new = create and prepare_new(path)
         cuts = [] if is_new else _prepare_existing(path)
-        database = _open_database(
-            path,
-            create=is_new,
-            max_open_files=max_open_files,
-            write_buffer_bytes=write_buffer_bytes or WRITE_BUFFER_BYTES,
-        )
-        engine = cls(path=path, database=database, cuts=cuts)
+        database = _open_database(path, create=is_new, write_buffer_bytes=write_buffer_bytes)
+        engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
         restrict_modes(path)
         fs = OsFileSystem()
         fs.sync_directory(path)
         fs.sync_directory(path.parent)
         return engine
 
+    @property
+    def _database(self) -> Any:
+        return self._main.database
+
     def get(self, key: bytes, /) -> bytes | None:
-        try:
-            value: bytes | None = self._database.get(key, None, verify_checksums=True)
-        except plyvel.Error as error:
-            raise _read_failure(self._path, error, key) from error
-        except RuntimeError as error:  # plyvel's error for a closed database
-            raise EngineClosed(self._path) from error
-        return value
+        return self._reader.get(key)
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        return _iterate(self._path, self._database, start, end, fill_cache=True)
+        yield from self._reader.range(start, end)  # chooses the reader only when the iteration starts
+
+    def view(self) -> LevelView:
+        return self._reader.view()
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """Apply a batch atomically. After a failure, every later write raises the same error."""
+        changes = self._database.write_batch(sync=sync)
+        _add_changes(changes, batch)
+        self._commit(changes, sync=sync)
+
+    def _commit(self, changes: Any, *, sync: bool = False) -> None:
         if self._failure is not None:
             raise self._failure
         try:
-            changes = self._database.write_batch(sync=sync)
-            put = changes.put
-            for key, value in batch:
-                if value is None:
-                    changes.delete(key)
-                else:
-                    put(key, value)
             if sync:
                 sync_logs(self._path)
-            changes.write()
+            with self._turn:
+                self._turn.wait_for(self._may_write)
+                changes.write()
             if sync:
                 note_synced(self._path, end_of_logs(self._path))
         except (plyvel.Error, OSError) as error:
             raise self._fail(error) from error
         self._files.note_written(changes.approximate_size())
+
+    def _may_write(self) -> bool:
+        """Return False if a write could flush the memtable during a manual merge. The usage includes the cache."""
+        if not self._is_merging:
+            return True
+        return int(self._database.get_property(b"leveldb.approximate-memory-usage")) < self._write_buffer_bytes
 
     def barrier(self) -> Callable[[], None]:
         """Return a function that makes earlier writes durable. If it fails, all later writes fail too."""
@@ -176,37 +172,18 @@ class LevelEngine:
         return make_durable
 
     def large_batch(self) -> LevelBatch:
-        return LevelBatch(self._database.write_batch, self._write_large)
-
-    def _write_large(self, changes: Any) -> None:
-        if self._failure is not None:
-            raise self._failure
-        try:
-            changes.write()
-        except plyvel.Error as error:
-            raise self._fail(error) from error
-        self._files.note_written(changes.approximate_size())
+        return LevelBatch(self._database.write_batch, self._commit)
 
     def _fail(self, error: Exception) -> EngineDamage:
-        self._failure = EngineDamage(self._path, _text_of(error))
+        self._failure = EngineDamage(self._path, text_of(error))
         return self._failure
 
-    def view(self) -> LevelView:
-        try:
-            return LevelView(path=self._path, snapshot=self._database.snapshot())
-        except RuntimeError as error:
-            raise EngineClosed(self._path) from error
-
     def size_bytes(self) -> int:
-        """Return the total size of the database files, each rounded up to a full block."""
-        blocks = 0
-        for file in list(os.scandir(self._path)):
-            with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-                blocks += -(-file.stat().st_size // BLOCK_BYTES)
-        return blocks * BLOCK_BYTES
+        """Return the size of the tables, including those that only views need, and of the logs."""
+        return data_bytes(self._path)
 
     def range_bytes(self, start: bytes, end: bytes, /) -> int:
-        return int(self._database.approximate_size(start, end))
+        return int(self._reader.database.approximate_size(start, end))
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
         """Compact a key range. May run in a thread, concurrently with reads and writes.
@@ -215,63 +192,128 @@ class LevelEngine:
         force that rewrite, this deletes two nonexistent keys at the ends of the range. Their tombstones form a table
         that overlaps the last level, and are dropped in the merge.
         """
-        marks = [self._unused_key(start or b""), self._unused_key(end or _LAST)]
         try:
             # Ensure that the log is not empty before flushing, because recovery treats an empty older log as lost.
-            self._database.delete(marks[0])
+            self._delete_unused(start or b"")
             self._flush()
-            with self._database.write_batch() as changes:
-                for mark in marks:
-                    changes.delete(mark)
-            self._database.compact_range(start=start, stop=marks[1])  # plyvel treats stop=None as b""
+            stop = self._delete_unused(start or b"", end or _LAST)
+            self._set_merging(is_merging=True)
+            self._database.compact_range(start=start, stop=stop)  # plyvel treats stop=None as b""
         except plyvel.Error as error:
-            raise EngineDamage(self._path, _text_of(error)) from error
+            raise EngineDamage(self._path, text_of(error)) from error
+        finally:
+            self._set_merging(is_merging=False)
+        self._main.compactions += 1
+
+    def _set_merging(self, *, is_merging: bool) -> None:
+        with self._turn:
+            self._is_merging = is_merging
+            self._turn.notify_all()
 
     def flush(self) -> None:
         """Flush the memtable to a table, so that the next `open` has no log to replay."""
         try:
             self._flush()
         except plyvel.Error as error:
-            raise EngineDamage(self._path, _text_of(error)) from error
+            raise EngineDamage(self._path, text_of(error)) from error
 
     def settle(self) -> None:
         """Flush until the set of tables stops changing. Each flush waits for the running merge."""
         tables = None
-        while tables != (tables := self._live_tables()):
+        while tables != (tables := self._main.live_tables()):
             self.flush()
 
     def _flush(self) -> None:
         self._database.compact_range(start=_LAST, stop=_LAST)  # an empty range only flushes the memtable
 
-    def _unused_key(self, bound: bytes) -> bytes:
-        """Return an unused key just after `bound`. Record keys have a fixed length, so none can collide with it."""
-        key = bound + b"\0"
-        while self._database.get(key) is not None:
-            key += b"\0"
+    def _delete_unused(self, *bounds: bytes) -> bytes:
+        """Delete a nonexistent key just after each bound, and return the last of them."""
+        with self._turn, self._database.write_batch() as changes:
+            for bound in bounds:
+                key = bound + b"\0"
+                while self._database.get(key) is not None:
+                    key += b"\0"
+                changes.delete(key)
         return key
 
     def check_files(self) -> None:
-        tables = self._live_tables()
+        reader = self._reader
+        tables = reader.live_tables()
         while True:
             try:
-                check_tables(self._path, tables)
+                check_tables(reader.path, tables)
                 return
             except (LevelDamage, OSError) as error:
-                former, tables = tables, self._live_tables()
+                former, tables = tables, reader.live_tables()
                 if tables == former:  # otherwise a merge replaced the tables, so retry
-                    raise EngineDamage(self._path, str(error)) from error
-
-    def _live_tables(self) -> dict[int, int]:
-        """Return the size in bytes of each live table, by file number."""
-        described: bytes = self._database.get_property(b"leveldb.sstables")
-        return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
+                    raise EngineDamage(reader.path, str(error)) from error
 
     def release_removed(self) -> Callable[[], None] | None:
         return self._files.release_removed()
 
+    def tidy(self) -> TidySteps | None:
+        is_busy = self._main.has_slow_views or self._copy is not None
+        self._main.review_views()
+        if self._copy is not None and not self._copy.is_in_use:
+            return iter([self._discard_copy])
+        size_bytes = bookkeeping_bytes(self._path)
+        limit_bytes = BOOKKEEPING_BYTES + self.range_bytes(b"", _LAST) // _DATA_PER_BOOKKEEPING_BYTE
+        is_overdue = size_bytes > _OVERDUE_FACTOR * limit_bytes
+        if is_overdue and self._copy is not None:
+            self._copy.close_views()
+        elif size_bytes > max(limit_bytes, self._reopen_after_bytes) and (is_overdue or not is_busy):
+            self._reopen_after_bytes = size_bytes + limit_bytes // 4
+            return self._reopen(is_overdue=is_overdue)
+        # LevelDB deletes the tables that a closed view pinned only after its next flush, and the member may be idle.
+        return iter([self.flush]) if self._main.has_unpinned() else None
+
+    def _reopen(self, *, is_overdue: bool) -> TidySteps:
+        """Close and open the database, while a copy with the same contents serves reads."""
+        yield self.settle
+        yield self._make_copy
+        assert self._copy is not None
+        self._reader = self._copy
+        for _ in range(_DRAIN_STEPS):
+            if self._main.is_in_use:
+                yield None
+        if is_overdue:
+            self._main.close_views()
+        if not self._main.is_in_use:
+            yield self._restart_main
+            self._reopen_after_bytes = 0
+        self._reader = self._main
+
+    def _make_copy(self) -> None:
+        path = self._path.with_name(self._path.name + _COPY_SUFFIX)
+        try:
+            copy_database(self._path, path)
+            database = _open_database(path, create=False, write_buffer_bytes=self._write_buffer_bytes)
+        except (EngineDamage, OSError) as error:  # also if reads started a merge, which deleted a table meanwhile
+            shutil.rmtree(path, ignore_errors=True)
+            raise TidyingFailed(
+                f"cannot make a temporary copy of {self._path}: {getattr(error, 'reason', error)}"
+            ) from error
+        self._copy = LevelReader(path, database)
+
+    def _restart_main(self) -> None:
+        self._flush()  # waits for a merge, which `close` would do while holding the GIL
+        self._database.close()
+        _prepare_existing(self._path)
+        database = _open_database(self._path, create=False, write_buffer_bytes=self._write_buffer_bytes)
+        self._main = LevelReader(self._path, database)
+        restrict_modes(self._path)
+        OsFileSystem().sync_directory(self._path)
+
+    def _discard_copy(self) -> None:
+        copy, self._copy = self._copy, None
+        if copy is not None:
+            copy.database.close()
+            shutil.rmtree(copy.path)
+
     def close(self) -> None:
         self._database.close()
         self._files.close()
+        self._discard_copy()
 
 
 class LevelBatch:
@@ -288,12 +330,7 @@ class LevelBatch:
     def add(self, batch: Batch, /) -> None:
         piece = self._new_batch()
         self._pieces.append(piece)
-        put, delete = piece.put, piece.delete
-        for key, value in batch:
-            if value is None:
-                delete(key)
-            else:
-                put(key, value)
+        _add_changes(piece, batch)
 
     def write(self) -> None:
         if len(self._pieces) == 1:
@@ -308,66 +345,13 @@ class LevelBatch:
         self._write(combined)
 
 
-class LevelView:
-    """A `View` of a `LevelEngine`. Its scans bypass the block cache, because they are long and not repeated.
-
-    A scan raises `EngineClosed` if the engine is closed before it finishes.
-    """
-
-    def __init__(self, *, path: Path, snapshot: Any) -> None:
-        self._path = path
-        self._snapshot = snapshot
-
-    def get(self, key: bytes, /) -> bytes | None:
-        try:
-            value: bytes | None = self._snapshot.get(key, verify_checksums=True)
-        except plyvel.Error as error:
-            raise _read_failure(self._path, error, key) from error
-        except RuntimeError as error:
-            raise EngineClosed(self._path) from error
-        return value
-
-    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        scan_from = partial(_iterate, self._path, self._snapshot, end=end, fill_cache=False)
-        return scan_in_pieces(scan_from, start, _PAIRS_PER_ITERATOR)
-
-    def close(self) -> None:
-        self._snapshot.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *args: object) -> None:
-        self.close()
-
-
-def remove_engine(path: Path) -> None:
-    """Durably remove a closed database and its directory, if it exists."""
-    if path.exists():
-        empty_engine(path)
-        shutil.rmtree(path)
-        OsFileSystem().sync_directory(path.parent)
-
-
-def empty_engine(path: Path) -> None:
-    """Remove a closed database's files, starting with CURRENT so that a partial database can never be opened."""
-    (path / CURRENT).unlink(missing_ok=True)
-    OsFileSystem().sync_directory(path)
-    for file in _files_of(path):
-        file.unlink()
-
-
-def restrict_modes(path: Path) -> None:
-    """Restrict existing database files to their owner. Files created later depend on the umask."""
-    path.chmod(DIRECTORY_MODE)
-    for file in _files_of(path):
-        with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-            file.chmod(FILE_MODE)
-
-
-def _files_of(path: Path) -> list[Path]:
-    """List regular files only, because a mount point may contain `lost+found`."""
-    return [file for file in path.iterdir() if file.is_file()]
+def _add_changes(changes: Any, batch: Batch) -> None:
+    put, delete = changes.put, changes.delete
+    for key, value in batch:
+        if value is None:
+            delete(key)
+        else:
+            put(key, value)
 
 
 def _prepare_existing(path: Path) -> list[Cut]:
@@ -376,23 +360,10 @@ def _prepare_existing(path: Path) -> list[Cut]:
     try:
         return prepare_open(path)
     except (LevelDamage, OSError) as error:
-        raise EngineDamage(path, _text_of(error)) from error
+        raise EngineDamage(path, text_of(error)) from error
 
 
-def _prepare_new(path: Path) -> bool:
-    """Prepare the directory for a new database, or return False if a database already exists."""
-    if (path / CURRENT).is_file():
-        return False
-    OsFileSystem().make_directory(path)
-    left = [file for file in _files_of(path) if file.stat().st_size]
-    if any(file.suffix in _DATA_SUFFIXES for file in left):
-        raise EngineMissing(path)
-    for file in left:  # left by an interrupted creation; LevelDB writes no data before CURRENT exists
-        file.unlink()
-    return True
-
-
-def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffer_bytes: int) -> Any:
+def _open_database(path: Path, *, create: bool, write_buffer_bytes: int) -> Any:
     try:
         return plyvel.DB(
             str(path),
@@ -401,34 +372,10 @@ def _open_database(path: Path, *, create: bool, max_open_files: int, write_buffe
             paranoid_checks=True,
             write_buffer_size=write_buffer_bytes,
             max_file_size=_TABLE_BYTES,
-            max_open_files=max_open_files,
+            max_open_files=MAX_OPEN_FILES,
             lru_cache_size=_CACHE_BYTES,
             bloom_filter_bits=_BLOOM_BITS,
             compression=None,
         )
     except plyvel.Error as error:
-        raise EngineDamage(path, _text_of(error)) from error
-
-
-def _iterate(
-    path: Path, source: Any, start: bytes, end: bytes | None, *, fill_cache: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    if end is not None and start >= end:
-        return
-    try:
-        with source.iterator(start=start, stop=end, verify_checksums=True, fill_cache=fill_cache) as pairs:
-            yield from pairs
-    except plyvel.Error as error:
-        raise _read_failure(path, error, start) from error
-    except RuntimeError as error:  # plyvel's error for a closed database
-        raise EngineClosed(path) from error
-
-
-def _read_failure(path: Path, error: Exception, key: bytes) -> EngineDamage:
-    """Build the error for a failed read at `key`, identifying the corrupt file because LevelDB does not."""
-    return EngineDamage(path, find_damaged_table(path, key) or _text_of(error))
-
-
-def _text_of(error: Exception) -> str:
-    """Return an error's message. plyvel reports its messages as bytes."""
-    return b" ".join(error.args).decode(errors="replace") if isinstance(error, plyvel.Error) else str(error)
+        raise EngineDamage(path, text_of(error)) from error

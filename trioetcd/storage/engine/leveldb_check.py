@@ -16,21 +16,20 @@ The size check also prevents a SIGBUS from reading past the end of a truncated, 
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from trioetcd.storage.engine.leveldb_format import Broken, Manifest, read_manifest
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, cut_broken_logs, cut_file
-from trioetcd.storage.engine.leveldb_table import find_fault
+from trioetcd.storage.engine.leveldb_splits import repeat_split_deletions
+from trioetcd.storage.engine.leveldb_table import find_fault, table_path
 
-_TABLE_SUFFIXES: Final = (".ldb", ".sst")
 _SEARCHED_BYTES_MAX: Final = 1 << 30
 
 
 def prepare_open(directory: Path) -> list[Cut]:
-    """Verify a closed database and truncate torn writes.
+    """Verify a closed database, truncate torn writes, and make it safe to merge (`leveldb_splits.py`).
 
     Raises `LevelDamage`, without modifying any file, if it finds other damage.
     """
@@ -47,6 +46,7 @@ def prepare_open(directory: Path) -> list[Cut]:
         cut_file(manifest.path, manifest.intact_bytes)
         size_bytes = manifest.size_bytes - manifest.intact_bytes
         cuts.append(Cut(manifest.path, manifest.intact_bytes, size_bytes, (), manifest.fault))
+    repeat_split_deletions(directory, manifest)
     return cuts
 
 
@@ -63,16 +63,12 @@ def manifest_of(directory: Path) -> Manifest:
 
 def check_tables(directory: Path, tables: Mapping[int, int]) -> None:
     """Raise `LevelDamage` if a table is missing or has the wrong size. `tables` maps file numbers to sizes."""
-    # Stat only the listed tables, because LevelDB may be deleting others.
-    with os.scandir(directory) as entries:
-        found = {entry.name: entry for entry in entries if entry.name.endswith(_TABLE_SUFFIXES)}
     for number, size_bytes in tables.items():
-        names = _names_of(number)
-        name = next((name for name in names if name in found), None)
-        if name is None:
-            raise LevelDamage(f"its table {names[0]} is missing")
-        if (found_bytes := found[name].stat().st_size) != size_bytes:
-            raise LevelDamage(f"its table {name} has {found_bytes} bytes, expected {size_bytes}")
+        path = table_path(directory, number)
+        if not path.exists():
+            raise LevelDamage(f"its table {path.name} is missing")
+        if (found_bytes := path.stat().st_size) != size_bytes:
+            raise LevelDamage(f"its table {path.name} has {found_bytes} bytes, expected {size_bytes}")
 
 
 def find_damaged_table(directory: Path, key: bytes) -> str | None:
@@ -87,8 +83,8 @@ def find_damaged_table(directory: Path, key: bytes) -> str | None:
     left_bytes = _SEARCHED_BYTES_MAX
     for table in sorted(tables, key=lambda table: (table.largest < key, table.smallest)):
         left_bytes -= table.size_bytes
-        path = next((path for name in _names_of(table.number) if (path := directory / name).exists()), None)
-        if path is None or left_bytes < 0:
+        path = table_path(directory, table.number)
+        if left_bytes < 0:
             continue
         try:
             fault = find_fault(path)
@@ -97,7 +93,3 @@ def find_damaged_table(directory: Path, key: bytes) -> str | None:
         if fault is not None:
             return f"its table {path.name} is damaged: {fault}"
     return None
-
-
-def _names_of(number: int) -> list[str]:
-    return [f"{number:06d}{suffix}" for suffix in _TABLE_SUFFIXES]

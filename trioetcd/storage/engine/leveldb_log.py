@@ -20,18 +20,18 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from trioetcd.storage import syscalls
-from trioetcd.storage.engine.leveldb_format import FIRST, FULL, LAST, Broken, read_parts
+from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, DELETION, Broken, frame_payload, read_payloads
 from trioetcd.storage.filesystem import OsFileSystem, replace_file
 from trioetcd.storage.wal.record import crc32c
 from trioetcd.storage.write_back import write_in_steps
+from trioetcd.varint import varint
 
-_BATCH: Final = struct.Struct("<QI")
 _SYNCED: Final = struct.Struct("<QQ")
 _SYNCED_NAME: Final = "SYNCED"
 
@@ -104,6 +104,19 @@ def cut_broken_logs(directory: Path, first_number: int) -> list[Cut]:
     return []
 
 
+def live_logs(directory: Path, first_number: int) -> list[Path]:
+    """Return the logs that LevelDB will replay, oldest first."""
+    return [path for number, path in _log_files(directory).items() if number >= first_number]
+
+
+def append_deletions(log: Path, sequence: int, keys: Sequence[bytes]) -> None:
+    """Durably append a batch that deletes `keys` to the log of a closed database."""
+    changes = b"".join(bytes([DELETION]) + varint(len(key)) + key for key in keys)
+    with closing(OsFileSystem().open(log)) as file:
+        file.write(file.size(), frame_payload(BATCH_HEADER.pack(sequence, len(keys)) + changes, file.size()))
+        file.sync()
+
+
 def _log_files(directory: Path) -> dict[int, Path]:
     numbered = [(int(path.stem), path) for path in directory.glob("*.log") if path.stem.isdecimal()]
     return dict(sorted(numbered))
@@ -151,10 +164,10 @@ def _valid_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, s
     """Return the end offset of the valid batches, the next sequence number, and the first error or None."""
     end = 0
     try:
-        for header, batch_end in _read_batches(data):
-            if len(header) < _BATCH.size:
+        for batch, batch_end in read_payloads(data):
+            if len(batch) < BATCH_HEADER.size:
                 return end, sequence, "a batch without a header"
-            begins, count = _BATCH.unpack_from(header)
+            begins, count = BATCH_HEADER.unpack_from(batch)
             if sequence is not None and begins != sequence:
                 return end, sequence, f"expected batch {sequence}, found {begins}"
             sequence = begins + count
@@ -162,17 +175,3 @@ def _valid_prefix(data: bytes, sequence: int | None) -> tuple[int, int | None, s
     except Broken as broken:
         return end, sequence, str(broken)
     return end, sequence, None
-
-
-def _read_batches(data: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield the header and end offset of each complete batch."""
-    header: bytes | None = None
-    for kind, start, end in read_parts(data):
-        if (kind in (FULL, FIRST)) != (header is None):
-            raise Broken("a batch is missing its first or last fragment")
-        header = ((header or b"") + data[start : min(end, start + _BATCH.size)])[: _BATCH.size]
-        if kind in (FULL, LAST):
-            yield header, end
-            header = None
-    if header is not None:
-        raise Broken("the last batch is incomplete")

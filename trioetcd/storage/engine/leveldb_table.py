@@ -1,9 +1,10 @@
-"""Verifies a LevelDB table, because LevelDB reports a corrupt block without naming the file.
+"""Reads a LevelDB table directly: to find a corrupt one, which LevelDB does not name, or a key before LevelDB runs.
 
 A table holds data blocks, a filter block, a metaindex block, an index block and a footer (LevelDB,
 doc/table_format.md):
 
     block   contents (n bytes); compression (1), 0 = none, 1 = Snappy; masked CRC-32C of both (4)
+    entry   lengths of the prefix shared with the previous key, of the rest and of the value (varints); rest; value
     index   one entry per data block, whose value is the block's handle: offset and size, as varints
     footer  metaindex and index handles, zero padding to byte 40, magic number (8)
 """
@@ -14,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from trioetcd.storage.engine.leveldb_format import Broken, masked
+from trioetcd.storage.engine.leveldb_format import DELETION, KEY_TRAILER_BYTES, Broken, Version, masked
 from trioetcd.storage.wal.record import crc32c
 from trioetcd.varint import VarintOverflow, read_varint
 
@@ -26,11 +27,33 @@ _COPIES: Final = {1: (1, 4), 2: (2, 1), 3: (4, 1)}
 """Maps each Snappy copy type to its offset width in bytes and its minimum length."""
 
 
+def table_path(directory: Path, number: int) -> Path:
+    """Return the path of a table. LevelDB falls back to the suffix of its early releases."""
+    path = directory / f"{number:06d}.ldb"
+    return former if not path.exists() and (former := path.with_suffix(".sst")).exists() else path
+
+
+def find_version(path: Path, key: bytes) -> Version | None:
+    """Return the newest version of `key` in a table, or None if there is none. Raises `Broken`."""
+    data = path.read_bytes()
+    for last, offset, size in _data_blocks(data):
+        if last[:-KEY_TRAILER_BYTES] < key:
+            continue
+        for found, _ in _entries(_read_block(data, offset, size)):
+            if found[:-KEY_TRAILER_BYTES] > key:
+                return None
+            if found[:-KEY_TRAILER_BYTES] == key:
+                sequence, kind = divmod(int.from_bytes(found[-KEY_TRAILER_BYTES:], "little"), 256)
+                return Version(sequence, kind == DELETION)
+    return None
+
+
 def find_fault(path: Path) -> str | None:
     """Describe the corruption in a table, or return None if it is intact."""
     data = path.read_bytes()
     try:
-        _verify(data)
+        for _, offset, size in _data_blocks(data):
+            _check_block(data, offset, size)
     except Broken as broken:
         return str(broken)
     except (IndexError, VarintOverflow):
@@ -38,7 +61,8 @@ def find_fault(path: Path) -> str | None:
     return None
 
 
-def _verify(data: bytes) -> None:
+def _data_blocks(data: bytes) -> Iterator[tuple[bytes, int, int]]:
+    """Yield an upper bound on the keys of each data block, with its offset and size."""
     footer = data[-_FOOTER_BYTES:]
     if not footer.endswith(_MAGIC) or len(footer) < _FOOTER_BYTES:
         raise Broken("it does not end with a table's footer")
@@ -47,8 +71,9 @@ def _verify(data: bytes) -> None:
         _, position = read_varint(footer, position)
     index_offset, position = read_varint(footer, position)
     index_size, _ = read_varint(footer, position)
-    for offset, size in _block_handles(_read_block(data, index_offset, index_size)):
-        _check_block(data, offset, size)
+    for last, handle in _entries(_read_block(data, index_offset, index_size)):
+        offset, position = read_varint(handle, 0)
+        yield last, offset, read_varint(handle, position)[0]
 
 
 def _check_block(data: bytes, offset: int, size: int) -> None:
@@ -65,18 +90,18 @@ def _read_block(data: bytes, offset: int, size: int) -> bytes:
     return _uncompress(block) if data[offset + size] == _SNAPPY else block
 
 
-def _block_handles(index: bytes) -> Iterator[tuple[int, int]]:
-    restarts = int.from_bytes(index[-4:], "little")
-    end = len(index) - 4 - 4 * restarts
-    position = 0
+def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
+    restarts = int.from_bytes(block[-4:], "little")
+    end = len(block) - 4 - 4 * restarts
+    position, key = 0, b""
     while position < end:
-        _, position = read_varint(index, position)  # length of the prefix shared with the previous key
-        key_bytes, position = read_varint(index, position)
-        value_bytes, position = read_varint(index, position)
-        value = position + key_bytes
+        shared_bytes, position = read_varint(block, position)
+        rest_bytes, position = read_varint(block, position)
+        value_bytes, position = read_varint(block, position)
+        value = position + rest_bytes
+        key = key[:shared_bytes] + block[position:value]
         position = value + value_bytes
-        offset, value = read_varint(index, value)
-        yield offset, read_varint(index, value)[0]
+        yield key, block[value:position]
 
 
 def _uncompress(data: bytes) -> bytes:
@@ -102,7 +127,7 @@ def _uncompress(data: bytes) -> bytes:
             length &= 7
         length += length_min
         if not 0 < distance <= len(out):
-            raise Broken("its index cannot be decompressed")
+            raise Broken("a block cannot be decompressed")
         for _ in range(length):
             out.append(out[-distance])
     return bytes(out)

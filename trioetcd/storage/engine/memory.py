@@ -58,6 +58,9 @@ class MemoryEngine:
     def settle(self) -> None:
         """Do nothing, because there is no background work."""
 
+    def tidy(self) -> None:
+        """Return None, because there are no files."""
+
     def release_removed(self) -> None:
         """Return None, because there are no files."""
 

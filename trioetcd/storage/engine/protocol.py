@@ -8,6 +8,9 @@ from typing import Protocol, Self
 Batch = Collection[tuple[bytes, bytes | None]]
 """(key, value) pairs to write in order. A value of None deletes the key."""
 
+TidySteps = Iterator[Callable[[], None] | None]
+"""Run each function in a thread before taking the next step. For None, let readers proceed for a few milliseconds."""
+
 
 class Reader(Protocol):
     """Read access to an engine or a view. Any read may raise `EngineDamage`."""
@@ -25,7 +28,10 @@ class Reader(Protocol):
 
 
 class View(Reader, Protocol):
-    """A point-in-time view of an engine. Close it before closing the engine."""
+    """A point-in-time view of an engine, for one thread at a time. Close it before closing the engine.
+
+    A view that stays open for long may expire (`Engine.tidy`). Its reads then raise `EngineClosed`.
+    """
 
     def close(self) -> None:
         """Release the view's resources. May be called more than once."""
@@ -80,7 +86,10 @@ class Engine(Reader, Protocol):
         ...
 
     def compact(self, start: bytes | None = None, end: bytes | None = None, /) -> None:
-        """Reclaim disk space from deleted and overwritten keys in [start, end). May block for a long time."""
+        """Reclaim disk space from deleted and overwritten keys in [start, end).
+
+        May block for a long time, and delay concurrent writes. Only one call at a time may run.
+        """
         ...
 
     def check_files(self) -> None:
@@ -91,6 +100,13 @@ class Engine(Reader, Protocol):
         """Return a function that frees deleted files, or None if there are none. Run the function in a thread.
 
         No write may be in progress during this call.
+        """
+        ...
+
+    def tidy(self) -> TidySteps | None:
+        """Limit what open views and the engine's own bookkeeping keep on disk. Call this about once per second.
+
+        If steps are returned, run all of them. Only reads may run meanwhile. A step may raise `TidyingFailed`.
         """
         ...
 

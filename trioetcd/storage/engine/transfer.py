@@ -26,7 +26,9 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from trioetcd.storage.engine.leveldb import EngineDamage, LevelEngine, remove_engine, restrict_modes
+from trioetcd.storage.engine.errors import EngineDamage
+from trioetcd.storage.engine.leveldb import LevelEngine
+from trioetcd.storage.engine.leveldb_files import remove_engine, restrict_modes
 from trioetcd.storage.engine.protocol import Reader
 from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.wal.record import crc32c, pack

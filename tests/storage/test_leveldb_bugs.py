@@ -1,0 +1,131 @@
+"""Known bugs of LevelDB and plyvel do not reach the engine's users."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from itertools import pairwise
+from pathlib import Path
+from random import Random
+from threading import Thread
+
+import pytest
+
+from tests.storage.damage import flip
+from trioetcd.storage.engine import EngineDamage, LevelEngine, leveldb
+from trioetcd.storage.engine.binding import plyvel
+
+KEYS = 8000
+PIECES = list(pairwise(b"%06d" % number for number in range(0, KEYS + 1, 500)))
+
+
+@pytest.fixture(autouse=True)
+def small_tables(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leveldb, "_TABLE_BYTES", 1 << 20)  # LevelDB's minimum
+
+
+def random_pairs() -> list[tuple[bytes, bytes]]:
+    """Return pairs with long keys, so that many tables end with a deletion marker."""
+    random = Random(1)
+    return [(b"%06d" % n + random.randbytes(400), random.randbytes(random.randint(10, 100))) for n in range(KEYS)]
+
+
+def compact_in_pieces(engine: LevelEngine) -> None:
+    for start, end in PIECES:
+        engine.compact(start, end)
+
+
+def test_keys_that_were_deleted_under_an_open_view_stay_deleted(tmp_path: Path) -> None:
+    pairs = random_pairs()
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        engine.write(pairs)
+        with engine.view() as view:
+            engine.write([(key, None) for key, _ in pairs])
+            engine.compact()
+            assert list(view.range(b"", None)) == pairs
+        compact_in_pieces(engine)
+        assert len(list(engine.range(b"", None))) == 0
+
+
+def open_unprotected(path: Path, compression: str | None = None):
+    return closing(plyvel.DB(str(path), create_if_missing=True, max_file_size=1 << 20, compression=compression))
+
+
+def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
+    """Delete keys under a LevelDB snapshot, as earlier releases did. Return the keys that the next merges revive."""
+    pairs = random_pairs()
+    with open_unprotected(path, compression) as database:
+        for key, value in pairs:
+            database.put(key, value)
+        with database.snapshot():
+            for key, _ in pairs:
+                database.delete(key)
+            database.compact_range(start=b"", stop=b"\xff")
+    shutil.copytree(path, path.with_name("control"))
+    with open_unprotected(path.with_name("control")) as database:
+        for start, end in PIECES:
+            database.delete(start)
+            database.delete(end)
+            database.compact_range(start=start, stop=end)
+        revived = [key for key, _ in database]
+    assert len(revived) > 1, "the directory must be one in which LevelDB revives keys"
+    return revived
+
+
+@pytest.mark.parametrize("compression", [None, "snappy"])
+def test_an_earlier_directory_does_not_revive_keys(tmp_path: Path, compression: str | None) -> None:
+    write_with_snapshot(tmp_path / "db", compression)
+    LevelEngine.open(tmp_path / "db", create=False).close()
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
+        assert not engine.cuts
+        compact_in_pieces(engine)
+        assert len(list(engine.range(b"", None))) == 0
+
+
+@pytest.mark.parametrize("place", ["log", "table"])
+def test_a_split_key_that_was_written_again_is_kept(tmp_path: Path, place: str) -> None:
+    key, *_ = write_with_snapshot(tmp_path / "db", None)
+    with open_unprotected(tmp_path / "db") as database:
+        database.put(key, bytes(32_000))  # the repeated deletions will span two blocks of the log
+        if place == "table":
+            database.compact_range(start=b"\xff", stop=b"\xff")
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
+        compact_in_pieces(engine)
+        assert [(found, len(value)) for found, value in engine.range(b"", None)] == [(key, 32_000)]
+
+
+def test_writes_into_a_gap_of_a_running_compaction_hide_no_keys(tmp_path: Path) -> None:
+    """The compaction joins "a" keys and "z" keys in one table, while "m" keys fill many memtables."""
+    keys = [prefix + b"%06d" % n for prefix, size in ((b"a", 3000), (b"z", 100)) for n in range(size)]
+    with closing(LevelEngine.open(tmp_path / "db", create=True, write_buffer_bytes=64 << 10)) as engine:
+        for table in (keys[:3000], keys[3000:], keys[:1], keys[-1:]):  # two in level 2, then two in level 1
+            engine.write([(key, bytes(5000)) for key in table])
+            engine.flush()
+        compaction = Thread(target=engine.compact)
+        compaction.start()
+        while compaction.is_alive():
+            if b"Compacting 2@1" in (tmp_path / "db/LOG").read_bytes():
+                keys.append(b"m%06d" % len(keys))
+                engine.write([(keys[-1], bytes(70_000))])
+        compaction.join()
+        assert sum(engine.get(key) is None for key in keys) == 0
+
+
+def test_a_creation_that_lost_its_first_manifest_is_restarted(tmp_path: Path) -> None:
+    (tmp_path / "db").mkdir()
+    (tmp_path / "db" / "MANIFEST-000001").touch()
+    (tmp_path / "db" / "CURRENT").write_text("MANIFEST-000001\n")
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        assert list(engine.range(b"", None)) == []
+
+
+def test_a_corrupt_last_block_does_not_just_end_a_scan(tmp_path: Path) -> None:
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        engine.write([(b"%d" % n, bytes(5000)) for n in range(10)])
+        engine.flush()
+    (table,) = (tmp_path / "db").glob("*.ldb")
+    flip(table, 48_000)
+    with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine, engine.view() as view:
+        for reader in (engine, view):
+            with pytest.raises(EngineDamage, match=f"its table {table.name} is damaged"):
+                list(reader.range(b"", None))

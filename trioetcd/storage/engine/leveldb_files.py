@@ -1,0 +1,99 @@
+"""Operations on the files of a LevelDB directory: measuring, copying, preparing and removing them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from trioetcd.storage.engine.errors import EngineMissing
+from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
+
+BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
+CURRENT: Final = "CURRENT"
+"""The file that names the manifest; without it there is no database."""
+
+_TABLE_SUFFIXES: Final = (".ldb", ".sst")
+_DATA_SUFFIXES: Final = (".log", *_TABLE_SUFFIXES)
+_NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
+_FIRST_MANIFEST: Final = b"MANIFEST-000001\n"  # LevelDB replaces it before the creation is complete
+
+
+def data_bytes(path: Path) -> int:
+    """Return the size of all files that do not merely describe LevelDB's own work."""
+    return _size_bytes(path, lambda name: not name.startswith(("LOG", "MANIFEST-")))
+
+
+def bookkeeping_bytes(path: Path) -> int:
+    """Return the size of the files that grow until the database is closed."""
+    return _size_bytes(path, lambda name: name == "LOG" or name.startswith("MANIFEST-"))
+
+
+def _size_bytes(path: Path, is_counted: Callable[[str], bool]) -> int:
+    blocks = 0
+    for file in list(os.scandir(path)):
+        if is_counted(file.name):
+            with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
+                blocks += -(-file.stat().st_size // BLOCK_BYTES)
+    return blocks * BLOCK_BYTES
+
+
+def copy_database(path: Path, copy: Path) -> None:
+    """Replace `copy` with a temporary copy of a database. Tables are immutable, so they are hard-linked if possible."""
+    shutil.rmtree(copy, ignore_errors=True)
+    copy.mkdir(mode=DIRECTORY_MODE)
+    for file in _files_of(path):
+        if file.name not in _NOT_COPIED and not (file.suffix in _TABLE_SUFFIXES and try_link(file, copy / file.name)):
+            shutil.copyfile(file, copy / file.name)
+
+
+def try_link(source: Path, target: Path) -> bool:
+    """Hard-link a file, and return whether the file system allowed it."""
+    try:
+        target.hardlink_to(source)
+    except OSError:
+        return False
+    return True
+
+
+def prepare_new(path: Path) -> bool:
+    """Prepare the directory for a new database, or return False if a database already exists."""
+    if (path / CURRENT).is_file() and (path / CURRENT).read_bytes() != _FIRST_MANIFEST:
+        return False
+    OsFileSystem().make_directory(path)
+    if any(file.suffix in _DATA_SUFFIXES and file.stat().st_size for file in _files_of(path)):
+        raise EngineMissing(path)
+    empty_engine(path)  # an interrupted creation may have left files, but no data
+    return True
+
+
+def remove_engine(path: Path) -> None:
+    """Durably remove a closed database and its directory, if it exists."""
+    if path.exists():
+        empty_engine(path)
+        shutil.rmtree(path)
+        OsFileSystem().sync_directory(path.parent)
+
+
+def empty_engine(path: Path) -> None:
+    """Remove a closed database's files, starting with CURRENT so that a partial database can never be opened."""
+    (path / CURRENT).unlink(missing_ok=True)
+    OsFileSystem().sync_directory(path)
+    for file in _files_of(path):
+        file.unlink()
+
+
+def restrict_modes(path: Path) -> None:
+    """Restrict existing database files to their owner. Files created later depend on the umask."""
+    path.chmod(DIRECTORY_MODE)
+    for file in _files_of(path):
+        with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
+            file.chmod(FILE_MODE)
+
+
+def _files_of(path: Path) -> list[Path]:
+    """List regular files only, because a mount point may contain `lost+found`."""
+    return [file for file in path.iterdir() if file.is_file()]

@@ -1,0 +1,175 @@
+"""Reads from an open LevelDB database, without ever taking a LevelDB snapshot.
+
+Snapshots corrupt data in LevelDB 1.22 and 1.23, which the two bindings contain (google/leveldb issue 887). While one
+is open, a merge keeps both a key's deletion marker and its old value, and may write them to adjacent tables:
+
+    level n + 1    [ ... key: deleted ]  [ key: old value ... ]
+
+A later merge that takes only the first table drops the marker, and the key is back. Without snapshots, a merge writes
+at most one version of each key, so no key can span two tables. `leveldb_splits.py` handles older directories.
+
+A view is therefore an iterator, which is just as consistent but does not influence merges. Instead, it pins the tables
+and memtables that existed when it was opened. Pinned tables use disk space once they are replaced, so `review_views`
+closes the oldest views if together they pin much more than one copy of the database.
+
+All iterators are raw. plyvel's other kind ends normally if the last block of the database is corrupt.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, Self
+from weakref import WeakKeyDictionary, WeakSet
+
+from trioetcd.storage.engine.binding import plyvel, text_of
+from trioetcd.storage.engine.errors import EngineClosed, EngineDamage
+from trioetcd.storage.engine.leveldb_check import find_damaged_table
+
+PINNED_SLACK_BYTES: Final = 256 << 20
+"""Views may pin this much beyond the size of the largest one. It covers views that differ only in the upper levels."""
+
+_LIVE_TABLE: Final = re.compile(rb"^ (\d+):(\d+)\[", re.MULTILINE)  # a line of LevelDB's property "sstables"
+
+Tables = dict[int, int]
+"""The sizes of tables in bytes, by file number."""
+
+
+class LevelReader:
+    """A `Reader` of a plyvel database, which tracks its open views. A view that is garbage collected is closed."""
+
+    def __init__(self, path: Path, database: Any) -> None:
+        self.path = path
+        self.database = database
+        self.compactions = 0  # how many times the owner has replaced tables with `compact`
+        self._unpinned = 0  # <= compactions; no view pins the tables that this many replaced
+        self._views: WeakKeyDictionary[LevelView, None] = WeakKeyDictionary()  # oldest first
+        self._scans: WeakSet[LevelView] = WeakSet()  # the views behind `range`, which never expire
+
+    def get(self, key: bytes, /) -> bytes | None:
+        try:
+            value: bytes | None = self.database.get(key, None, verify_checksums=True)
+        except (plyvel.Error, RuntimeError) as error:
+            raise _read_failure(self.path, error, key) from error
+        return value
+
+    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
+        with self._new_view(fill_cache=True) as view:
+            self._scans.add(view)
+            yield from view.range(start, end)
+
+    def view(self) -> LevelView:
+        """Return a view that bypasses the block cache, because its reads are many and not repeated."""
+        view = self._new_view(fill_cache=False)
+        self._views[view] = None
+        return view
+
+    def _new_view(self, *, fill_cache: bool) -> LevelView:
+        try:
+            iterator = self.database.raw_iterator(verify_checksums=True, fill_cache=fill_cache)
+        except RuntimeError as error:
+            raise EngineClosed(self.path) from error
+        return LevelView(self.path, iterator, self.compactions)
+
+    def live_tables(self) -> Tables:
+        described: bytes = self.database.get_property(b"leveldb.sstables")
+        return {int(number): int(size_bytes) for number, size_bytes in _LIVE_TABLE.findall(described)}
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether closing the database would interrupt a read."""
+        return any(view.is_open for view in (*self._scans, *self._views))
+
+    @property
+    def has_slow_views(self) -> bool:
+        """Whether a view has been open since the last `review_views`."""
+        return any(view.is_open and view.tables is not None for view in self._views)
+
+    def has_unpinned(self) -> bool:
+        """Return True once for each group of compactions, when all views that were open before them are closed."""
+        pinning = [view.compactions for view in (*self._scans, *self._views) if view.is_open]
+        before, self._unpinned = self._unpinned, min(pinning, default=self.compactions)
+        return self._unpinned > before
+
+    def close_views(self) -> None:
+        for view in self._views:
+            view.close()
+
+    def review_views(self) -> None:
+        """Close the oldest views while too many replaced tables are pinned. Call this about once per second.
+
+        Listing the tables is too slow to do for every view, so a view is assumed to pin those of its first review.
+        """
+        views = [view for view in self._views if view.is_open]
+        if not views:
+            return
+        live = self.live_tables()
+        pinned: Tables = {}
+        largest_bytes = 0
+        previous, is_excessive = None, False
+        for view in reversed(views):
+            tables = view.tables = live if view.tables is None else view.tables
+            if tables is not previous:  # many views may share one listing
+                previous = tables
+                pinned |= {number: size_bytes for number, size_bytes in tables.items() if number not in live}
+                largest_bytes = max(largest_bytes, sum(tables.values()))
+                is_excessive |= sum(pinned.values()) > largest_bytes + PINNED_SLACK_BYTES
+            if is_excessive:
+                view.close()
+
+
+class LevelView:
+    """A `View` that consists of one iterator. After it or its database is closed, reads raise `EngineClosed`."""
+
+    def __init__(self, path: Path, iterator: Any, compactions: int) -> None:
+        self.is_open = True
+        self.compactions = compactions  # the reader's count when this view was opened
+        self.tables: Tables | None = None  # set by the first review
+        self._path = path
+        self._iterator = iterator
+        self._mover: object = None  # the read that moved the iterator last
+
+    def get(self, key: bytes, /) -> bytes | None:
+        iterator, self._mover = self._iterator, None
+        try:
+            iterator.seek(key)
+            value: bytes | None = iterator.value() if iterator.valid() and iterator.key() == key else None
+        except (plyvel.Error, RuntimeError) as error:
+            raise _read_failure(self._path, error, key) from error
+        return value
+
+    def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
+        iterator, key = self._iterator, start
+        is_valid, key_at, value_at, advance = iterator.valid, iterator.key, iterator.value, iterator.next
+        self._mover = scan = object()
+        try:
+            iterator.seek(start)
+            while is_valid():
+                key = key_at()
+                if end is not None and key >= end:
+                    return
+                yield key, value_at()
+                if self._mover is not scan:
+                    self._mover = scan
+                    iterator.seek(key)
+                advance()
+        except (plyvel.Error, RuntimeError) as error:
+            raise _read_failure(self._path, error, key) from error
+
+    def close(self) -> None:
+        self.is_open = False
+        self._iterator.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *args: object) -> None:
+        self.close()
+
+
+def _read_failure(path: Path, error: Exception, key: bytes) -> Exception:
+    """Translate the error of a read at `key`, identifying the corrupt file because LevelDB does not."""
+    if isinstance(error, RuntimeError):  # plyvel's error for a closed database or iterator
+        return EngineClosed(path)
+    return EngineDamage(path, find_damaged_table(path, key) or text_of(error))
