@@ -214,7 +214,10 @@ class Clients:
 
     def _check_refusal(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
         if _is_write(request):
-            self._find_outcome(Outcome(request, error.message), start)
+            is_denial = route.user == GUEST and error.message == ErrorKind.PERMISSION_DENIED.message
+            # A member denies most writes before they enter the log.
+            if not (is_denial and self._model.may_deny_guest(request, start.access_changes, start.revision)):
+                self._find_outcome(Outcome(request, error.message), start)
             return
         revision = getattr(request, "revision", 0)
         is_justified = {

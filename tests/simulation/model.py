@@ -168,16 +168,23 @@ class Model:
     def keys_of(self, lease: int, revision: int = -1) -> list[bytes]:
         return sorted(key for key, kv in self.states[revision].items() if lease and kv.lease == lease)
 
-    def _deletions_of(self, lease: int) -> list[m.DeleteRangeRequest]:
-        return [m.DeleteRangeRequest(key=key) for key in self.keys_of(lease)]
+    def may_deny_guest(self, op: Any, access_changes: int, revision: int) -> bool:
+        """Return whether the guest has lacked permission for a write since this access change and revision."""
+        needed = [one for at in range(revision, self.revision + 1) for one in self._key_requests(op, at)]
+        return isinstance(op, m.CompactionRequest) or not all(
+            access.permits(one) for access in self.guest_access[access_changes:] for one in needed
+        )
 
-    def _key_requests(self, op: Any) -> list[Any]:
+    def _deletions_of(self, lease: int, revision: int = -1) -> list[m.DeleteRangeRequest]:
+        return [m.DeleteRangeRequest(key=key) for key in self.keys_of(lease, revision)]
+
+    def _key_requests(self, op: Any, revision: int = -1) -> list[Any]:
         """Return the requests that a write needs permission for. Using a lease requires permission to revoke it."""
         if isinstance(op, m.LeaseRevokeRequest):
-            return self._deletions_of(op.ID)
+            return self._deletions_of(op.ID, revision)
         if isinstance(op, m.CompactionRequest):
             return []
-        return [op, *(one for put in puts_of(op) for one in self._deletions_of(put.lease))]
+        return [op, *(one for put in puts_of(op) for one in self._deletions_of(put.lease, revision))]
 
     def _result_of(self, op: Any, user: str) -> object:
         try:
