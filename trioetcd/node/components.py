@@ -244,6 +244,7 @@ class Components:
             clock=self._environment.stopwatch,
             observe=durations.defragment.observe,
             log=self._environment.log,
+            quota_bytes=self._config.quota_bytes,
         )
 
     def _make_applier(self) -> Applier:
