@@ -75,10 +75,10 @@ BANS = (
         "there is one thread, and Trio has it",
         owners=(
             *("production/wal_thread.py", "storage/engine/leveldb.py"),
-            *("client/blocking.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
+            *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
         ),
     ),
-    Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio.py",)),
+    Ban("asyncio.", "there is one loop, and it is Trio's", owners=("client/aio_runner.py",)),
     Ban("open", "files are opened by the file system that is passed in"),
     Ban("os.open", "files are opened by the file system that is passed in", owners=(*DISK, LIVE_FILES, "log/files.py")),
     Ban(

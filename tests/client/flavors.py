@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractContextManager
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -17,6 +19,10 @@ from trioetcd.client import aio, blocking
 from trioetcd.client.facade import Facade
 
 Test = Callable[[], Coroutine[Any, Any, None]]
+Start = Callable[..., Awaitable[None]]
+PATIENCE_SECONDS = 20
+SETTLE_SECONDS = 0.05
+"""Usually enough for a task or a thread to start waiting. Tests must also pass if it has not."""
 
 
 class Trio:
@@ -29,6 +35,19 @@ class Trio:
         with trio.move_on_after(seconds):
             return await call(client)
         raise TimeoutError
+
+    @asynccontextmanager
+    async def group(self) -> AsyncIterator[Start]:
+        """Yield a function that starts tasks or threads, and gives them time to block. Wait for them on exit."""
+
+        async def start(*functions: Test) -> None:
+            for function in functions:
+                nursery.start_soon(function)
+            await trio.sleep(SETTLE_SECONDS)
+
+        with trio.fail_after(PATIENCE_SECONDS):
+            async with trio.open_nursery() as nursery:
+                yield start
 
 
 class Asyncio:
@@ -46,6 +65,16 @@ class Asyncio:
         async with asyncio.timeout(seconds):
             return await call(client)
 
+    @asynccontextmanager
+    async def group(self) -> AsyncIterator[Start]:
+        async def start(*functions: Test) -> None:
+            for function in functions:
+                group.create_task(function())
+            await asyncio.sleep(SETTLE_SECONDS)
+
+        async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+            yield start
+
 
 class Blocking:
     def connect(self, *args: Any, **options: Any) -> AsyncSyntax:
@@ -57,6 +86,21 @@ class Blocking:
 
     async def within(self, seconds: float, client: Any, call: Callable[[Any], Awaitable[Any]]) -> Any:
         return await call(client.within(seconds))
+
+    @asynccontextmanager
+    async def group(self) -> AsyncIterator[Start]:
+        pool, futures = ThreadPoolExecutor(), []
+
+        async def start(*functions: Test) -> None:
+            futures.extend(pool.submit(self.run, function) for function in functions)
+            time.sleep(SETTLE_SECONDS)  # noqa: ASYNC251 # there is no event loop
+
+        try:
+            yield start
+            for future in futures:
+                future.result(PATIENCE_SECONDS)
+        finally:
+            pool.shutdown(wait=False)
 
 
 Flavor = Trio | Asyncio | Blocking
@@ -98,8 +142,14 @@ class AsyncSyntax:
     async def __aexit__(self, *error: object) -> Any:
         return self._target.__exit__(*error)
 
+    def __aiter__(self) -> AsyncSyntax:
+        return self
+
     async def __anext__(self) -> Any:
-        return next(self._target)
+        try:
+            return next(self._target)
+        except StopIteration:
+            raise StopAsyncIteration from None
 
 
 def _wrap(value: Any) -> Any:

@@ -9,13 +9,12 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any
 
 import pytest
 
 from tests.client.flavors import Flavor, for_each_client
 from trioetcd import client as core
-from trioetcd.client import LeaseLost, aio, blocking, delete_op, put_op
+from trioetcd.client import LeaseLost, delete_op, put_op
 from trioetcd.testing.server import MemoryServer
 
 TURNS = {
@@ -213,19 +212,3 @@ def test_a_lost_lease_does_not_affect_other_threads(etcd: MemoryServer) -> None:
 def test_errors_can_be_sent_between_processes(error: Exception) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
-
-
-INTERNAL = {
-    "Client": {"attempts"},
-    "Lease": {"abandon", "catch_up", "guarding", "keep", "lost_error"},
-    "Mirror": {"apply", "replace", "replicate"},
-    "Transaction": {"commit"},
-    "Watch": {"aclose", "next_nowait", "next_revision_events", "start"},
-}
-
-
-@pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
-def test_every_method_of_the_trio_client_is_available(module: Any) -> None:
-    for name in (*INTERNAL, "Barrier", "Election", "Leadership", "Lock", "Queue", "Scan", "Snapshot"):
-        public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
-        assert public - set(dir(getattr(module, name))) == INTERNAL.get(name, set()), name

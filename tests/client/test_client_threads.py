@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from trioetcd import client as core
-from trioetcd.client import aio, blocking
+from trioetcd.client import aio, aio_runner, blocking, blocking_runner
 from trioetcd.client.thread import Handle, TrioThread
 from trioetcd.testing.server import MemoryServer
 
@@ -107,7 +107,7 @@ def thread() -> Iterator[TrioThread]:
 
 
 def test_a_result_that_comes_with_the_deadline_is_returned(thread: TrioThread) -> None:
-    assert blocking.Runner(thread, 0.001).run(answer_when_cancelled) == "came"
+    assert blocking_runner.Runner(thread, 0.001).run(answer_when_cancelled) == "came"
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> Callable[[], AbstractContext
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patched:
-            patched.setattr(blocking, "wait_any", interrupt)
+            patched.setattr(blocking_runner, "wait_any", interrupt)
             yield
 
     return block
@@ -134,7 +134,7 @@ def test_an_item_received_during_an_interrupt_is_kept(
         yield await answer_when_cancelled()
         yield "next"
 
-    items = blocking.Items(blocking.Runner(thread, None), Handle(count()))
+    items = blocking.Items(blocking_runner.Runner(thread, None), Handle(count()))
     with interrupted(), pytest.raises(KeyboardInterrupt):
         next(items)
     assert [*items] == ["came", "next"]
@@ -169,13 +169,13 @@ def test_a_block_entered_at_the_deadline_is_exited(thread: TrioThread) -> None:
         finally:
             left.set()
 
-    with pytest.raises(TimeoutError, match="no response within"), blocking.Runner(thread, 0.001).hold(context()):
+    with pytest.raises(TimeoutError, match="no response within"), blocking_runner.Runner(thread, 0.001).hold(context()):
         raise AssertionError("it came too late")
     assert left.is_set()
 
 
 def test_a_result_that_races_a_cancellation_is_returned_first(thread: TrioThread) -> None:
-    runner = aio.Runner(thread)
+    runner = aio_runner.Runner(thread)
     got: list[str] = []
 
     async def take_all() -> None:

@@ -10,10 +10,10 @@ import pytest
 
 # Each released module, with one name that it defined.
 RELEASED = {
-    "aio": "Runner",
+    "aio": "Client",
     "backoff": "Backoff",
     "barrier": "Barrier",
-    "blocking": "Runner",
+    "blocking": "Client",
     "blocks": "beside",
     "calls": "Calls",
     "channel": "Credentials",

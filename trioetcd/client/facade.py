@@ -1,10 +1,11 @@
-"""Wrappers that expose the Trio client to other threads, shared by the blocking and asyncio clients.
+"""What the asyncio and blocking clients share. Each of their objects is a facade for an object of the Trio client.
 
-Each method is listed once, and takes the arguments of the Trio method that it wraps:
+    aio, blocking                    the public classes, generated from the Trio classes by tools/generate_clients.py
+    aio_runner, blocking_runner      waiting for the Trio thread, with cancellation, timeouts and Ctrl-C
+    facade                           forks, lost leases, and reads that need no wait
+    thread                           the Trio thread
 
-             Trio                     blocking            asyncio
-    Call     an async method          returns the result  an async method
-    Block    an `async with` block    a `with` block      an `async with` block
+A generated class `X` inherits the hand-written `XBase`, if its runner module or this module defines one.
 """
 
 from __future__ import annotations
@@ -12,23 +13,23 @@ from __future__ import annotations
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, Sequence, ValuesView
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from functools import cache, partial, wraps
-from types import MethodType
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, KeysView, Sequence, ValuesView
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, ClassVar, Generic, TypeVar
+
+import trio
 
 from trioetcd import client as core
 from trioetcd.api import messages as m
-from trioetcd.client.core.keys import Text, to_bytes
+from trioetcd.client.blocks import Closed
+from trioetcd.client.core.keys import Text, TextMapping, to_bytes
 from trioetcd.client.recipes.key_queue import Turn
 from trioetcd.client.recipes.mirror import Contents
-from trioetcd.client.thread import Handle, Held, Result, TrioThread
+from trioetcd.client.thread import Handle, Held, TrioThread
 
-P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
-TurnT = TypeVar("TurnT", bound=Turn)
 
 
 class BaseRunner(ABC):
@@ -48,7 +49,7 @@ class BaseRunner(ABC):
     def _enclosing_blocks(self) -> Sequence[Held[Any]]:
         return tuple(self.thread.blocks.get(self._caller(), ()))
 
-    def _check_blocks(self) -> Sequence[Held[Any]]:
+    def check_blocks(self) -> Sequence[Held[Any]]:
         """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
         blocks = self._enclosing_blocks()
         for held in blocks:
@@ -65,14 +66,6 @@ class BaseRunner(ABC):
             blocks[caller].remove(held)
             if not blocks[caller]:
                 del blocks[caller]
-
-
-class Blocking(BaseRunner):
-    """Tells type checkers that a runner's calls return results."""
-
-
-class Asyncio(BaseRunner):
-    """Tells type checkers that a runner's calls return awaitables."""
 
 
 RunnerT = TypeVar("RunnerT", bound=BaseRunner, covariant=True)  # noqa: PLC0105 # short, as every class names it
@@ -95,20 +88,13 @@ class Facade(Generic[RunnerT, T]):
     def _inner(self) -> T:
         return self._handle.current(may_recreate=self._survives_fork).value
 
+    @property
+    def _block(self) -> Held[Any]:
+        assert self._handle.block is not None, "the object was created by a block"
+        return self._handle.block
+
     def _derive(self, make: Callable[[T], R]) -> Handle[R]:
         return Handle(make(self._inner), recreate=partial(self._derive, make))
-
-
-def part(
-    method: Callable[Concatenate[Any, P], T], facade: Callable[[Any, Handle[Any]], R]
-) -> Callable[Concatenate[Any, P], R]:
-    """Wrap a synchronous method whose result needs a facade of its own."""
-
-    @wraps(method)
-    def run(self: Facade[Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return facade(self.runner, self._derive(lambda inner: method(inner, *args, **kwargs)))
-
-    return run
 
 
 def as_it_is(_: BaseRunner, handle: Handle[T]) -> T:
@@ -116,59 +102,35 @@ def as_it_is(_: BaseRunner, handle: Handle[T]) -> T:
     return handle.value
 
 
-class Attribute(Generic[T]):
-    """A read-only attribute of the wrapped object."""
+class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
+    """Wraps an async iterator. Crossing threads costs far more than an item, so it is done once per batch.
 
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
+    An iterator that receives batches has the method `next_nowait`, which the caller's thread uses until it raises
+    WouldBlock. Items stay in the iterator's own buffer, so other methods of the iterator can still return them.
+    """
 
-    @overload
-    def __get__(self, instance: None, owner: Any) -> Self: ...
-    @overload
-    def __get__(self, instance: Facade[Any, Any], owner: Any) -> T: ...
-    def __get__(self, instance: Any, owner: Any) -> Any:
-        return self if instance is None else getattr(instance._handle.value, self._name)  # noqa: SLF001 # its owner
+    def __init__(self, runner: RunnerT, inner: Handle[Any]) -> None:
+        super().__init__(runner, inner)
+        self._take: Callable[[], T] | None = getattr(inner.value, "next_nowait", None)
+        self._buffer_lock = threading.Lock()
+        self._fetches = 0  # while any is running, the buffer belongs to the Trio thread
 
+    def _next_nowait(self) -> T:
+        self._handle.current(may_recreate=False)
+        self.runner.check_blocks()
+        with self._buffer_lock:
+            if self._take is None or self._fetches:
+                raise trio.WouldBlock
+            return self._take()
 
-class Call(Generic[P, T]):
-    """A descriptor that wraps an async method."""
-
-    def __init__(self, method: Callable[Concatenate[Any, P], Awaitable[T]]) -> None:
-        self._method = method
-
-    @overload
-    def __get__(self, instance: None, owner: Any) -> Callable[Concatenate[Any, P], Awaitable[T]]: ...
-    @overload
-    def __get__(self, instance: Facade[Blocking, Any], owner: Any) -> Callable[P, T]: ...
-    @overload
-    def __get__(self, instance: Facade[Asyncio, Any], owner: Any) -> Callable[P, Awaitable[T]]: ...
-    def __get__(self, instance: Any, owner: Any) -> Any:
-        return self._method if instance is None else _bound(instance, type(instance.runner).call, self._method)
-
-
-class Block(Generic[P, T]):
-    """A descriptor that wraps a context manager method whose value needs no facade."""
-
-    def __init__(self, method: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]) -> None:
-        self._method = method
-
-    @overload
-    def __get__(self, instance: None, owner: Any) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]: ...
-    @overload
-    def __get__(self, instance: Facade[Blocking, Any], owner: Any) -> Callable[P, AbstractContextManager[T]]: ...
-    @overload
-    def __get__(self, instance: Facade[Asyncio, Any], owner: Any) -> Callable[P, AbstractAsyncContextManager[T]]: ...
-    def __get__(self, instance: Any, owner: Any) -> Any:
-        return self._method if instance is None else _bound(instance, type(instance.runner).block, self._method)
-
-
-def _bound(instance: Any, make: Callable[[Any], Callable[..., Any]], method: Any) -> MethodType:
-    return MethodType(_made(make, method), instance)
-
-
-@cache
-def _made(make: Callable[[Any], Callable[..., Any]], method: Any) -> Callable[..., Any]:
-    return make(method)
+    async def _fetch(self) -> T:
+        with self._buffer_lock:
+            self._fetches += 1
+        try:
+            items: AsyncIterator[T] = self._inner
+            return await anext(items)
+        finally:
+            self._fetches -= 1
 
 
 class _Listing(threading.local):
@@ -178,10 +140,8 @@ class _Listing(threading.local):
         self.items: deque[tuple[bytes, bytes]] = deque()
 
 
-class MirrorFacade(Facade[RunnerT, core.Mirror], Mapping[bytes, bytes]):
+class MirrorFacade(Facade[RunnerT, core.Mirror], TextMapping):
     """A mirror that any thread can read."""
-
-    _survives_fork = True
 
     def __init__(self, runner: RunnerT, inner: Handle[core.Mirror]) -> None:
         super().__init__(runner, inner)
@@ -242,111 +202,35 @@ class LossFacade(Facade[RunnerT, core.Lease]):
 
     def is_set(self) -> bool:
         """True if the lease may have expired. Always true in a forked child, which does not hold the lease."""
-        return self._handle.is_inherited or self._interrupted.is_done or self._handle.value.is_lost
+        return self._handle.is_inherited or self._block.interrupted.is_done or self._handle.value.is_lost
 
     def __bool__(self) -> bool:
         return self.is_set()
 
-    @property
-    def _interrupted(self) -> Result[None]:
-        assert self._handle.block is not None, "a lease belongs to a block"
-        return self._handle.block.interrupted
-
 
 class LeaseFacade(Facade[RunnerT, core.Lease]):
-    id = Attribute[int]()
-    ttl_seconds = Attribute[int]()
-
     @property
     def is_lost(self) -> bool:
         """The same as `lost.is_set()`."""
         return LossFacade(self.runner, self._handle).is_set()
 
 
-class TurnFacade(Facade[RunnerT, TurnT]):
-    """Ownership of a lock, or leadership of an election."""
-
-    key = Attribute[bytes]()
-    revision = Attribute[int]()
-    guard = Attribute[m.Compare]()
-
-    def __init__(self, runner: RunnerT, inner: Handle[TurnT]) -> None:
-        super().__init__(runner, inner)
-        self._lease = Handle(inner.value.lease, block=inner.block)
-
+class LockBase(Facade[RunnerT, Turn]):
     @property
     def lost(self) -> bool:
         """True if the lease is lost, in which case another client may have taken over."""
-        return LossFacade(self.runner, self._lease).is_set()
+        return LossFacade(self.runner, self._handle.part("lease")).is_set()
 
 
-class RegistrationFacade(Facade[RunnerT, core.Registration]):
-    """A key that exists for the duration of a block."""
-
+class RegistrationBase(Facade[RunnerT, core.Registration]):
     def update(self, value: Text) -> None:
-        """Change the value. It is written in the background."""
-        self.runner.thread.run_soon(partial(self._inner.update, to_bytes(value)))
+        """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
+        inner, encoded = self._inner, to_bytes(value)
+        if self._block.result.is_done:
+            raise Closed("this registration is closed")
 
+        def update() -> None:
+            with suppress(RuntimeError):  # the block has exited since, and the key is gone either way
+                inner.update(encoded)
 
-class BarrierFacade(Facade[RunnerT, core.Barrier]):
-    """A distributed barrier."""
-
-    _survives_fork = True
-
-    hold = Block(core.Barrier.hold)
-    wait = Call(core.Barrier.wait)
-
-
-class QueueFacade(Facade[RunnerT, core.Queue]):
-    """A distributed FIFO queue."""
-
-    _survives_fork = True
-
-    put = Call(core.Queue.put)
-    get = Call(core.Queue.get)
-    work = Block(core.Queue.work)
-
-
-class TransactionFacade(Facade[RunnerT, core.Transaction]):
-    """One attempt at a transaction."""
-
-    get = Call(core.Transaction.get)
-
-    def put(self, key: Text, value: Text, *, lease: core.LeaseId = 0) -> None:
-        """Write a key when the transaction commits."""
-        self._inner.put(key, value, lease=lease)
-
-    def delete(self, key: Text) -> None:
-        """Delete a key when the transaction commits."""
-        self._inner.delete(key)
-
-
-class ClientFacade(Facade[RunnerT, core.Client]):
-    """The client methods that return plain values."""
-
-    _survives_fork = True
-
-    get = Call(core.Client.get)
-    get_value = Call(core.Client.get_value)
-    put = Call(core.Client.put)
-    put_if_absent = Call(core.Client.put_if_absent)
-    put_if_unchanged = Call(core.Client.put_if_unchanged)
-    delete = Call(core.Client.delete)
-    txn = Call(core.Client.txn)
-    compact = Call(core.Client.compact)
-    lease_grant = Call(core.Client.lease_grant)
-    lease_revoke = Call(core.Client.lease_revoke)
-    lease_keep_alive = Call(core.Client.lease_keep_alive)
-    lease_time_to_live = Call(core.Client.lease_time_to_live)
-    leases = Call(core.Client.leases)
-    member_list = Call(core.Client.member_list)
-    status = Call(core.Client.status)
-    call = Call(core.Client.call)
-
-    def namespace(self, prefix: Text) -> Self:
-        """Return a view of this client that adds `prefix` to every key, and strips it from responses."""
-        return type(self)(self.runner, self._derive(lambda client: client.namespace(prefix)))
-
-    def at(self, endpoint: str) -> Self:
-        """Return a view of this client that uses only one of its endpoints."""
-        return type(self)(self.runner, self._derive(lambda client: client.at(endpoint)))
+        self.runner.thread.run_soon(update)

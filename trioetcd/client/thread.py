@@ -11,6 +11,7 @@ interrupted by Ctrl-C can therefore always cancel the operation and learn its ou
 from __future__ import annotations
 
 import os
+import select
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -222,6 +223,12 @@ class Handle(Generic[T]):
     def is_inherited(self) -> bool:
         return self._pid != os.getpid()
 
+    def part(self, name: str) -> Handle[Any]:
+        """Return a handle for an attribute of the object, which belongs to the same process and block."""
+        part = Handle(getattr(self.value, name), block=self.block)
+        part._pid = self._pid
+        return part
+
     def current(self, *, may_recreate: bool = True) -> Handle[T]:
         """Return the handle for this process. Raises RuntimeError if the object cannot cross a fork."""
         pid = os.getpid()
@@ -239,9 +246,11 @@ class TrioThread:
     """A thread that runs a Trio event loop until `stop`."""
 
     def __init__(self, *, name: str = "trioetcd client", clock: trio.abc.Clock | None = None) -> None:
+        _refuse_gevent()
         ready: Result[_Loop] = Result()
         self.blocks: dict[object, list[Held[Any]]] = {}
         """The open blocks of each calling thread or asyncio task, outermost first."""
+        self.is_stopping = False
         self._pid = os.getpid()
         # A daemon thread, because scripts and notebooks often exit without closing the client.
         self._thread = threading.Thread(target=_run_loop, args=(ready, clock), name=name, daemon=True)
@@ -256,9 +265,14 @@ class TrioThread:
     def stop(self) -> None:
         """Cancel all work and wait for the thread to exit."""
         if not self.is_gone:
-            with suppress(trio.RunFinishedError):  # stopped before
-                self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
+            self.request_stop()
             self._thread.join()
+
+    def request_stop(self) -> None:
+        """Cancel all work without waiting. It is safe in a finalizer, which may run in any thread."""
+        self.is_stopping = True
+        with suppress(trio.RunFinishedError):  # stopped before
+            self._loop.token.run_sync_soon(self._loop.nursery.cancel_scope.cancel)
 
     def spawn(self, function: Callable[[], Awaitable[None]], *, outlives_others: bool) -> bool:
         """Start a task, or return False if the loop is stopping. Call this in the Trio thread."""
@@ -281,11 +295,24 @@ class _Loop(NamedTuple):
     nursery: trio.Nursery
 
 
+def _refuse_gevent() -> None:
+    """Trio needs a real thread and epoll or kqueue. Without them it would fail obscurely, or block all greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    can_poll = sys.platform == "win32" or hasattr(select, "epoll") or hasattr(select, "kqueue")
+    if monkey is not None and (monkey.is_module_patched("threading") or not can_poll):
+        raise RuntimeError(
+            "trioetcd cannot run in a process that gevent has monkey-patched, because it needs a real thread and the "
+            "original select module; with gunicorn, use the sync or gthread worker class, or an asyncio worker"
+        )
+
+
 def _run_loop(ready: Result[_Loop], clock: trio.abc.Clock | None) -> None:
     try:
         trio.run(_serve, ready, clock=clock)
-    except OSError as error:  # no file descriptors left for the loop
-        ready.finish(error)
+    except Exception as error:
+        if ready.is_done:
+            raise
+        ready.finish(error)  # for example, no file descriptors are left for the loop
 
 
 async def _serve(ready: Result[_Loop]) -> None:

@@ -6,9 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from os import PathLike
 
-from trioetcd.client.blocking import Client, Runner
+from trioetcd.client.blocking import Client
+from trioetcd.client.blocking_runner import Runner
 from trioetcd.client.thread import Handle, TrioThread
 from trioetcd.embed import member
+
+__all__ = ["embed"]
 
 
 @contextmanager

@@ -50,7 +50,8 @@ def virtual_etcd(request: pytest.FixtureRequest, etcd_seed: int) -> VirtualEtcd:
     """A three-member cluster on virtual time. The plugin runs the `async def` test under Trio."""
     from trioetcd.testing.virtual import VirtualEtcd  # noqa: PLC0415 # see the module docstring
 
-    if not inspect.iscoroutinefunction(request.node.stash.get(_FUNCTION, None)):
+    # anyio's plugin can create items after collection, which `pytest_itemcollected` does not see.
+    if not inspect.iscoroutinefunction(request.node.stash.setdefault(_FUNCTION, request.node.obj)):
         pytest.fail(
             "virtual_etcd must be an argument of an `async def` test; otherwise use etcd_cluster", pytrace=False
         )
@@ -108,6 +109,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "etcd(size, auth, tls, port, **settings): configure the etcd fixtures")
+    config.pluginmanager.register(_Precedence())
     config.addinivalue_line("markers", "etcd_seeds(count): repeat a virtual_etcd test with seeds 0 to count - 1")
 
 
@@ -151,6 +153,12 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
     simulate(run, seed=fixtures["etcd_seed"])
     return True
+
+
+class _Precedence:
+    """Registers the hook above again. anyio's plugin also sets `tryfirst`, and the latest registration wins."""
+
+    pytest_pyfunc_call = staticmethod(pytest_pyfunc_call)
 
 
 @pytest.hookimpl(hookwrapper=True)  # the old style, which pytest 7 also loads

@@ -23,6 +23,7 @@ from typing import Any, Final, Literal, Self, TypeVar
 import trio
 
 from trioetcd.client import Tls, blocking
+from trioetcd.client.blocking_runner import Runner
 from trioetcd.client.thread import Held, TrioThread
 from trioetcd.config import parse_url
 from trioetcd.testing.network import MemoryStream
@@ -81,7 +82,7 @@ class MemoryServer:
         with self._cleanup as stack:
             thread = TrioThread(name="trioetcd test cluster", clock=self._clock)
             stack.callback(thread.stop)
-            self._runner = blocking.Runner(thread, None)
+            self._runner = Runner(thread, None)
             self._held = Held(thread, self._serve())
             self._held.enter()
             self._cleanup = stack.pop_all()

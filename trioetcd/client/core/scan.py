@@ -9,6 +9,7 @@ from dataclasses import replace
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.client.blocks import Reads
 
 
 class Scan:
@@ -26,22 +27,30 @@ class Scan:
         self._get = get
         self._request: m.RangeRequest | None = replace(request, limit=page_size)
         self._pairs: deque[m.KeyValue] = deque()
-        self.revision = request.revision
+        self._reads = Reads("scan")
+        self.revision: int = request.revision
         """The revision being read. If none was requested, it is 0 until the first page arrives."""
 
     def __aiter__(self) -> Scan:
         return self
 
     async def __anext__(self) -> m.KeyValue:
-        if self._pairs:
-            await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint()
         while not self._pairs:
-            if self._request is None:
-                raise StopAsyncIteration
-            await self._read_page(self._request)
+            await self._reads.run(self._read_page)
         return self._pairs.popleft()
 
-    async def _read_page(self, request: m.RangeRequest) -> None:
+    def next_nowait(self) -> m.KeyValue:
+        """Return the next key of the current page, or raise `trio.WouldBlock`."""
+        if not self._pairs:
+            raise trio.WouldBlock
+        return self._pairs.popleft()
+
+    async def _read_page(self) -> None:
+        if self._pairs:
+            return  # another task read the page while this one waited for its turn
+        if (request := self._request) is None:
+            raise StopAsyncIteration
         page = await self._get(request)
         if not self.revision and page.header is not None:
             self.revision = page.header.revision

@@ -7,27 +7,32 @@ from contextlib import asynccontextmanager
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
+from trioetcd.client.blocks import Reads
 from trioetcd.client.errors import Unavailable
 from trioetcd.client.transport import BROKEN, Messages, Untouched
 from trioetcd.client.transport.channel import Caller
 
 
 class Snapshot:
-    """An async iterator over the chunks of a backup. The last 32 bytes are the SHA-256 of the preceding data."""
+    """An async iterator over the chunks of a backup. The last 32 bytes are the SHA-256 of the preceding data.
+
+    Reading after the block has exited raises RuntimeError, so that a truncated backup never looks complete.
+    """
 
     def __init__(self, messages: Messages) -> None:
-        self.remaining_bytes = 0
+        self.remaining_bytes: int = 0
         """The number of bytes remaining, as reported with the latest chunk."""
-        self.version = ""
+        self.version: str = ""
         """The storage version, which etcd 3.6 and later report with the first chunk."""
         self._messages = messages
+        self._reads = Reads("snapshot")
 
     def __aiter__(self) -> Snapshot:
         return self
 
     async def __anext__(self) -> bytes:
         try:
-            piece: m.SnapshotResponse | None = await self._messages.receive()
+            piece: m.SnapshotResponse | None = await self._reads.run(self._messages.receive)
         except (*BROKEN, Untouched) as error:
             raise Unavailable(Code.UNAVAILABLE, f"the connection broke during the snapshot: {error}") from error
         if piece is None:
@@ -43,4 +48,8 @@ class Snapshot:
 async def open_snapshot(channel: Caller) -> AsyncIterator[Snapshot]:
     """Stream the connected member's current state during the block."""
     async with channel.stream(m.SnapshotRequest()) as messages:
-        yield Snapshot(messages)
+        snapshot = Snapshot(messages)
+        try:
+            yield snapshot
+        finally:
+            await snapshot._reads.aclose()  # noqa: SLF001 # the snapshot's own block

@@ -1,0 +1,103 @@
+"""The generated asyncio and blocking clients: real methods, and iteration in batches."""
+
+from __future__ import annotations
+
+import inspect
+import pydoc
+from unittest.mock import Mock, create_autospec
+
+import pytest
+
+from tests.client.flavors import for_each_client
+from tools import generate_clients
+from trioetcd import client as core
+from trioetcd.client import aio, blocking, put_op
+from trioetcd.client.thread import Work
+from trioetcd.testing.server import MemoryServer
+
+KEYS = [b"k/%03d" % number for number in range(100)]
+
+
+@pytest.mark.parametrize("module", ["aio", "blocking"])
+def test_the_generated_module_is_current(module):
+    is_current = generate_clients.path_of(module).read_text() == generate_clients.generate(module)
+    assert is_current, "run `.venv/bin/python -m tools.generate_clients`"
+
+
+@pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
+def test_every_method_has_the_parameters_of_the_trio_client(module):
+    for name, internal in generate_clients.CLASSES.items():
+        public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
+        assert public - set(dir(getattr(module, name))) == internal, name
+        for key in public - internal:
+            original, wrapper = getattr(getattr(core, name), key), getattr(getattr(module, name), key)
+            if inspect.isfunction(original):
+                assert defaults(wrapper) == defaults(original), (name, key)
+                assert inspect.iscoroutinefunction(wrapper) == (module is aio and inspect.iscoroutinefunction(original))
+
+
+def defaults(function):
+    return [(one.name, one.kind, one.default) for one in inspect.signature(function).parameters.values()]
+
+
+def test_mocks_of_the_blocking_client_are_synchronous():
+    assert not inspect.iscoroutine(Mock(spec=blocking.Client).get_value("k"))
+    with pytest.raises(TypeError, match="tll"):
+        create_autospec(blocking.Client, instance=True).lock("name", tll=5)
+
+
+def test_the_help_of_each_client_uses_its_own_syntax():
+    text = pydoc.plain(pydoc.render_doc(blocking))
+    assert 'with client.lock("jobs") as lock' in text
+    assert [word for word in ("await", "async ", "trio.fail", "cancel scope") if word in text] == []
+    assert "trio.fail" not in pydoc.render_doc(aio)
+
+
+@pytest.fixture(scope="module")
+def etcd():
+    with MemoryServer() as server:
+        with server.connect() as client:
+            for start in range(0, len(KEYS), 2):
+                client.txn(success=[put_op(key, "") for key in KEYS[start : start + 2]])
+        yield server
+
+
+@for_each_client
+async def test_items_cross_threads_in_batches(flavor, etcd, monkeypatch):
+    crossings = []
+    monkeypatch.setattr(Work, "start", lambda work, start=Work.start: crossings.append(start(work)))
+    async with flavor.connect(etcd.endpoints) as client:
+        assert [pair.key async for pair in client.scan("k/", prefix=True, page_size=50)] == KEYS
+        async with client.watch("k/", prefix=True, start_revision=1) as watch:
+            assert [(await anext(watch)).key for _ in range(50)] == KEYS[:50]
+            revisions = watch.revisions()
+            assert [event.key for _ in range(25) for event in await anext(revisions)] == KEYS[50:]
+    assert len(crossings) < 10
+
+
+@for_each_client
+async def test_readers_that_share_a_scan_get_each_key_once(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        scan, found = client.scan("k/", prefix=True, page_size=7), []
+
+        async def read():
+            found.extend([pair.key async for pair in scan])
+
+        etcd.pause(0)  # both readers wait for the first page
+        async with flavor.group() as start:
+            await start(read, read)
+            etcd.resume(0)
+        assert sorted(found) == KEYS
+
+
+@for_each_client
+async def test_a_lost_lease_interrupts_iteration_within_a_batch(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        scan = client.scan("k/", prefix=True)
+        await anext(scan)
+        with pytest.raises(core.LeaseLost):  # noqa: PT012 # it is raised on leaving the block
+            async with client.lease(2) as lease:
+                await client.lease_revoke(lease)
+                await lease.lost.wait()
+                await anext(scan)
+        assert (await anext(scan)).key == KEYS[1]

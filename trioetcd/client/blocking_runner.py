@@ -1,0 +1,282 @@
+"""The hand-written part of the blocking client. See `facade` for the layers."""
+
+from __future__ import annotations
+
+import threading
+import warnings
+import weakref
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from copy import copy
+from functools import partial
+from typing import Any, NoReturn, Self, TypeVar
+
+import trio
+
+from trioetcd import client as core
+from trioetcd.client.facade import BaseRunner, Facade, LeaseFacade, LossFacade, MirrorFacade, Stream
+from trioetcd.client.recipes.transaction import Attempts
+from trioetcd.client.thread import Handle, Held, Result, TrioThread, Work, wait_any
+
+T = TypeVar("T")
+R = TypeVar("R")
+ClientT = TypeVar("ClientT", bound="ClientBase")
+
+
+class Runner(BaseRunner):
+    """Runs functions in the Trio thread and waits for them. Raises TimeoutError after `seconds`."""
+
+    def __init__(self, thread: TrioThread | None, seconds: float | None) -> None:
+        """Without a `thread`, start one that belongs to the runner."""
+        super().__init__(_start_thread() if thread is None else Handle(thread))
+        self.seconds = seconds
+        self._deferred: list[BaseException] = []  # shared with the copies made by `within`
+
+    def within(self, seconds: float | None) -> Runner:
+        runner = copy(self)
+        runner.seconds = seconds
+        return runner
+
+    def raise_deferred(self) -> None:
+        """Raise an interrupt that `take` deferred. Only the main thread receives signals."""
+        if self._deferred and threading.current_thread() is threading.main_thread():
+            raise self._deferred.pop()
+
+    def take(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Like `run`, but for a result that cannot be fetched again.
+
+        If an interrupt coincides with the result, the result is returned and the next call raises the interrupt.
+        """
+        taken: list[T] = []
+        try:
+            return self.run(function, taken.append)
+        except BaseException as interrupt:
+            if not taken:
+                raise
+            self._deferred.append(interrupt)
+            return taken[0]
+
+    def run(self, function: Callable[[], Awaitable[T]], keep: Callable[[T], object] | None = None) -> T:
+        """Return the function's result, even if it arrives just as the deadline expires.
+
+        An interrupt such as Ctrl-C cancels the function. If it completes anyway, its result is passed to `keep`.
+        """
+        work = Work(self.thread, function)
+        try:
+            if not self._start_and_wait(work, work.result) and work.result.is_cancelled:
+                self._raise_cancelled()
+            return work.result.get()
+        except BaseException:
+            _cancel_and_wait(work)
+            if keep is not None and work.result.has_value:
+                keep(work.result.get())
+            raise
+
+    @contextmanager
+    def hold(self, context: AbstractAsyncContextManager[T]) -> Iterator[Held[T]]:
+        """Keep an async context entered during the block."""
+        thread = self.thread
+        held = Held(thread, context)
+        has_failed = True
+        try:
+            if not self._start_and_wait(held, held.value):
+                self._raise_cancelled()
+            held.entered()
+            with self._inside(held):
+                yield held
+            if thread.is_gone:
+                return  # after a fork, the lock or lease belongs to the parent process
+            self.check_blocks()
+            has_failed = False
+        finally:
+            if not thread.is_gone:
+                held.leave(has_failed=has_failed)
+                wait_any([held.result])
+        held.result.get()
+
+    @contextmanager
+    def block(
+        self, context: Callable[[], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[T]], R]
+    ) -> Iterator[R]:
+        """Like `hold`, but yield the context's value in a facade."""
+
+        def reopen() -> Handle[T]:
+            again = Held(self.thread, context())
+            return Handle(again.enter(), block=again)
+
+        with self.hold(context()) as held:
+            yield facade(self, Handle(held.entered(), recreate=reopen, block=held))
+
+    def transact(
+        self, attempts: Attempts, function: Callable[[R], T], facade: Callable[[Runner, Handle[core.Transaction]], R]
+    ) -> T:
+        """Run the loop of `Client.transact` in the caller's thread."""
+        while True:
+            transaction = attempts.begin()
+            try:
+                result = function(facade(self, Handle(transaction)))
+            except* core.Compacted:  # the read revision was compacted; concurrent reads raise a group
+                pass
+            else:
+                if self.run(partial(attempts.commit, transaction)):
+                    return result
+
+    def _caller(self) -> object:
+        return threading.current_thread()
+
+    def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
+        """Return False if the work was cancelled by the deadline or by the interruption of an enclosing block.
+
+        If the work fails inside an interrupted block, raise the block's error, which is the likely cause.
+        """
+        self.raise_deferred()
+        interruptions = [held.interrupted for held in self.check_blocks()]
+        work.start()
+        wait_any([goal, work.result, *interruptions], self.seconds)
+        is_done = goal.is_done or work.result.is_done
+        if not is_done:
+            work.cancel()
+            wait_any([work.result])
+        if work.result.error is not None:
+            self.check_blocks()
+        return is_done
+
+    def _raise_cancelled(self) -> NoReturn:
+        self.check_blocks()
+        raise TimeoutError(f"no response within {self.seconds} s")
+
+
+def _start_thread() -> Handle[TrioThread]:
+    """Start a thread that stops once its handle is dropped. A client shares the handle with all objects it creates."""
+    thread = TrioThread()
+    handle = Handle(thread, recreate=_start_thread)
+    weakref.finalize(handle, _stop_dropped, thread).atexit = False
+    return handle
+
+
+def _stop_dropped(thread: TrioThread) -> None:
+    if not (thread.is_stopping or thread.is_gone):
+        thread.request_stop()
+        message = "a trioetcd client was not closed; use it as a context manager, or call close()"
+        warnings.warn(message, ResourceWarning, stacklevel=3)  # the line that dropped it, past weakref's frame
+
+
+def _cancel_and_wait(work: Work[Any]) -> None:
+    """Wait for the outcome of interrupted work. Its cleanup takes at most a few seconds."""
+    while not work.result.is_done:
+        with suppress(KeyboardInterrupt):  # a repeated Ctrl-C; the caller raises the first
+            work.cancel()
+            wait_any([work.result])
+
+
+class Items(Stream[Runner, T], Iterator[T]):
+    """A stream of items: `for item in items`, or `next(items)`. Threads that share it each get different items."""
+
+    def __init__(self, runner: Runner, inner: Handle[Any]) -> None:
+        super().__init__(runner, inner)
+        self._kept: list[T] = []  # an item that arrived at the same time as Ctrl-C
+
+    def __next__(self) -> T:
+        if self._kept:
+            return self._kept.pop()
+        self.runner.raise_deferred()
+        try:
+            return self._next_nowait()
+        except trio.WouldBlock:
+            pass
+        try:
+            return self.runner.run(self._fetch, self._kept.append)
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class Loss(LossFacade[Runner]):
+    """The `lost` event of a lease. Any thread may poll it or wait for it."""
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the lease is lost, like `threading.Event.wait`. Return False on timeout."""
+        return self.is_set() or wait_any([self._block.interrupted], timeout) or self.is_set()
+
+
+class LeaseBase(LeaseFacade[Runner]):
+    @property
+    def lost(self) -> Loss:
+        """An event that is set if the lease is lost."""
+        return Loss(self.runner, self._handle)
+
+
+class MirrorBase(MirrorFacade[Runner]):
+    """It can change between any two reads. `snapshot()`, `items()` and `dict(mirror)` each return a single revision."""
+
+    def changes(self) -> Items[int]:
+        """Yield the current revision, and again after each change."""
+        return _Changes(self)
+
+    def wait_changed(self, since: int | None = None) -> int:
+        """Wait for a change after revision `since` (default: the current one), and return the new revision."""
+        current = self.revision
+        return self.runner.run(partial(self._inner.wait_changed, current if since is None else since))
+
+
+class _Changes(Items[int]):
+    def __init__(self, mirror: MirrorBase) -> None:
+        super().__init__(mirror.runner, Handle(mirror._inner.changes()))  # noqa: SLF001 # the mirror's own iterator
+        self._mirror = mirror
+
+    def __next__(self) -> int:
+        super().__next__()
+        return self._mirror.revision  # this read also discards the snapshot of an earlier `keys()`
+
+
+class QueueBase(Facade[Runner, core.Queue]):
+    def get(self) -> bytes:
+        """Remove and return the next item, waiting if the queue is empty.
+
+        Ctrl-C does not lose items: one that is already being removed is returned, and the next call raises
+        KeyboardInterrupt.
+        """
+        return self.runner.take(self._inner.get)
+
+
+class ClientBase(Facade[Runner, core.Client]):
+    """Use it as a context manager, or call `close`."""
+
+    def __init__(self, runner: Runner, inner: Handle[core.Client], held: Held[core.Client] | None = None) -> None:
+        super().__init__(runner, inner)
+        self._held = held  # None for a view that does not own the connections
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.close()
+        if kind is None:
+            self.runner.raise_deferred()
+
+    def close(self) -> None:
+        """Cancel pending calls, close the connections, and stop the background thread."""
+        if self._held is not None:
+            self.runner.thread.stop()
+
+    def within(self, seconds: float | None) -> Self:
+        """Return a view of this client whose calls raise TimeoutError after `seconds`: `client.within(2).get("key")`.
+
+        Objects created from the view inherit the timeout, so it also applies to `next(watch)`.
+        """
+        return type(self)(self.runner.within(seconds), self._handle)
+
+
+def open_client(context: Callable[..., AbstractAsyncContextManager[core.Client]], facade: type[ClientT]) -> ClientT:
+    """Enter a context that yields a Trio client in a new thread, and return the client in a facade."""
+    runner = Runner(None, None)
+
+    def reconnect() -> Handle[core.Client]:
+        # A copy of the parent's random generator would repeat its lease IDs.
+        return Handle(Held(runner.thread, context(random=None), outlives_others=True).enter())
+
+    try:
+        held = Held(runner.thread, context(), outlives_others=True)
+        return facade(runner, Handle(held.enter(), recreate=reconnect), held)
+    except BaseException:
+        runner.thread.stop()
+        raise
