@@ -8,8 +8,8 @@ from unittest.mock import Mock, create_autospec
 
 import pytest
 
+from tests.client import wrappers
 from tests.client.flavors import for_each_client
-from tools import generate_clients
 from trioetcd import client as core
 from trioetcd.client import aio, blocking, put_op
 from trioetcd.client.thread import Work
@@ -20,13 +20,13 @@ KEYS = [b"k/%03d" % number for number in range(100)]
 
 @pytest.mark.parametrize("module", ["aio", "blocking"])
 def test_the_generated_module_is_current(module):
-    is_current = generate_clients.path_of(module).read_text() == generate_clients.generate(module)
-    assert is_current, "run `.venv/bin/python -m tools.generate_clients`"
+    is_current = wrappers.path_of(module).read_text() == wrappers.generate(module)
+    assert is_current, "run `.venv/bin/python -m tests.client.wrappers`"
 
 
 @pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
 def test_every_method_has_the_parameters_of_the_trio_client(module):
-    for name, internal in generate_clients.CLASSES.items():
+    for name, internal in wrappers.CLASSES.items():
         public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
         assert public - set(dir(getattr(module, name))) == internal, name
         for key in public - internal:

@@ -1,1 +1,0 @@
-"""Scripts that maintain the source tree."""
