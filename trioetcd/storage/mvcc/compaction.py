@@ -2,7 +2,7 @@
 
 1. Applying the request advances `revision`. From then on, reads of earlier revisions are refused.
 2. `step` drops the unreachable revisions from the index, in slices and at each member's own pace. Their records become
-   obsolete: the quota no longer charges them and snapshots omit them.
+   obsolete: the quota no longer charges them and snapshots omit them. This stage does not read the engine.
 3. `delete_obsolete` removes the records from the engine, usually many compactions later (see `obsolete.py`).
 
 A restart rebuilds the index from all stored records, including obsolete ones, so it repeats stage 2. The result depends
@@ -20,13 +20,14 @@ from trioetcd.storage.engine import Engine
 from trioetcd.storage.mvcc.counts import OpCounts
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.obsolete import ObsoleteRecords
-from trioetcd.storage.mvcc.revision import main_of, record_key
+from trioetcd.storage.mvcc.records import HEAD_BYTES
+from trioetcd.storage.mvcc.revision import TOMBSTONE, record_key
+from trioetcd.storage.mvcc.sizes import RecordSizes
 from trioetcd.storage.schema import META_COMPACT_FINISHED, META_COMPACT_SCHEDULED
 from trioetcd.storage.writes import PendingWrites
 
 NEVER: Final = -1
 _STEP_RECORDS: Final = 500  # 2 to 3 ms
-_STEP_BYTES: Final = 1 << 20
 _DELETIONS_PER_WRITE: Final = 2000
 HELD_STEPS_MAX: Final = 30_000
 """How long readers may delay a compaction: about a minute. A client that stops reading would hold it forever."""
@@ -35,7 +36,8 @@ HELD_STEPS_MAX: Final = 30_000
 class Compaction:
     """The compact revision, and the progress of discarding older history."""
 
-    def __init__(self, *, engine: Engine, writes: PendingWrites, counts: OpCounts) -> None:
+    def __init__(self, *, engine: Engine, writes: PendingWrites, counts: OpCounts, sizes: RecordSizes) -> None:
+        self._sizes = sizes
         self._engine = engine
         self._counts = counts
         self._writes = writes
@@ -52,7 +54,8 @@ class Compaction:
         """The total size of the records that became obsolete since the engine was opened."""
         self._index = KeyIndex()
         self._remaining: Iterator[bytes] = iter(())  # keys that the current pass has yet to visit
-        self._dropped: deque[int] = deque()  # revisions that have left the index and are not yet in `obsolete`
+        self._dropped: deque[int] = deque()  # revisions of `_key` that have left the index, not yet in `obsolete`
+        self._key = b""
         self._holds: list[int] = []  # the compact revision at the start of each `held` block
         self._held_steps = 0
         self._target = NEVER
@@ -116,7 +119,6 @@ class Compaction:
             if revision <= self.kept_revision or self.is_awaited(revision):
                 return True
             self._begin(revision)
-        bytes_end = self.dropped_bytes + _STEP_BYTES
         for _ in range(records_max):
             if not self._dropped:
                 key = next(self._remaining, None)
@@ -124,19 +126,16 @@ class Compaction:
                     self.finished_revision = self.kept_revision
                     self._engine.write([(META_COMPACT_FINISHED, _dump(self.kept_revision))])
                     break
+                self._key = key
                 self._dropped.extend(self._index.compact(key, self.kept_revision))
             if self._dropped:
                 self._mark_obsolete(self._dropped.popleft())
-                if self.dropped_bytes >= bytes_end:
-                    break
         return self.is_pending
 
     def _mark_obsolete(self, rev: int) -> None:
-        record = self._engine.get(record_key(rev))
-        if record is None:
-            raise LookupError(f"revision {main_of(rev)} is missing from the database; replace this member")
-        self.obsolete.add(rev, len(record))
-        self.dropped_bytes += len(record)
+        size_bytes = HEAD_BYTES + len(self._key) if rev & TOMBSTONE else self._sizes.pop(rev)
+        self.obsolete.add(rev, size_bytes)
+        self.dropped_bytes += size_bytes
         self._counts.compacted_keys += 1
 
     def delete_obsolete(self, before: int, records_max: int = _DELETIONS_PER_WRITE) -> bool:

@@ -12,16 +12,13 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator
-from typing import Final, Self
+from typing import Self
 
 from sortedcontainers import SortedDict
 
 from trioetcd.storage.engine import View
-from trioetcd.storage.mvcc.revision import MAIN_SHIFT, revision_of_record
+from trioetcd.storage.mvcc.revision import BUCKET_SHIFT, MAIN_SHIFT, OFFSET_MASK, revision_of_record
 from trioetcd.storage.schema import REVISION_PREFIX
-
-_BUCKET_SHIFT: Final = MAIN_SHIFT + 10  # 1,024 main revisions per bucket
-_OFFSET_MASK: Final = (1 << _BUCKET_SHIFT) - 1
 
 
 class ObsoleteRecords:
@@ -34,10 +31,10 @@ class ObsoleteRecords:
 
     def add(self, rev: int, size_bytes: int) -> None:
         """Add a record. Add each key's records oldest first."""
-        number = rev >> _BUCKET_SHIFT
+        number = rev >> BUCKET_SHIFT
         if number not in self._bucket_bytes:
             self._buckets[number], self._bucket_bytes[number] = array("Q"), 0
-        self._buckets[number].append(rev & _OFFSET_MASK)
+        self._buckets[number].append(rev & OFFSET_MASK)
         self._bucket_bytes[number] += size_bytes
         self.size_bytes += size_bytes
 
@@ -46,7 +43,7 @@ class ObsoleteRecords:
         taken: list[int] = []
         while self._buckets and len(taken) < count_max:
             number, offsets = self._buckets.peekitem(0)
-            first, count = number << _BUCKET_SHIFT, count_max - len(taken)
+            first, count = number << BUCKET_SHIFT, count_max - len(taken)
             if first >= before << MAIN_SHIFT:
                 break
             taken += [first | offset for offset in offsets[:count]]
@@ -80,11 +77,11 @@ class _FilteredView:
         if not key.startswith(REVISION_PREFIX):
             return False
         rev = revision_of_record(key)
-        if rev >> _BUCKET_SHIFT != self._number:
-            self._number = rev >> _BUCKET_SHIFT
+        if rev >> BUCKET_SHIFT != self._number:
+            self._number = rev >> BUCKET_SHIFT
             offsets, count = self._buckets.get(self._number, ((), 0))
             self._hidden = set(offsets[:count])
-        return rev & _OFFSET_MASK in self._hidden
+        return rev & OFFSET_MASK in self._hidden
 
     def close(self) -> None:
         self._view.close()

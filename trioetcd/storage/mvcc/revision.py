@@ -23,6 +23,10 @@ NO_REVISION: Final = 0
 STEP: Final = 2  # the difference between consecutive packed revisions in one request
 _SUB_MASK: Final = 2**32 - 1
 
+BUCKET_SHIFT: Final = MAIN_SHIFT + 10
+OFFSET_MASK: Final = (1 << BUCKET_SHIFT) - 1
+"""Compact collections group 1,024 main revisions into a bucket, and store only each revision's offset in it."""
+
 
 def revision(main: int, sub: int, *, tombstone: bool = False) -> int:
     """Pack a revision into one integer."""

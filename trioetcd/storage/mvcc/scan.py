@@ -11,7 +11,8 @@ from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
-from trioetcd.storage.mvcc.revision import MAIN_SHIFT, main_of
+from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE, main_of
+from trioetcd.storage.mvcc.sizes import RecordSizes
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.storage.slices import Steps
 
@@ -27,6 +28,7 @@ class Scanned(NamedTuple):
     leases: LeaseTable
     leased: Shards[Lease]  # the lease of each key that has one
     record_bytes: int
+    sizes: RecordSizes
 
 
 def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
@@ -40,7 +42,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
     seen = _Seen()
     index = yield from KeyIndex.build(_scan(engine, leases, leased, seen), keys_max)
     yield from _attach(index, leased, keys_max)
-    return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes)
+    return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes, seen.sizes)
 
 
 def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
@@ -56,13 +58,15 @@ def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Ste
 
 
 class _Seen:
-    newest = FIRST_REVISION << MAIN_SHIFT
-    record_bytes = 0
+    def __init__(self) -> None:
+        self.newest = FIRST_REVISION << MAIN_SHIFT
+        self.record_bytes = 0
+        self.sizes = RecordSizes()
 
 
 def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen) -> Iterator[tuple[bytes, int]]:
     """Yield each record's key and revision. This loop dominates startup time, so helper calls are inlined."""
-    rev, number_of, read = seen.newest, int.from_bytes, read_lease
+    rev, number_of, read, add_size = seen.newest, int.from_bytes, read_lease, seen.sizes.add
     has_leases = bool(leases)
     for record, raw in engine.range(REVISION_PREFIX, prefix_end(REVISION_PREFIX)):
         rev = number_of(record[1:], "big")  # inlined `revision_of_record`
@@ -73,5 +77,7 @@ def _scan(engine: Reader, leases: LeaseTable, leased: Shards[Lease], seen: _Seen
         elif has_leases:
             leased[crc32(key) % SHARDS].pop(key, None)
         seen.record_bytes += len(raw)
+        if not rev & TOMBSTONE:
+            add_size(rev, len(raw))
         yield key, rev
     seen.newest = rev

@@ -98,7 +98,8 @@ class Versions:
         self._writes = writes
         self._leases = leases
         self.counts = counts
-        self.compaction = Compaction(engine=engine, writes=writes, counts=counts)
+        self.compaction = Compaction(engine=engine, writes=writes, counts=counts, sizes=scanned.sizes)
+        self._sizes = scanned.sizes
         self.changes: list[Change] = []  # for `take_changes`
         self.cache: Final = RecordCache(self._read, cache_bytes)
         self.record: Final = self.cache.peek
@@ -161,6 +162,8 @@ class Versions:
     def _write(self, rev: int, record: bytes) -> None:
         self._writes.values[record_key(rev)] = record
         self.record_bytes += len(record)
+        if not rev & TOMBSTONE:
+            self._sizes.add(rev, len(record))
 
     def delete_range(self, key: bytes, range_end: bytes) -> None:
         self.counts.deletes += 1
