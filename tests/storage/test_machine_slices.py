@@ -126,7 +126,7 @@ def write_all(machine: StateMachine) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SortedKeys, "DEFAULT_LOAD_FACTOR", 4)  # so that a deletion shares many sublists with the index
+    monkeypatch.setattr(SortedKeys, "PART_KEYS", 4)  # so that a deletion shares many sublists with the index
     monkeypatch.setattr(leases, "_LISTED_MAX", 3 + 40 * (seed % 2))
     random = Random(f"{seed} slices")
     plain, sliced = Member(SliceSize()), Member(SMALL)

@@ -11,12 +11,10 @@ it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the co
 from __future__ import annotations
 
 import ctypes
-from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from itertools import islice
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, chain, islice
 from typing import Final, TypeVar
-
-from sortedcontainers import SortedList
 
 from trioetcd.storage.slices import Steps
 
@@ -43,24 +41,94 @@ def untracked(items: list[T]) -> list[T]:
     return items
 
 
-class SortedKeys(SortedList):  # type: ignore[misc] # sortedcontainers is untyped
-    """A `SortedList` of keys that hides its sublists from the garbage collector, except the one it starts with."""
+class _Offsets:
+    """The running totals of a list of sizes (a Fenwick tree). Updates and lookups take logarithmic time."""
 
-    DEFAULT_LOAD_FACTOR = 400
-    """A sublist holds up to twice this many keys. The library's default of 1,000 makes insertions slower."""
+    def __init__(self, sizes: Iterable[int]) -> None:
+        totals = [0, *accumulate(sizes)]
+        self._tree = [total - totals[node & (node - 1)] for node, total in enumerate(totals)]
+
+    def grow(self, number: int, change: int) -> None:
+        tree, node = self._tree, number + 1
+        while node < len(tree):
+            tree[node] += change
+            node += node & -node
+
+    def before(self, number: int) -> int:
+        """Return the sum of the first `number` sizes."""
+        tree, total = self._tree, 0
+        while number:
+            total += tree[number]
+            number &= number - 1
+        return total
+
+    def locate(self, position: int) -> tuple[int, int]:
+        """Return the number of the part that contains `position`, and the position within that part."""
+        tree, number = self._tree, 0
+        for bit in reversed(range(len(tree).bit_length())):
+            node = number + (1 << bit)
+            if node < len(tree) and tree[node] <= position:
+                number, position = node, position - tree[node]
+        return number, position
+
+
+class SortedKeys(Sequence[bytes]):
+    """A sorted set of keys with access by position, stored as a list of short, untracked lists.
+
+    `sortedcontainers.SortedList` has the same layout, but keeps it private. Slices that share their parts, bulk
+    insertion and removal, and untracked parts all need access to it.
+    """
+
+    PART_KEYS = 400
+    """A part holds up to twice this many keys. Longer parts make insertions slower."""
 
     def __init__(self, keys: Iterable[bytes] = ()) -> None:
-        super().__init__(keys)
-        for part in self._lists:
-            _untrack(part)
-        self._common: set[int] = set()  # IDs of copy-on-write sublists; the lists that share them also share this set
+        self._parts: list[list[bytes]] = []  # none is empty
+        self._lasts: list[bytes] = []  # the last key of each part
+        self._is_shared: list[bool] = []  # a shared part is copied before its first change
+        self._count = 0
+        self._offsets: _Offsets | None = None  # built on demand, and dropped when parts are split or merged
+        self._replace(0, 0, sorted(keys))
+
+    @classmethod
+    def of_run(cls, keys: list[bytes]) -> SortedKeys:
+        """Build a set from keys that are already sorted."""
+        run = cls()
+        run._replace(0, 0, keys)
+        return run
+
+    # -- reads
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(self._parts)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, bytes) and self.between(key, None, 1) == [key]
+
+    def __getitem__(self, position: int) -> bytes:  # type: ignore[override]  # `at` returns slices
+        if not -self._count <= position < self._count:
+            raise IndexError(f"position {position} is outside a set of {self._count} keys")
+        if position == -1:
+            return self._lasts[-1]
+        number, place = self._locate(position % self._count)
+        return self._parts[number][place]
+
+    def bisect_left(self, key: bytes) -> int:
+        """Return the number of keys that sort before `key`."""
+        number = bisect_left(self._lasts, key)
+        if number == len(self._parts):
+            return self._count
+        return (number and self._positions().before(number)) + bisect_left(self._parts[number], key)
 
     def between(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
-        """Return the first `limit` keys of [start, end). Slicing the sublists is much faster than `irange`."""
-        lists = self._lists
+        """Return the first `limit` keys of [start, end)."""
+        parts = self._parts
         keys: list[bytes] = []
-        for number in range(bisect_left(self._maxes, start), len(lists)):
-            part = lists[number]
+        for number in range(bisect_left(self._lasts, start), len(parts)):
+            part = parts[number]
             low = 0 if keys else bisect_left(part, start)
             high = len(part) if end is None or part[-1] < end else bisect_left(part, end)
             keys += part[low : min(high, low + limit - len(keys))]
@@ -68,121 +136,124 @@ class SortedKeys(SortedList):  # type: ignore[misc] # sortedcontainers is untype
                 break
         return keys
 
-    def _expand(self, pos: int) -> None:
-        """Split a long sublist and update the positional index. `SortedList` calls this after an insertion."""
-        if not self._index and len(self._lists[pos]) <= 2 * self._load:
-            return
-        parts = len(self._lists)
-        super()._expand(pos)
-        if len(self._lists) > parts:
-            _untrack(self._lists[pos + 1])
-
-    @classmethod
-    def of_run(cls, keys: list[bytes]) -> SortedKeys:
-        """Build a list from keys that are already sorted."""
-        run = cls()
-        if keys:
-            run.add_run(keys)
-        return run
+    def at(self, low: int, high: int) -> list[bytes]:
+        """Return the keys at positions [low, high)."""
+        return self.between(self[low], None, high - low) if low < min(high, self._count) else []
 
     def every(self, step: int) -> list[bytes]:
         """Return every `step`th key, starting with the first, without visiting the others."""
         keys: list[bytes] = []
         start = 0
-        for part in self._lists:
+        for part in self._parts:
             keys += part[start::step]
             start = (start - len(part)) % step
         return keys
 
     def shared(self, low: int, high: int) -> SortedKeys:
-        """Return a copy-on-write slice [low, high), in time proportional to the number of sublists.
-
-        The two lists share sublists, so call `own` before modifying either.
-        """
+        """Return a copy-on-write slice [low, high), in time proportional to the number of parts."""
         run = SortedKeys()
-        run._common = self._common
         if low >= high:
             return run
-        first, start = self._pos(low)
-        last, end = self._pos(high - 1)
-        parts = self._lists[first : last + 1]
+        (first, start), (last, end) = self._locate(low), self._locate(high - 1)
+        parts = self._parts[first : last + 1]
         parts[-1] = untracked(parts[-1][: end + 1])
         parts[0] = untracked(parts[0][start:])
-        run._lists, run._maxes = parts, [*self._maxes[first:last], parts[-1][-1]]
-        run._len = high - low
-        self._common.update(map(id, parts[1:-1]))
+        run._parts, run._lasts, run._count = parts, [*self._lasts[first:last], parts[-1][-1]], high - low
+        run._is_shared = [True] * len(parts)
+        self._is_shared[first : last + 1] = run._is_shared
         return run
 
-    def append_run(self, run: SortedKeys) -> None:
-        """Append `run`, whose keys must all sort after this list's keys. Do not use `run` afterward."""
-        self._lists += run._lists
-        self._maxes += run._maxes
-        self._len += run._len
-        del self._index[:]
+    def _positions(self) -> _Offsets:
+        if self._offsets is None:
+            self._offsets = _Offsets(map(len, self._parts))
+        return self._offsets
 
-    def own(self, first: bytes, last: bytes) -> None:
-        """Copy any shared sublists that an insertion or removal between `first` and `last` could modify.
+    def _locate(self, position: int) -> tuple[int, int]:
+        return (0, position) if position < len(self._parts[0]) else self._positions().locate(position)
 
-        This includes the preceding sublist, because a short sublist is merged into its predecessor. Copying touches
-        every key, so each sublist is copied only once.
-        """
-        common = self._common
-        if not common:
+    # -- changes
+
+    def add(self, key: bytes) -> None:
+        """Add a key that is not in the set."""
+        lasts = self._lasts
+        if not lasts:
+            self._replace(0, 0, [key])
             return
-        lists, maxes = self._lists, self._maxes
-        for part in range(max(0, bisect_left(maxes, first) - 1), min(len(lists), bisect_left(maxes, last) + 1)):
-            shared = lists[part]
-            if id(shared) in common:
-                common.remove(id(shared))  # the other list is now the sole owner
-                lists[part] = untracked(shared[:])
+        number = bisect_left(lasts, key)
+        if number == len(lasts):
+            number -= 1
+            lasts[number] = key
+        part = self._resize(number, 1)
+        insort(part, key)
+        if len(part) > 2 * self.PART_KEYS:
+            self._replace(number, number + 1, part)
 
-    def remove_run(self, keys: list[bytes]) -> None:
-        """Remove consecutive keys. This is much faster than calling `remove` for each."""
-        lists, maxes = self._lists, self._maxes
-        part = bisect_left(maxes, keys[0])
-        start = bisect_left(lists[part], keys[0])
-        left = len(keys)
-        while left:
-            present = lists[part]
-            taken = min(left, len(present) - start)
-            del present[start : start + taken]
-            left -= taken
-            if present:
-                maxes[part] = present[-1]
-                part += 1
-            else:
-                del lists[part], maxes[part]
-            start = 0
-        self._len -= len(keys)
-        del self._index[:]
-
-    def remove_some(self, keys: list[bytes]) -> None:
-        """Remove sorted keys, in bulk if they are consecutive."""
-        if len(keys) > 1 and self.bisect_right(keys[-1]) - self.bisect_left(keys[0]) == len(keys):
-            self.remove_run(keys)
+    def remove(self, key: bytes) -> None:
+        """Remove a key, or raise KeyError."""
+        number = bisect_left(self._lasts, key)
+        if number == len(self._parts) or self._parts[number][place := bisect_left(self._parts[number], key)] != key:
+            raise KeyError(key)
+        part = self._resize(number, -1)
+        del part[place]
+        if number and len(part) < self.PART_KEYS // 2:
+            self._replace(number - 1, number + 1, self._parts[number - 1] + part)
+        elif part:
+            self._lasts[number] = part[-1]
         else:
-            for key in keys:
-                self.own(key, key)  # a merge can change which sublist is the predecessor
-                self.remove(key)
+            self._replace(number, number + 1, [])
 
     def add_run(self, keys: list[bytes]) -> None:
         """Add new, sorted keys, in bulk if no existing key falls between them."""
-        lists, maxes = self._lists, self._maxes
-        part = min(bisect_left(maxes, keys[0]), max(0, len(lists) - 1))
-        present = lists[part] if lists else []
+        number = min(bisect_left(self._lasts, keys[0]), max(0, len(self._parts) - 1))
+        present = self._parts[number] if self._parts else []
         place = bisect_left(present, keys[0])
         if place < len(present) and present[place] < keys[-1]:
             for key in keys:
                 self.add(key)
-            return
-        joined = present[:place] + keys + present[place:]
-        parts = [joined[start : start + self._load] for start in range(0, len(joined), self._load)]
-        for one in parts:
-            _untrack(one)
-        lists[part : part + 1] = parts
-        maxes[part : part + 1] = [one[-1] for one in parts]
-        self._len += len(keys)
-        del self._index[:]
+        else:
+            self._replace(number, number + 1, present[:place] + keys + present[place:])
+
+    def remove_run(self, keys: list[bytes]) -> None:
+        """Remove keys that are consecutive in the set."""
+        first, last = bisect_left(self._lasts, keys[0]), bisect_left(self._lasts, keys[-1])
+        head, tail = self._parts[first], self._parts[last]
+        self._replace(first, last + 1, head[: bisect_left(head, keys[0])] + tail[bisect_right(tail, keys[-1]) :])
+
+    def remove_some(self, keys: list[bytes]) -> None:
+        """Remove sorted keys, in bulk if they are consecutive."""
+        if len(keys) > 1 and self.between(keys[0], None, len(keys))[-1] == keys[-1]:
+            self.remove_run(keys)
+        else:
+            for key in keys:
+                self.remove(key)
+
+    def append_run(self, run: SortedKeys) -> None:
+        """Append `run`, whose keys must all sort after this set's keys. Do not use `run` afterward."""
+        self._parts += run._parts
+        self._lasts += run._lasts
+        self._is_shared += run._is_shared
+        self._count += run._count
+        self._offsets = None
+
+    def _resize(self, number: int, change: int) -> list[bytes]:
+        """Account for a change in the length of a part, and return that part for modification."""
+        self._count += change
+        if self._offsets is not None:
+            self._offsets.grow(number, change)
+        if self._is_shared[number]:
+            self._is_shared[number] = False
+            self._parts[number] = untracked(self._parts[number][:])
+        return self._parts[number]
+
+    def _replace(self, first: int, stop: int, keys: list[bytes]) -> None:
+        """Replace the parts [first, stop) with new ones of equal length that hold `keys`."""
+        count = max(1, len(keys) // self.PART_KEYS) if keys else 0
+        parts = [untracked(keys[len(keys) * n // count : len(keys) * (n + 1) // count]) for n in range(count)]
+        self._count += len(keys) - sum(map(len, self._parts[first:stop]))
+        self._parts[first:stop] = parts
+        self._lasts[first:stop] = [part[-1] for part in parts]
+        self._is_shared[first:stop] = [False] * count
+        self._offsets = None
 
 
 def sort_in_slices(keys: Iterable[bytes], lasts: Sequence[bytes], keys_max: int) -> Steps[SortedKeys]:

@@ -70,16 +70,16 @@ def test_shared_parts_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> No
     left = keys[150:18_000]
     assert list(deletion) == left
     copies: list[object] = []
+    removals = 0
     monkeypatch.setattr("trioetcd.storage.containers._untrack", copies.append)
     for _ in range(6_000):
         key = b"%06d" % random.randrange(20_000)
-        index.own(key, key)
         (index.remove if key in found else index.add)(key)
         found ^= {key}
         if not random.randrange(200):
             taken, left = left[:300], left[300:]
-            deletion.own(taken[0], taken[-1])
             deletion.remove_run(taken)
+            removals += 1  # each replaces the part in which it ends
     assert list(deletion) == left
     assert list(index) == sorted(found)
-    assert len(copies) < 60, "a part is copied once, not at each change"
+    assert len(copies) < 60 + removals, "a part is copied once, not at each change"

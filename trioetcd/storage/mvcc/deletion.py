@@ -44,7 +44,7 @@ class PendingDeletion:
 
     def find(self, key: bytes) -> int | None:
         """Return the key's position in `keys`, or None if this deletion does not hide it."""
-        place: int = self.keys.bisect_left(key)
+        place = self.keys.bisect_left(key)
         is_hidden = place < len(self.keys) and self.keys[place] == key and key not in self.returned
         return place if is_hidden else None
 
@@ -59,14 +59,12 @@ class PendingDeletion:
 
     def among(self, first: bytes, last: bytes) -> set[bytes]:
         """Return the hidden keys from `first` to `last`, inclusive."""
-        low, high = self.keys.bisect_left(first), self.keys.bisect_right(last)
-        return set(self.keys.islice(low, high)).difference(self.returned)
+        return set(self.keys.between(first, last + b"\0", len(self.keys))).difference(self.returned)
 
     def take(self, keys_max: int) -> tuple[list[bytes], list[bytes], int]:
         """Remove the next keys. Return them, the subset that was not recreated, and the first tombstone revision."""
-        keys = left = list(self.keys.islice(0, keys_max))
+        keys = left = self.keys.at(0, keys_max)
         rev = self.first
-        self.keys.own(keys[0], keys[-1])
         self.keys.remove_run(keys)
         self.first += 2 * len(keys)
         if self.returned and _count(self.returned, keys[0], keys[-1] + b"\0"):
@@ -110,17 +108,9 @@ class IndexInDeletion(KeyIndex):
         for one in self.deletions:
             place = one.find(key)
             if place is not None:
-                self._add(key, one.revision_of(place))
+                super().add(key, one.revision_of(place))
                 one.returned.add(key)
-        return self._add(key, rev)
-
-    def _add(self, key: bytes, rev: int) -> int:
-        self._live.own(key, key)
         return super().add(key, rev)
-
-    def add_tombstones(self, keys: list[bytes], revs: Sequence[int]) -> None:
-        self._live.own(keys[0], keys[-1])
-        super().add_tombstones(keys, revs)
 
     def newest(self, key: bytes) -> int:
         return NO_REVISION if self.is_hidden(key) else super().newest(key)
@@ -143,7 +133,7 @@ class IndexInDeletion(KeyIndex):
                 found += run
             else:
                 low, high = run
-                found += self._live.islice(low, min(high, low + limit - len(found)) if limit else high)
+                found += self._live.at(low, min(high, low + limit - len(found)) if limit else high)
             if 0 < limit <= len(found):
                 return found[:limit]
         return found
@@ -166,15 +156,15 @@ class IndexInDeletion(KeyIndex):
                 yield low, high
             elif not self.count_live(first, end):
                 continue  # the entire span is hidden
-            elif high - low <= SortedKeys.DEFAULT_LOAD_FACTOR:
+            elif high - low <= SortedKeys.PART_KEYS:
                 gone = set().union(*[one.among(first, last) for one in hiding])
-                yield [key for key in keys.islice(low, high) if key not in gone]
+                yield [key for key in keys.at(low, high) if key not in gone]
             else:
                 middle = (low + high) // 2
                 spans += (middle, high), (low, middle)
 
     def _share_visible(self, keys: SortedKeys, low: int, high: int, hiding: Sequence[PendingDeletion]) -> SortedKeys:
-        shared = keys.shared(low, low)
+        shared = SortedKeys()
         for run in self._visible(keys, low, high, hiding):
             shared.append_run(SortedKeys.of_run(run) if isinstance(run, list) else keys.shared(*run))
         return shared

@@ -110,7 +110,7 @@ class KeyIndex:
         return self._live.between(key, end, limit or len(self._live))
 
     def share_live(self, key: bytes, end: bytes | None) -> SortedKeys:
-        """Return the live keys in a range, copy-on-write. Later writes must go through an `IndexInDeletion`."""
+        """Return the live keys in a range, copy-on-write."""
         return self._live.shared(*bounds(self._live, key, end))
 
     def scan(
@@ -170,7 +170,7 @@ class KeyIndex:
         still found among the keys with history.
         """
         start = b""
-        while dead := list(islice(self._dead.irange(start), SortedKeys.DEFAULT_LOAD_FACTOR)):
+        while dead := self._dead.between(start, None, SortedKeys.PART_KEYS):
             yield from dead
             start = dead[-1] + b"\0"
         for earlier in self._earlier:
@@ -273,6 +273,6 @@ def _append(earlier: dict[bytes, list[int]], key: bytes, rev: int) -> None:
 
 def bounds(keys: SortedKeys, key: bytes, end: bytes | None) -> tuple[int, int]:
     """Return the start and end positions of a key range in a sorted list."""
-    low: int = keys.bisect_left(key)
-    high: int = len(keys) if end is None else keys.bisect_left(end)
+    low = keys.bisect_left(key)
+    high = len(keys) if end is None else keys.bisect_left(end)
     return low, max(low, high)
