@@ -112,7 +112,11 @@ async def ask_in_two_steps(member: MemoryMember, request: object, token: str | N
         return await ask(member, request, token)
     heard = Heard()
     value = None
-    if begin(member, request, heard, token):
+    try:
+        is_waiting = begin(member, request, heard, token)
+    except WouldBlock:
+        return await ask(member, request, token)
+    if is_waiting:
         await heard.came.wait()
         if heard.errors:
             raise heard.errors[0]

@@ -10,10 +10,8 @@ import trio
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.auth.tokens import TokenProvider
 from trioetcd.node.calls import CallContext
-from trioetcd.raft.types import make
 from trioetcd.storage.auth.access import NOBODY, AuthInfo
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.requests import RaftRequest
 
 WaitApplied = Callable[[int], Awaitable[None]]
 
@@ -40,12 +38,6 @@ class Authenticator:
 
     def is_on(self) -> bool:
         return self.machine.auth.enabled
-
-    def request(self, op: object, context: CallContext) -> RaftRequest:
-        """Wrap `op` with the caller's identity for the permission check at apply. May raise INVALID_AUTH_TOKEN."""
-        if not self.machine.auth.enabled:
-            return make(RaftRequest, (op, "", 0))
-        return RaftRequest(op, *self.identify(context))
 
     def identify(self, context: CallContext) -> AuthInfo:
         """Return the caller, or `NOBODY` if it is anonymous or auth is disabled. May raise INVALID_AUTH_TOKEN."""

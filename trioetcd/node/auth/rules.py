@@ -18,7 +18,7 @@ class Rule(Enum):
     ROOT = "the root role; checked before the service sees the call"
     BEFORE = "the request's permissions, before the service sees the call"
     READ = "the request's permissions, checked before reading and again if the response is delayed"
-    APPLY = "the request's permissions, checked deterministically when it is applied"
+    APPLY = "the request's permissions, checked before it is proposed and again when it is applied"
     WITHIN = "the permissions of the reads, writes and watches that the service performs"
 
 

@@ -21,6 +21,7 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.diagnostics.subjects import truncate
 from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.writes import Writes
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.internal_ops import TokenGranted
@@ -38,6 +39,7 @@ class AuthService:
         *,
         machine: StateMachine,
         proposals: Proposals,
+        writes: Writes,
         reads: LinearizableReads,
         headers: Headers,
         authenticator: Authenticator,
@@ -47,6 +49,7 @@ class AuthService:
     ) -> None:
         self._machine = machine
         self._proposals = proposals
+        self._writes = writes
         self._reads = reads
         self._headers = headers
         self._authenticator = authenticator
@@ -173,7 +176,7 @@ class AuthService:
 
     async def _change(self, request: object, context: CallContext, response_type: type[T]) -> T:
         """Replicate and apply an auth change."""
-        response: Any = await self._proposals.submit(self._authenticator.request(request, context))
+        response = await self._writes.submit(request, context)
         assert isinstance(response, response_type), f"{type(request).__name__} returned {type(response)}"
         self._headers.complete(response.header)  # type: ignore[attr-defined] # all Auth responses have a header
         return response

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -21,6 +21,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.writes import Writes
 from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
@@ -61,6 +62,7 @@ class KvService:
         *,
         machine: StateMachine,
         proposals: Proposals,
+        writes: Writes,
         reads: LinearizableReads,
         headers: Headers,
         durations: Durations,
@@ -71,6 +73,7 @@ class KvService:
     ) -> None:
         self._machine = machine
         self._proposals = proposals
+        self._writes = writes
         self._reads = reads
         self._headers = headers
         self._durations = durations
@@ -188,8 +191,7 @@ class KvService:
     # -- put
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
-        await self._check_quota(request)
-        return await run_steps(partial(self.begin_put, has_waited=True), self.finish_put, request, context)
+        return await self._writes.run(self.begin_put, self.finish_put, request, context)
 
     def begin_put(
         self, request: m.PutRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
@@ -197,7 +199,7 @@ class KvService:
         if self._quota.is_nearly_full and not has_waited:
             raise WouldBlock(_MAY_BE_FULL)
         check_put(request)
-        self._proposals.enqueue(self._authenticator.request(request, context), waiter)
+        self._proposals.enqueue(self._writes.admit(request, context, has_waited=has_waited), waiter)
         return True
 
     def finish_put(
@@ -226,11 +228,13 @@ class KvService:
 
     async def delete_range(self, request: m.DeleteRangeRequest, context: CallContext) -> m.DeleteRangeResponse:
         """Delete a key or a range of keys."""
-        return await run_steps(self.begin_delete_range, self.finish_delete_range, request, context)
+        return await self._writes.run(self.begin_delete_range, self.finish_delete_range, request, context)
 
-    def begin_delete_range(self, request: m.DeleteRangeRequest, context: CallContext, waiter: Waiter) -> bool:
+    def begin_delete_range(
+        self, request: m.DeleteRangeRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
+    ) -> bool:
         check_delete_range(request)
-        self._proposals.enqueue(self._authenticator.request(request, context), waiter)
+        self._proposals.enqueue(self._writes.admit(request, context, has_waited=has_waited), waiter)
         return True
 
     def finish_delete_range(
@@ -245,7 +249,8 @@ class KvService:
 
     async def txn(self, request: m.TxnRequest, context: CallContext) -> m.TxnResponse:
         """Execute a transaction atomically. Read-only transactions bypass the Raft log."""
-        await self._check_quota(request)
+        if not is_read_only(request):
+            return await self._writes.run(self.begin_txn, self.finish_txn, request, context)
         await self._catch_up(request)
         return await run_steps(partial(self.begin_txn, has_waited=True), self.finish_txn, request, context)
 
@@ -256,10 +261,11 @@ class KvService:
             raise WouldBlock(_MAY_BE_FULL)
         depends_on_data = check_txn(request, self._max_txn_ops)
         if not is_read_only(request):
+            admitted = self._writes.admit(request, context, has_waited=has_waited)
             if depends_on_data:
                 check_work(self._machine.store, request)
             self._quota.check_alarm(request)
-            self._proposals.enqueue(self._authenticator.request(request, context), waiter)
+            self._proposals.enqueue(admitted, waiter)
             return True
         return self._begin_read(request, waiter, serializable=is_serializable(request), has_waited=has_waited)
 
@@ -278,15 +284,9 @@ class KvService:
         self._headers.complete(response.header)
         return response
 
-    async def _check_quota(self, request: m.PutRequest | m.TxnRequest) -> None:
-        if self._quota.is_nearly_full:
-            await self._quota.admit(request)
-
     async def compact(self, request: m.CompactionRequest, context: CallContext) -> m.CompactionResponse:
         """Discard history before a revision. With `physical`, wait for the compaction to finish."""
-        response = cast(
-            "m.CompactionResponse", await self._proposals.submit(self._authenticator.request(request, context))
-        )
+        response: m.CompactionResponse = await self._writes.submit(request, context)
         if request.physical:
             await self._compactor.wait_compacted(request.revision)
         self._headers.complete(response.header)

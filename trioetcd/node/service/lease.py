@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
 from random import Random
-from typing import Final, cast
+from typing import Final
 
 import trio
 
@@ -14,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
-from trioetcd.node.calls import CallContext, WouldBlock, run_steps
+from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
@@ -23,6 +22,7 @@ from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.parking import Waiter
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.writes import Writes
 
 _KEYS_PER_CHECKPOINT: Final = 1_000
 KEYS_LISTED_MAX: Final = 200_000
@@ -41,6 +41,7 @@ class LeaseService:
         random: Random,
         ttl_seconds_min: int,
         quota: Quota,
+        writes: Writes,
         leader_calls: LeaderCalls,
         lessor: Lessor,
         primary: LeasePrimary,
@@ -53,6 +54,7 @@ class LeaseService:
         self._random = random
         self._ttl_seconds_min = ttl_seconds_min
         self._quota = quota
+        self._writes = writes
         self._leader_calls = leader_calls
         self._lessor = lessor
         self._primary = primary
@@ -61,9 +63,7 @@ class LeaseService:
 
     async def lease_grant(self, request: m.LeaseGrantRequest, context: CallContext) -> m.LeaseGrantResponse:
         """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""
-        if self._quota.is_nearly_full:
-            await self._quota.admit(request)
-        return await run_steps(partial(self.begin_grant, has_waited=True), self.finish_grant, request, context)
+        return await self._writes.run(self.begin_grant, self.finish_grant, request, context)
 
     def begin_grant(
         self, request: m.LeaseGrantRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
@@ -73,7 +73,7 @@ class LeaseService:
         granted = m.LeaseGrantRequest(
             TTL=max(request.TTL, self._ttl_seconds_min), ID=request.ID or self._random.getrandbits(63) or 1
         )
-        self._proposals.enqueue(self._authenticator.request(granted, context), waiter)
+        self._proposals.enqueue(self._writes.admit(granted, context, has_waited=has_waited), waiter)
         return True
 
     def finish_grant(
@@ -84,9 +84,7 @@ class LeaseService:
 
     async def lease_revoke(self, request: m.LeaseRevokeRequest, context: CallContext) -> m.LeaseRevokeResponse:
         """Revoke a lease and delete its keys, in one revision."""
-        response = cast(
-            "m.LeaseRevokeResponse", await self._proposals.submit(self._authenticator.request(request, context))
-        )
+        response: m.LeaseRevokeResponse = await self._writes.submit(request, context)
         self._headers.complete(response.header)
         return response
 

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Final, cast
+from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics import Durations
-from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.driver import RaftDriver
-from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.defragment import Defragmenter
 from trioetcd.node.maintenance.downgrade import Downgrades, parse_minor
@@ -22,6 +20,7 @@ from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.writes import Writes
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 
@@ -39,10 +38,9 @@ class MaintenanceService:
         driver: RaftDriver,
         leadership: Leadership,
         membership: MembershipView,
-        proposals: Proposals,
+        writes: Writes,
         headers: Headers,
         durations: Durations,
-        authenticator: Authenticator,
         defragmenter: Defragmenter,
         leader_transfer: LeaderTransfer,
         downgrades: Downgrades,
@@ -52,10 +50,9 @@ class MaintenanceService:
         self._driver = driver
         self._leadership = leadership
         self._membership = membership
-        self._proposals = proposals
+        self._writes = writes
         self._headers = headers
         self._durations = durations
-        self._authenticator = authenticator
         self._defragmenter = defragmenter
         self._leader_transfer = leader_transfer
         self._downgrades = downgrades
@@ -98,7 +95,7 @@ class MaintenanceService:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm action {request.action}")
         if request.action == m.AlarmAction.ACTIVATE and request.alarm not in _ALARMS:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm {request.alarm}")
-        response = cast("m.AlarmResponse", await self._proposals.submit(self._authenticator.request(request, context)))
+        response: m.AlarmResponse = await self._writes.submit(request, context)
         self._headers.complete(response.header)
         return response
 

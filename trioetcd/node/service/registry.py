@@ -27,6 +27,7 @@ from trioetcd.node.service.lock import LockService
 from trioetcd.node.service.maintenance import MaintenanceService
 from trioetcd.node.service.standby import StandbyService
 from trioetcd.node.service.watch import WatchService
+from trioetcd.node.service.writes import Writes
 from trioetcd.node.startup.bootstrap import Recovered
 
 _FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at the size of its largest gRPC message
@@ -158,10 +159,17 @@ def make_services(
         leadership=components.leadership,
     )
     leader_calls = LeaderCalls(leadership=components.leadership, timeout_seconds=config.request_timeout_seconds)
+    writes = Writes(
+        authenticator=components.authenticator,
+        reads=components.reads,
+        quota=components.quota,
+        proposals=components.proposals,
+    )
     kv = KvService(
         machine=components.machine,
         durations=components.durations,
         proposals=components.proposals,
+        writes=writes,
         reads=components.reads,
         headers=headers,
         authenticator=components.authenticator,
@@ -184,6 +192,7 @@ def make_services(
         random=random,
         ttl_seconds_min=_lease_ttl_seconds_min(config),
         quota=components.quota,
+        writes=writes,
         leader_calls=leader_calls,
         lessor=components.lessor,
         primary=components.lease_primary,
@@ -198,8 +207,8 @@ def make_services(
         lock=LockService(queues=queues, kv=kv),
         election=ElectionService(queues=queues, kv=kv, headers=headers),
         cluster=_make_cluster(config, components, headers, leader_calls, promotion_forwarder, wall_clock),
-        maintenance=_make_maintenance(config, components, headers),
-        auth=_make_auth(components, headers, log),
+        maintenance=_make_maintenance(config, components, headers, writes),
+        auth=_make_auth(components, headers, writes, log),
         standby=StandbyService(components=components, headers=headers),
         admission=Admission(
             authenticator=components.authenticator,
@@ -234,10 +243,11 @@ def _make_cluster(
     )
 
 
-def _make_auth(components: Components, headers: Headers, log: Logger) -> AuthService:
+def _make_auth(components: Components, headers: Headers, writes: Writes, log: Logger) -> AuthService:
     return AuthService(
         machine=components.machine,
         proposals=components.proposals,
+        writes=writes,
         reads=components.reads,
         headers=headers,
         authenticator=components.authenticator,
@@ -247,16 +257,17 @@ def _make_auth(components: Components, headers: Headers, log: Logger) -> AuthSer
     )
 
 
-def _make_maintenance(config: MemberConfig, components: Components, headers: Headers) -> MaintenanceService:
+def _make_maintenance(
+    config: MemberConfig, components: Components, headers: Headers, writes: Writes
+) -> MaintenanceService:
     return MaintenanceService(
         machine=components.machine,
         durations=components.durations,
         driver=components.driver,
         leadership=components.leadership,
         membership=components.membership,
-        proposals=components.proposals,
+        writes=writes,
         headers=headers,
-        authenticator=components.authenticator,
         defragmenter=components.defragmenter,
         leader_transfer=LeaderTransfer(
             machine=components.machine,
