@@ -51,6 +51,7 @@ async def test_streamed_parts_add_up_to_the_range(autojump_clock: MockClock, opt
         whole = await ask(member, request)
         *first, last = await parts_of(member, request)
         assert all(part.kvs and part == m.RangeResponse(kvs=part.kvs) for part in first)
+        assert last.kvs or not first  # Kubernetes stops reading at the last key
         assert len(first) >= len(whole.kvs) // 3 - 1
         merged = b"".join(proto_codec.encode(part) for part in (*first, last))
         expected = m.RangeResponse(whole.header, list(whole.kvs), whole.more, whole.count)

@@ -20,6 +20,7 @@ from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
 from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
 from trioetcd.proxy.watches import Watches
+from trioetcd.storage.slices import SLICE_SIZE
 
 RANGE: Final = RPC_BY_NAME["Range"]
 
@@ -96,8 +97,17 @@ class ProxyServices:
     async def _range_stream(
         self, request: m.RangeRequest, context: CallContext
     ) -> AsyncGenerator[m.RangeStreamResponse, None]:
-        """Use Range, which members older than etcd 3.7 also serve."""
-        yield m.RangeStreamResponse(await self.range(request, context))
+        """Use Range, which members older than etcd 3.7 also serve, and split its response as a member would."""
+        whole = await self.range(request, context)
+        kvs: list[m.KeyValue] = []
+        size_bytes = 0
+        for kv in whole.kvs:
+            if len(kvs) >= SLICE_SIZE.records or size_bytes >= SLICE_SIZE.size_bytes:
+                yield m.RangeStreamResponse(m.RangeResponse(kvs=kvs))
+                kvs, size_bytes = [], 0
+            kvs.append(kv)
+            size_bytes += len(kv.key) + len(kv.value)
+        yield m.RangeStreamResponse(replace(whole, kvs=kvs))
 
 
 def _revision_of(response: m.RangeResponse) -> int:

@@ -5,6 +5,7 @@ package kubernetes
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -194,6 +195,41 @@ func TestList(t *testing.T) {
 	storagetesting.RunTestList(ctx, t, store, store.compact, false, store.lists)
 	if store.reads.GetStreamReadsAndReset() == 0 {
 		t.Error("no list was read by RangeStream")
+	}
+}
+
+// A page is long enough to be streamed in several messages. The API server stops reading at the page's last object.
+func TestListInLongPages(t *testing.T) {
+	ctx, store := connect(t)
+	const objects, limit = 1200, 500
+	created := make(chan error, objects)
+	for number := range objects {
+		name := fmt.Sprintf("%04d", number)
+		pod := &example.Pod{ObjectMeta: metav1.ObjectMeta{Name: name}}
+		go func() { created <- store.Create(ctx, "/pods/a/"+name, pod, nil, 0) }()
+	}
+	for range objects {
+		must(t, <-created)
+	}
+	options := storage.ListOptions{Predicate: storage.Everything, Recursive: true}
+	options.Predicate.Limit = limit
+	for listed := 0; listed < objects; {
+		page := &example.PodList{}
+		must(t, store.GetList(ctx, "/pods/", options, page))
+		if len(page.Items) != min(limit, objects-listed) || page.Items[0].Name != fmt.Sprintf("%04d", listed) {
+			t.Fatalf("the page after %d objects has %d objects", listed, len(page.Items))
+		}
+		listed += len(page.Items)
+		if (page.Continue == "") != (listed == objects) {
+			t.Fatalf("the continue token after %d objects is %q", listed, page.Continue)
+		}
+		if listed < objects && *page.RemainingItemCount != int64(objects-listed) {
+			t.Fatalf("%d objects remain after %d", *page.RemainingItemCount, listed)
+		}
+		options.Predicate.Continue = page.Continue
+	}
+	if streams := store.reads.GetStreamReadsAndReset(); streams != 3 {
+		t.Errorf("%d pages were read by RangeStream, expected 3", streams)
 	}
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -166,7 +167,10 @@ class KvService:
     async def range_stream(
         self, request: m.RangeRequest, context: CallContext
     ) -> AsyncGenerator[m.RangeStreamResponse, None]:
-        """Stream a range in chunks. Only the last response has the header, `more` and `count`."""
+        """Stream a range in chunks. The last one also has the header, `more` and `count`.
+
+        These must not follow in a message of their own: Kubernetes stops reading once it has `limit` keys.
+        """
         check_range(request)
         check_streamed(request)
         response = await self.range(request, context)
@@ -174,13 +178,13 @@ class KvService:
             yield m.RangeStreamResponse(response)
             return
         kvs: Any = response.kvs
-        slices = kvs.slices(context.encoding)
+        slices, unsent = kvs.slices(context.encoding), len(kvs)
         try:
             while (part := await next_slice(slices)) is not None:
-                yield m.RangeStreamResponse(m.RangeResponse(kvs=part))
+                unsent -= len(part)
+                yield m.RangeStreamResponse(m.RangeResponse(kvs=part) if unsent else replace(response, kvs=part))
         except EngineClosed as error:
             raise ApiError(Code.UNAVAILABLE, "etcdserver: a snapshot replaced the store; please retry") from error
-        yield m.RangeStreamResponse(m.RangeResponse(response.header, [], response.more, response.count))
 
     async def probe(self, *, serializable: bool) -> None:
         """Read one key as a health check, bypassing permissions and learner restrictions."""
