@@ -17,6 +17,7 @@ from trioetcd.config.errors import ConfigError, Problems
 from trioetcd.config.feature_gates import flags_of_gates
 from trioetcd.config.flag import Flag, Kind, Support
 from trioetcd.config.flags import BY_NAME, FLAGS
+from trioetcd.config.unserved import REFUSED_EVERYWHERE
 from trioetcd.config.values import as_typed, check, duration_seconds, is_default
 
 PREFIXES: Final = ("TRIOETCD_", "ETCD_")
@@ -191,11 +192,19 @@ def _clamp_progress_interval(values: dict[str, Setting], warnings: list[str]) ->
         values[name] = Setting(minimum, origin)
 
 
+def _support(name: str, setting: Setting) -> Support:
+    """Return how a setting is treated, which for a removed flag depends on where it was set."""
+    support = FLAGS[name].support
+    if support is Support.REFUSED and name not in REFUSED_EVERYWHERE and not setting.origin.startswith("--"):
+        return Support.IGNORED
+    return support
+
+
 def _refused(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
         f"{setting.origin}{f'={setting.text}' if setting.text else ''} is not supported; remove it. {FLAGS[name].help}"
         for name, setting in values.items()
-        if FLAGS[name].support is Support.REFUSED and not is_default(FLAGS[name], setting.text)
+        if _support(name, setting) is Support.REFUSED and not is_default(FLAGS[name], setting.text)
     ]
 
 
@@ -203,5 +212,5 @@ def _ignored(values: Mapping[str, Setting]) -> Iterable[str]:
     return [
         f"{setting.origin}={setting.text} has no effect. {FLAGS[name].help}"
         for name, setting in values.items()
-        if FLAGS[name].support is Support.IGNORED and not is_default(FLAGS[name], setting.text)
+        if _support(name, setting) is Support.IGNORED and not is_default(FLAGS[name], setting.text)
     ]

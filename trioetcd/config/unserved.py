@@ -53,6 +53,10 @@ REFUSED: Final = tuple(
     )
 )
 
+REFUSED_EVERYWHERE: Final = frozenset({"discovery", "discovery-proxy", "proxy", "ca-file", "peer-ca-file"})
+"""Ignoring these would start the wrong cluster, or admit connections without a certificate. Like etcd, trioetcd rejects
+the other removed flags only on the command line, because old files and environments often still set them."""
+
 IGNORED: Final = tuple(
     _row(Support.IGNORED, *row)
     for row in (

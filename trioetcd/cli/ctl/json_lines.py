@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -71,9 +72,18 @@ def read_line(text: str) -> LeaseLine | KeyLine:
     lease = _lease_id(fields.get("lease", "0"))
     if not is_lease:
         return KeyLine(_bytes_of(fields, "key"), _bytes_of(fields, "value"), lease)
-    if type(fields["ttl"]) is not int or fields["ttl"] < 1 or not lease:
-        raise LineError("a lease needs a nonzero ID and a TTL of at least 1 second")
-    return LeaseLine(lease, fields["ttl"])
+    if not lease:
+        raise LineError("a lease needs a nonzero ID")
+    return LeaseLine(lease, _ttl(fields["ttl"]))
+
+
+def _ttl(given: Any) -> int:
+    """Also accept `60.0` and `"60"`, which other JSON tools write for a 64-bit integer."""
+    with suppress(ValueError, OverflowError):
+        seconds = float(given) if type(given) in (int, float, str) else 0.0
+        if seconds.is_integer() and 1 <= seconds < 2**63:
+            return int(seconds)
+    raise LineError(f"the TTL must be a positive whole number of seconds, not {json.dumps(given)}")
 
 
 def _lease_id(text: Any) -> int:
