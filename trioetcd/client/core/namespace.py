@@ -138,3 +138,9 @@ class _StrippedStream:
         response = await self._messages.receive()
         self._namespace.strip(response)
         return response
+
+    def receive_backlog(self) -> list[Any]:
+        backlog = self._messages.receive_backlog()
+        for response in backlog:
+            self._namespace.strip(response)
+        return backlog

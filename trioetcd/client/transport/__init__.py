@@ -20,6 +20,13 @@ class Messages(Protocol):
         """
         ...
 
+    def receive_backlog(self) -> list[Any]:
+        """Return the responses with watch events that are next in line and have already arrived. Never raises.
+
+        It lets a watch catch up in one step. A stream that keeps no such queue returns nothing.
+        """
+        return []
+
 
 class Connection(Protocol):
     """A connection to a server. Connection failures raise an error listed in `BROKEN`."""

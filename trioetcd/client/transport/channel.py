@@ -374,7 +374,7 @@ class Channel:
         self._links.prefer_next()
 
 
-class _ReauthenticatingStream:
+class _ReauthenticatingStream(Messages):
     """A response stream that is reopened once if the server rejects its token."""
 
     def __init__(

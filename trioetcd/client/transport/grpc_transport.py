@@ -350,7 +350,7 @@ class GrpcConnection:
                 self.flush()
 
 
-class GrpcMessages:
+class GrpcMessages(Messages):
     """The decoded responses of a gRPC stream."""
 
     def __init__(self, connection: GrpcConnection, stream: ClientStream, response: type[Any]) -> None:

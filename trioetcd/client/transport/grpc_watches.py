@@ -37,7 +37,7 @@ class OpenMessages(Messages, Protocol):
     def send(self, request: object) -> None: ...
 
 
-class OneWatch:
+class OneWatch(Messages):
     """The responses of one watch."""
 
     def __init__(self, request: m.WatchRequest) -> None:
@@ -71,6 +71,15 @@ class OneWatch:
                 raise self._end
             self._changed = trio.Event()
             await self._changed.wait()
+        return self._pop()
+
+    def receive_backlog(self) -> list[m.WatchResponse]:
+        backlog = []
+        while self._responses and (first := self._responses[0][0]).events and not first.canceled:
+            backlog.append(self._pop())
+        return backlog
+
+    def _pop(self) -> m.WatchResponse:
         response, size = self._responses.popleft()
         self.held_bytes -= size
         return response

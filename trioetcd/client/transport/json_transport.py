@@ -11,7 +11,7 @@ import trio
 from trioetcd.api import json_codec
 from trioetcd.api.errors import Code
 from trioetcd.client.errors import ProtocolError, Unavailable, error_of
-from trioetcd.client.transport import ConnectionFailed, ServerGone
+from trioetcd.client.transport import ConnectionFailed, Messages, ServerGone
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.wire import LINES, error_of_body
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
@@ -68,7 +68,7 @@ class JsonConnection:
             await self._http.aclose()
 
 
-class JsonMessages:
+class JsonMessages(Messages):
     """The responses of a JSON stream, one per line."""
 
     def __init__(self, exchange: ClientExchange, method: Method) -> None:

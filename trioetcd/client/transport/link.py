@@ -310,7 +310,7 @@ class Link:
             raise CannotConnect("this client was closed")
 
 
-class _Watched:
+class _Watched(Messages):
     """A response stream that fails if the server becomes unresponsive."""
 
     def __init__(self, messages: Messages, silence: SilenceWatch) -> None:
