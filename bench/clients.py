@@ -2,6 +2,8 @@
 
 Each client runs in its own process with 64 closed-loop callers: tasks for async clients, threads for the others. If Go
 is installed, etcd's Go client also runs, on one connection, to show the server's limit.
+
+A second table compares the CPU time of scans and watches in our three clients and in aetcd.
 """
 
 from __future__ import annotations
@@ -13,16 +15,20 @@ import subprocess
 import sys
 from typing import Any, Final
 
+import trio
+
 from bench import grpc
 from bench.callers import CLIENTS, KEY
 from bench.clusters import cluster
 from bench.lines import table
 from bench.measure import BenchError, percentile, with_servers
 from bench.options import Options
+from bench.readers import READERS, Job
 from tests.harness.installs import python_etcd3
 from tests.harness.programs import program
 from tests.harness.servers import Server
 from tests.harness.tiers import Unavailable
+from trioetcd.client import Client, connect, put_op
 
 CALLERS: Final = 64
 CALLS: Final = {"get": "range of one key, linearizable", "put": "put, 256-byte value"}
@@ -34,12 +40,19 @@ GO_CALLS: Final = {
         what=CALLS["put"], command=("put", f"--key-size={len(KEY)}", "--val-size=256", "--key-space-size=1")
     ),
 }
+ITEMS: Final = 30_000
+READS: Final = {
+    "scan": f"{ITEMS:,} keys with 100-byte values",
+    "history": "a watch that replays their writes",
+    "live": f"a watch that follows {ITEMS // 10:,} puts from {CALLERS} callers",
+}
 
 
 def measure(options: Options) -> dict[str, Any]:
     results: dict[str, Any] = {
         "settings": {"seconds": options.seconds, "rounds": options.rounds, "callers": CALLERS},
         "servers": {},
+        "reads": {},
     }
     for kind in options.kinds:
         names = (*CLIENTS, GO) if has_go() else tuple(CLIENTS)
@@ -53,6 +66,7 @@ def measure(options: Options) -> dict[str, Any]:
                             if name == GO
                             else run(name, call, options.seconds, port=server.client_port, pid=server.pid)
                         )
+            results["reads"][kind] = measure_reads(server.client_port, items=ITEMS, rounds=options.rounds)
         results["servers"][kind] = {
             call: {name: _medians(runs) for name, runs in clients.items()} for call, clients in samples.items()
         }
@@ -84,6 +98,65 @@ def run(name: str, call: str, seconds: float, *, port: int, pid: int) -> dict[st
         "client_cores": results["cpu_seconds"] / seconds,
         "server_cores": results["server_cpu_seconds"] / seconds,
     }
+
+
+def measure_reads(port: int, *, items: int, rounds: int) -> dict[str, dict[str, float]]:
+    """Return the median CPU seconds of each client for each of `READS`."""
+    stored = Job(port, b"stored/", items, 0)
+    first_revision = trio.run(_store, stored)
+    jobs = {"scan": stored, "history": stored._replace(revision=first_revision)}
+    samples: dict[str, dict[str, list[float]]] = {read: {name: [] for name in READERS} for read in READS}
+    for number in range(rounds):
+        for name in READERS:
+            for read, job in jobs.items():
+                samples[read][name].append(_read(name, job))
+            live = Job(port, f"live/{number}/{name}/".encode(), items // 10, trio.run(_next_revision, stored))
+            samples["live"][name].append(_read(name, live, is_live=True))
+    return {read: {name: statistics.median(runs) for name, runs in names.items()} for read, names in samples.items()}
+
+
+def _read(name: str, job: Job, *, is_live: bool = False) -> float:
+    arguments = (name, job.port, job.prefix.decode(), job.items, job.revision)
+    command = [sys.executable, "-m", "bench.readers", *map(str, arguments)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
+        assert reader.stdout is not None
+        try:
+            if reader.stdout.readline() and is_live:
+                trio.run(_put_concurrently, job)
+            if reader.wait(timeout=120):
+                raise BenchError(f"the client {name} failed")
+        finally:
+            reader.kill()
+        return float(reader.stdout.read())
+
+
+async def _next_revision(job: Job) -> int:
+    async with connect(job.endpoints) as client:
+        header = (await client.get(job.prefix)).header
+    assert header is not None
+    return header.revision + 1
+
+
+async def _store(job: Job) -> int:
+    """Write the keys in transactions of 100, and return the revision of the first."""
+    revision = await _next_revision(job)
+    puts = [put_op(job.prefix + b"%08d" % number, b"v" * 100) for number in range(job.items)]
+    async with connect(job.endpoints) as client:
+        for start in range(0, len(puts), 100):
+            await client.txn(success=puts[start : start + 100])
+    return revision
+
+
+async def _put_concurrently(job: Job) -> None:
+    numbers = iter(range(job.items))
+
+    async def put(client: Client) -> None:
+        for number in numbers:
+            await client.put(job.prefix + b"%08d" % number, b"v" * 100)
+
+    async with connect(job.endpoints) as client, trio.open_nursery() as nursery:
+        for _ in range(CALLERS):
+            nursery.start_soon(put, client)
 
 
 def has_go() -> bool:
@@ -122,4 +195,14 @@ def page(results: dict[str, Any]) -> str:
     meanings = "; ".join(f"{call}: {what}" for call, what in CALLS.items())
     threads = "etcd3 and etcd3gw call from threads"
     go = f"{GO} is included to show the server's limit"
-    return f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}."
+    return f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}.\n\n{_reads_page(results['reads'])}"
+
+
+def _reads_page(servers: dict[str, dict[str, dict[str, float]]]) -> str:
+    rows = [
+        (kind, read, *(f"{seconds:.2f} ({seconds / clients['Trio']:.1f})" for seconds in clients.values()))
+        for kind, reads in servers.items()
+        for read, clients in reads.items()
+    ]
+    meanings = "; ".join(f"{read}: {what}" for read, what in READS.items())
+    return f"{table(('server', 'read', *READERS), rows)}\n\nClient CPU seconds, and their ratio to Trio's. {meanings}."

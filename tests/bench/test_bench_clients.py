@@ -24,9 +24,19 @@ def test_a_client_is_measured() -> None:
         clients.run("nobody", "get", 0.2, port=port, pid=os.getpid())
 
 
+@pytest.mark.slow
+def test_scans_and_watches_are_measured() -> None:
+    with MemoryServer() as server:
+        reads = clients.measure_reads(server.port, items=200, rounds=1)
+    assert [*reads] == [*clients.READS]
+    assert all(seconds > 0 for by_client in reads.values() for seconds in by_client.values())
+
+
 def test_the_page_says_how_much_faster_ours_is() -> None:
     figures = {"rate": 1000.0, "p50_ms": 1.0, "p99_ms": 2.0, "client_cores": 0.5, "server_cores": 1.0}
     by_client = {name: figures | {"rate": 3000.0 if name == clients.OURS else 1000.0} for name in CLIENTS}
-    page = " ".join(clients.page({"servers": {"etcd": {"get": by_client}}}).split())
+    reads = {"etcd": {"scan": {"Trio": 0.2, "asyncio": 0.3, "blocking": 0.1, "aetcd": 0.2}}}
+    page = " ".join(clients.page({"servers": {"etcd": {"get": by_client}}, "reads": reads}).split())
+    assert "| etcd | scan | 0.20 (1.0) | 0.30 (1.5) | 0.10 (0.5) | 0.20 (1.0) |" in page
     assert "| etcd | get | trioetcd | 3,000 | 1.0/2.0 | 0.50 + 1.00 | |" in page
     assert "| etcd | get | aetcd | 1,000 | 1.0/2.0 | 0.50 + 1.00 | 3.0 |" in page
