@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from functools import partial
 
 import pytest
 import trio
@@ -23,18 +24,29 @@ async def read_all(stream: trio.abc.Stream) -> bytes:
     return data
 
 
-async def test_connections_over_the_limit_wait(autojump_clock, serve) -> None:
+async def test_connections_over_the_limit_wait_while_none_is_idle(autojump_clock, serve, member: FakeMember) -> None:
+    member.services.kv.ranging = partial(trio.sleep, 3)
     async with serve(connections_max=2) as server:
-        clients = [server.client() for _ in range(3)]
-        for client in clients[:2]:
-            await client.request("GET", "/version")
-        with trio.move_on_after(0.02) as scope:
-            await clients[2].request("GET", "/version")
-        assert scope.cancelled_caught
-        assert server.client_listener.status().connections == 2
-        await clients[2].aclose()
-        await clients[0].aclose()
+        busy = [server.stream(), server.stream()]
+        for stream in busy:
+            await stream.send_all(RANGE)
         assert (await server.client().request("GET", "/version")).status == 200
+        assert 3 <= trio.current_time() < 4
+        for stream in busy:
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
+
+
+async def test_a_new_connection_replaces_the_one_that_was_idle_the_longest(autojump_clock, serve) -> None:
+    async with serve(connections_max=3) as server:
+        active, idle, newer = server.client(), server.stream(), server.client()
+        assert (await active.request("GET", "/version")).status == 200
+        await trio.sleep(1)
+        assert (await server.client().request("GET", "/version")).status == 200
+        assert trio.current_time() == 1
+        assert await read_all(idle) == b""
+        for client in (active, newer):
+            assert (await client.request("GET", "/version")).status == 200
+        assert server.client_listener.status().connections == 3
 
 
 async def test_a_stop_drains_requests_and_closes_idle_connections(

@@ -76,6 +76,7 @@ class ClientFrontEnd:
             engine=self._engine,
             date=DateField(self._environment.wall_seconds),
             connections_max=METRICS_CONNECTIONS_MAX,
+            name="metrics",
             contains_defects=self._environment.contains_defects,
         )
 

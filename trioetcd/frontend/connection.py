@@ -40,6 +40,14 @@ class Session(Protocol):
         """Stop streams immediately, and close the connection once pending requests complete."""
         ...
 
+    def activity(self) -> int | None:
+        """Return None during a request, and otherwise a count that starts at 0 and grows with every request."""
+        ...
+
+    def close_idle(self) -> None:
+        """Close a connection that has no request in progress, without waiting for the client."""
+        ...
+
 
 class FirstBytes:
     """Detects the protocol of a new connection, then serves it with the matching session type."""
@@ -76,6 +84,14 @@ class FirstBytes:
         if self._session is not None:
             self._session.finish()
 
+    def activity(self) -> int | None:
+        return 0 if self._session is None else self._session.activity()
+
+    def close_idle(self) -> None:
+        self._detecting.cancel()
+        if self._session is not None:
+            self._session.close_idle()
+
     async def _speaks_http2(self) -> bool:
         peek = getattr(self._stream, "peek", None)  # only test streams lack `peek`, and they use HTTP/1.1
         return peek is not None and await peek(len(_HTTP2)) == _HTTP2
@@ -104,6 +120,7 @@ class Http1Session:
         self._reaper = reaper
         self._anonymous = anonymous
         self._is_stream = False  # applies to the current or most recent request
+        self._is_handling = False  # unlike `is_busy`, this includes sending the response
         self._scope: trio.CancelScope | None = None
 
     @property
@@ -115,6 +132,12 @@ class Http1Session:
         self._connection.finish()
         if self._scope is not None and (self._is_stream or not self.is_busy):
             self._scope.cancel()
+
+    def activity(self) -> int | None:
+        return None if self.is_busy or self._is_handling else self._connection.requests_served
+
+    def close_idle(self) -> None:
+        self.finish()
 
     async def run(self) -> None:
         """Serve requests; the reaper enforces deadlines and notices clients that disconnect."""
@@ -135,8 +158,9 @@ class Http1Session:
         try:
             while (request := await connection.next_request(self._begin)) is not None:
                 handler = routes.find(request)
-                self._is_stream = handler.is_stream
+                self._is_stream, self._is_handling = handler.is_stream, True
                 await handler.handle(connection, request, anonymous)
+                self._is_handling = False
         except BadRequest as error:
             await connection.refuse(error)
 

@@ -23,6 +23,7 @@ from trioetcd.net.http11 import (
     ServerConnection,
 )
 from trioetcd.net.sockets import BurstListener, EpollReader, LeanSocketStream, accept, pace
+from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
 from trioetcd.net.tls.handshake import SecureStream
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.net.tls.server import HTTP1, HTTP1_OR_2
@@ -39,7 +40,7 @@ class ListenerStatus(NamedTuple):
 
 
 class ClientListener:
-    """Serves up to `connections_max` connections at a time. Further clients wait in the accept queue."""
+    """Serves up to `connections_max` connections at a time. A further client replaces an idle one, or waits."""
 
     def __init__(
         self,
@@ -52,11 +53,12 @@ class ClientListener:
         engine: Engine = "httptools",
         limits: Limits | None = None,
         connections_max: int = 10_000,
+        name: str = "client",
         date: DateField | None = None,
         reader: EpollReader | None = None,
         contains_defects: bool = False,
     ) -> None:
-        """`secure_routes` applies to TLS connections and defaults to `routes`.
+        """`secure_routes` applies to TLS connections and defaults to `routes`. `name` appears in the log.
 
         If `reader` is given, the caller must run it; otherwise the listener creates its own.
 
@@ -71,7 +73,7 @@ class ClientListener:
         self._engine: Engine = engine
         self._limits = limits or Limits()
         self._date = date or DateField()
-        self._free = trio.Semaphore(connections_max)
+        self._limit = ConnectionLimit(connections_max, listener=name, log=log)
         self._header_cache = {table: HeaderCache() for table in (self._routes, self._secure_routes)}
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
@@ -79,7 +81,6 @@ class ClientListener:
         self._isolates_errors = contains_defects
         self._sessions: set[Session] = set()
         self._accepting = trio.CancelScope()
-        self._connections: set[trio.CancelScope] = set()
         self._grace = trio.CancelScope()
 
     def status(self) -> ListenerStatus:
@@ -121,8 +122,8 @@ class ClientListener:
     async def _end_after_grace(self) -> None:
         with self._grace:
             await trio.sleep_forever()
-        for connection in self._connections:
-            pace(connection.cancel)
+        for slot in self._limit.slots:
+            pace(slot.scope.cancel)
 
     def _finish(self, session: Session) -> None:
         if session in self._sessions:  # it may have closed already
@@ -136,36 +137,22 @@ class ClientListener:
             listener = BurstListener(listener)
         async with listener:
             while True:
-                await self._wait_until_free()
-                try:
-                    stream = await accept(listener, report=self._note_not_accepted)
-                except BaseException:
-                    self._free.release()
-                    raise
-                connections.start_soon(self._serve, stream, tls)
-
-    async def _wait_until_free(self) -> None:
-        try:
-            self._free.acquire_nowait()
-        except trio.WouldBlock:
-            await self._free.acquire()
+                stream = await accept(listener, report=self._note_not_accepted)
+                connections.start_soon(self._serve, stream, tls, await self._limit.acquire(stream))
 
     def _note_not_accepted(self, error: OSError) -> None:
         self._log.warning("failed to accept a client connection; retrying", error=str(error))
 
-    async def _serve(self, stream: trio.abc.Stream, tls: TlsListener | None) -> None:
-        scope = trio.CancelScope()
+    async def _serve(self, stream: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
         if self._grace.cancel_called:  # accepted just before shutdown
-            scope.cancel()
-        self._connections.add(scope)
+            slot.scope.cancel()
         try:
-            with scope:
-                await self._serve_connection(stream, tls)
+            with slot.scope:
+                await self._serve_connection(stream, tls, slot)
         finally:
-            self._connections.discard(scope)
-            self._free.release()
+            self._limit.release(slot)
 
-    async def _serve_connection(self, stream: trio.abc.Stream, tls: TlsListener | None) -> None:
+    async def _serve_connection(self, stream: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
         try:
             try:
                 stream = await open_accepted(stream, listener=tls, protocols=self._protocols, reader=self._reader)
@@ -173,6 +160,7 @@ class ClientListener:
                 self._log.debug("client connection failed during setup", reason=str(error))
                 return
             session = self._make_session(stream)
+            slot.activity, slot.close = partial(_activity, session, stream), session.close_idle
             self._sessions.add(session)
             try:
                 await session.run()
@@ -210,3 +198,7 @@ class ClientListener:
         if protocol == "h2":
             return http2()
         return FirstBytes(stream, http1=partial(http1, stream), http2=http2, seconds=self._limits.head_seconds)
+
+
+def _activity(session: Session, stream: trio.abc.Stream) -> int | None:
+    return None if isinstance(stream, LeanSocketStream) and stream.unsent else session.activity()

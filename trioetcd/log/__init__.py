@@ -11,7 +11,9 @@ member.
 
 from __future__ import annotations
 
+import atexit
 import os
+import select
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, MutableMapping
 from datetime import UTC, datetime
@@ -22,6 +24,7 @@ from typing import Any, Final, Protocol, cast
 from trioetcd import json_text
 from trioetcd.config import ConfigError, LogConfig
 from trioetcd.config.log_rotation import Rotation
+from trioetcd.log.background import BackgroundWriter
 from trioetcd.log.files import LogFile
 from trioetcd.log.journal import PRIORITIES, Journal
 
@@ -58,12 +61,40 @@ _LEVEL_NAMES: Final = {"warning": "warn", "critical": "fatal", "exception": "err
 
 
 class LogSink:
-    """Writes log lines to file descriptors and files. `lost_lines` counts failed writes."""
+    """Writes log lines to file descriptors and files. `lost_lines` counts the lines that an output did not get.
 
-    def __init__(self, *, descriptors: Iterable[int] = (), files: Iterable[LogFile] = ()) -> None:
+    With `buffered`, each output has a `BackgroundWriter`, which counts its losses once it has recovered.
+    """
+
+    def __init__(
+        self, *, descriptors: Iterable[int] = (), files: Iterable[LogFile] = (), buffered: bool = False
+    ) -> None:
         self._descriptors = tuple(descriptors)
         self.files = tuple(files)
         self.lost_lines = 0
+        self.loss_log: Logger | None = None
+        self._is_buffered = buffered
+        self._writers: list[BackgroundWriter] = []
+        self._outputs = [self._make_output(partial(_write_all, one)) for one in self._descriptors]
+        self._outputs += [self._make_output(file.write) for file in self.files]
+
+    def _make_output(self, write: Callable[[bytes], None]) -> Callable[[bytes], None]:
+        if not self._is_buffered:
+            return partial(self._write_now, write)
+        self._writers.append(writer := BackgroundWriter(write, report_loss=self._report_loss))
+        atexit.register(writer.flush)
+        return writer.write
+
+    def _write_now(self, write: Callable[[bytes], None], line: bytes) -> None:
+        try:
+            write(line)
+        except OSError:
+            self.lost_lines += 1
+
+    def _report_loss(self, count: int) -> None:
+        self.lost_lines += count
+        if self.loss_log is not None:
+            self.loss_log.error("dropped log lines, because an output was blocked or failing", lines=count)
 
     @property
     def is_terminal(self) -> bool:
@@ -71,27 +102,33 @@ class LogSink:
         return bool(self._descriptors) and not self.files and all(map(os.isatty, self._descriptors))
 
     def msg(self, line: bytes) -> None:
-        """Write a line to each output, using one system call per output."""
-        for descriptor in self._descriptors:
-            try:
-                os.write(descriptor, line)
-            except OSError:
-                self.lost_lines += 1
-        for file in self.files:
-            try:
-                file.write(line)
-            except OSError:
-                self.lost_lines += 1
+        """Write a line to each output."""
+        for output in self._outputs:
+            output(line)
 
-    debug = info = warning = error = critical = exception = fatal = warn = log = msg
+    def critical(self, line: bytes) -> None:
+        """Write a line and flush it, because the process may exit without running its exit handlers."""
+        self.msg(line)
+        self.flush()
+
+    def flush(self) -> None:
+        """Wait briefly for buffered lines to be written."""
+        for writer in self._writers:
+            writer.flush()
+
+    debug = info = warning = error = exception = warn = log = msg
+    fatal = critical
 
 
 class _JournalSink(LogSink):
     """A sink that also writes to the systemd journal, falling back to stderr if that fails."""
 
-    def __init__(self, *, journal: Journal, descriptors: Iterable[int], files: Iterable[LogFile]) -> None:
-        super().__init__(descriptors=descriptors, files=files)
+    def __init__(
+        self, *, journal: Journal, descriptors: Iterable[int], files: Iterable[LogFile], buffered: bool
+    ) -> None:
+        super().__init__(descriptors=descriptors, files=files, buffered=buffered)
         self._journal = journal
+        self._fall_back = self._make_output(partial(_write_all, _STANDARD_OUTPUTS["stderr"]))
         for method, priority in PRIORITIES.items():
             setattr(self, method, partial(self._write, priority=priority))
 
@@ -100,14 +137,23 @@ class _JournalSink(LogSink):
         try:
             self._journal.send(line, priority)
         except OSError:
-            try:
-                os.write(_STANDARD_OUTPUTS["stderr"], line)
-            except OSError:
-                self.lost_lines += 1
+            self._fall_back(line)
+        if priority == PRIORITIES["critical"]:
+            self.flush()
 
 
-def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> LogSink:
+def _write_all(descriptor: int, line: bytes) -> None:
+    while line:
+        try:
+            line = line[os.write(descriptor, line) :]
+        except BlockingIOError:  # another process has made the shared pipe non-blocking
+            select.select([], [descriptor], [])
+
+
+def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None, buffered: bool = False) -> LogSink:
     """Open a sink. Each output is `stderr`, `stdout`, `systemd/journal`, or the path of a file to append to.
+
+    Servers use `buffered`, so that logging never blocks. Such a sink lasts until the process exits.
 
     Raises `ConfigError` if a file or the journal cannot be opened.
     """
@@ -116,14 +162,14 @@ def open_sink(outputs: Iterable[str], *, rotation: Rotation | None = None) -> Lo
     paths = [Path(output) for output in outputs if output not in (*_STANDARD_OUTPUTS, JOURNAL)]
     files = [open_file(path, flag="log-outputs", rotation=rotation) for path in paths]
     if JOURNAL not in outputs:
-        return LogSink(descriptors=descriptors, files=files)
+        return LogSink(descriptors=descriptors, files=files, buffered=buffered)
     try:
         journal = Journal()
     except OSError as error:
         raise ConfigError(
             f"--log-outputs={JOURNAL}: cannot connect to the journal ({error.strerror}); use stderr instead"
         ) from error
-    return _JournalSink(journal=journal, descriptors=descriptors, files=files)
+    return _JournalSink(journal=journal, descriptors=descriptors, files=files, buffered=buffered)
 
 
 def make_logger(config: LogConfig, *, sink: LogSink, now: Callable[[], datetime] | None = None) -> Logger:
@@ -139,7 +185,9 @@ def make_logger(config: LogConfig, *, sink: LogSink, now: Callable[[], datetime]
         cache_logger_on_first_use=False,
         context_class=dict,
     )
-    return cast("Logger", wrapped.bind())
+    logger = cast("Logger", wrapped.bind())
+    sink.loss_log = logger
+    return logger
 
 
 def null_logger() -> Logger:

@@ -42,12 +42,13 @@ class LogFile:
         self._follows = follows
         self._now = now
         self.wants_tidying = rotation is not None
-        self._open()
+        self._descriptor = self._open()
 
-    def _open(self) -> None:
-        self._descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        status = os.fstat(self._descriptor)
+    def _open(self) -> int:
+        descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        status = os.fstat(descriptor)
         self._size, self._identity = status.st_size, (status.st_dev, status.st_ino)
+        return descriptor
 
     @property
     def is_rotated(self) -> bool:
@@ -73,10 +74,10 @@ class LogFile:
         return self._identity == (status.st_dev, status.st_ino)
 
     def reopen(self) -> None:
-        """Reopen the path after the current file has been renamed."""
-        old = self._descriptor
-        self._open()
-        os.close(old)
+        """Reopen the path after the current file has been renamed. Another thread may be writing meanwhile."""
+        opened = self._open()
+        os.dup2(opened, self._descriptor, inheritable=False)
+        os.close(opened)
 
     def close(self) -> None:
         os.close(self._descriptor)

@@ -33,10 +33,12 @@ from trioetcd.net.http11 import (
     BodyTooLarge,
     HttpError,
     Limits,
+    Phase,
     Request,
     ServerConnection,
 )
 from trioetcd.net.sockets import accept
+from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.node.errors import is_fatal
 from trioetcd.peer.checks import LEASE_RULES, MESSAGE_RULES, STREAM_RULES, Refusal, Rule, refusal_of
@@ -68,7 +70,7 @@ IDLE_SECONDS: Final = 30.0
 """Idle connection timeout. Probes arrive every 4 seconds."""
 
 CONNECTIONS_MAX: Final = 1024
-"""Connection limit, far above a cluster's needs. Excess connections are closed immediately."""
+"""Connection limit, far above a cluster's needs."""
 
 _JSON_BODY_BYTES_MAX: Final = 64 * 1024
 _TEXT: Final = (b"Content-Type", b"text/plain; charset=utf-8")
@@ -130,7 +132,7 @@ class PeerListener:
         self._isolates_errors = contains_defects
         self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
         self._limits = Limits(idle_seconds=max(IDLE_SECONDS, transport.timeouts.response_seconds))
-        self._connections = 0
+        self._limit = ConnectionLimit(CONNECTIONS_MAX, listener="peer", log=log)
         self.refused_requests = 0
         self._own_headers = (
             (b"X-Etcd-Cluster-Id", b"%x" % self._local.cluster_id),
@@ -172,22 +174,17 @@ class PeerListener:
         async with listener:
             while True:
                 stream = await accept(listener, report=self._note_not_accepted)
-                connections.start_soon(self._serve_connection, stream, tls)
+                connections.start_soon(self._serve_connection, stream, tls, await self._limit.acquire(stream))
 
     def _note_not_accepted(self, error: OSError) -> None:
         if (held_back := self._transport.throttle.admit(("not accepted", error.errno))) is not None:
             self._log.warning("failed to accept a peer connection; retrying", error=str(error), held_back=held_back)
 
-    async def _serve_connection(self, raw: trio.abc.Stream, tls: TlsListener | None) -> None:
+    async def _serve_connection(self, raw: trio.abc.Stream, tls: TlsListener | None, slot: Slot) -> None:
         """Serve one connection. A misbehaving peer affects only this connection."""
-        if self._connections >= CONNECTIONS_MAX:
-            self._log_refusal("connection", Refusal(503, "too many connections", f"{CONNECTIONS_MAX} are open"), 0)
-            await trio.aclose_forcefully(raw)
-            return
-        self._connections += 1
         try:
-            stream = await open_accepted(raw, listener=tls)
-            await self._serve_until_closed(stream)
+            with slot.scope:
+                await self._serve_until_closed(await open_accepted(raw, listener=tls), slot)
         except OSError as error:
             self._log.debug("peer connection failed during setup", reason=str(error))
         except Exception as error:
@@ -196,21 +193,22 @@ class PeerListener:
             self._log.error("closed a peer connection after an unexpected error", exc_info=error)
             await trio.aclose_forcefully(raw)
         finally:
-            self._connections -= 1
+            self._limit.release(slot)
 
-    async def _serve_until_closed(self, stream: trio.abc.Stream) -> None:
+    async def _serve_until_closed(self, stream: trio.abc.Stream, slot: Slot) -> None:
         guard = GuardedStream(
             stream, receive_seconds=self._limits.idle_seconds, send_seconds=self._transport.timeouts.io_seconds
         )
         try:
-            await self._serve_requests(guard)
+            await self._serve_requests(guard, slot)
         except (trio.BrokenResourceError, trio.ClosedResourceError, HttpError, OSError) as error:
             self._log.debug("a connection from a peer closed", reason=guard.failure or str(error))
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _serve_requests(self, guard: GuardedStream) -> None:
+    async def _serve_requests(self, guard: GuardedStream, slot: Slot) -> None:
         connection = ServerConnection(guard, engine="h11", limits=self._limits)
+        slot.activity = lambda: None if connection.phase is Phase.BUSY else connection.requests_served
         try:
             while (request := await connection.next_request()) is not None:
                 reply = await self._serve(request, connection, guard)

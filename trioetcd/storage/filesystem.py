@@ -40,6 +40,21 @@ def how_to_free_space(path: Path) -> str:
     )
 
 
+def how_to_grant_access() -> str:
+    """Return the advice shown to an operator when a data file belongs to another user."""
+    owner = "USER" if sys.platform == "win32" else f"{os.geteuid()}:{os.getegid()}"
+    return f"if the files were written by another user, such as root, run `chown -R {owner}` on the data directory"
+
+
+def restrict_mode(path: Path, mode: int) -> None:
+    """Set a file's mode if possible. Only its owner may, and on a volume shared by a group that can be another user."""
+    try:
+        path.chmod(mode)
+    except OSError as error:
+        if error.errno != errno.EPERM and error.errno not in syscalls.UNSUPPORTED_ERRNOS:
+            raise
+
+
 class DiskFailure(Exception):
     """A write or fsync failed. The on-disk state is unknown, so the member must stop.
 
@@ -48,6 +63,8 @@ class DiskFailure(Exception):
 
     def __init__(self, path: Path, action: str, cause: OSError) -> None:
         hint = how_to_free_space(path) if cause.errno in NO_SPACE_ERRNOS else "check the disk"
+        if isinstance(cause, PermissionError):
+            hint = how_to_grant_access()
         super().__init__(f"{action} {path} failed: {cause.strerror or cause}; writes have stopped; {hint}")
         self.path = path
         self.action = action
@@ -179,7 +196,7 @@ class OsFile:
         except OSError as error:
             if error.errno == errno.ENXIO:  # no data after `end`
                 return end
-            if error.errno in (errno.ENOTTY, errno.ENOTSUP):  # a file system without holes, such as HFS+
+            if error.errno in syscalls.UNSUPPORTED_ERRNOS:  # a file system without holes, such as HFS+
                 return self.size()
             raise
 

@@ -68,7 +68,7 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
         _require_descriptors(descriptor_limit())
         _require_unix()
         os.umask(UMASK)
-        sink = open_sink(config.log.outputs, rotation=config.log.rotation)
+        sink = open_sink(config.log.outputs, rotation=config.log.rotation, buffered=True)
         log = make_logger(config.log, sink=sink)
     except ConfigError as error:
         if settings.is_command_line_misread:
@@ -77,20 +77,24 @@ def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, ru
     _log_start(log, config, settings)
     try:
         _convert_etcd_directory(config, log)
+        failures = _run_until_stopped(config, log, sink.files, run)
     except StartRefused as error:
-        return _refuse(str(error))
-    return _run_until_stopped(config, log, sink.files, run)
+        failures = [str(error)]
+    finally:
+        sink.flush()  # the log must precede the error message
+    return _refuse(*failures) if failures else 0
 
 
 def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
     """Convert etcd's data before the event loop starts, so that a signal can interrupt a long conversion."""
     from trioetcd.node.startup.ownership import needs_conversion  # noqa: PLC0415 # invalid flags fail without it
-    from trioetcd.storage.filesystem import OsFileSystem  # noqa: PLC0415 # as above
+    from trioetcd.storage.filesystem import OsFileSystem, how_to_grant_access  # noqa: PLC0415 # as above
 
     try:
         is_needed = needs_conversion(OsFileSystem(), config.data_dir)
     except OSError as error:
-        raise StartRefused(f"cannot read --data-dir {config.data_dir}: {error.strerror}") from error
+        hint = f"; {how_to_grant_access()}" if isinstance(error, PermissionError) else ""
+        raise StartRefused(f"cannot read --data-dir {config.data_dir}: {error.strerror}{hint}") from error
     if is_needed:
         from trioetcd.cli.files.conversion import convert_in_place  # noqa: PLC0415 # rarely needed
 
@@ -104,11 +108,12 @@ def has_log(directory: Path) -> bool:
 
     try:
         return WriteAheadLog.exists(OsFileSystem(), directory)
-    except WalDamage:
-        return True  # startup will report the damage
+    except (WalDamage, PermissionError):
+        return True  # startup will report the problem
 
 
-def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run) -> int:
+def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFile], run: Run) -> list[str]:
+    """Run the member, and return the messages of any expected failures."""
     progress = _Progress()
     try:
         trio.run(_run_with_signals, config, log, files, run, progress, clock=PlainClock())
@@ -120,9 +125,9 @@ def _run_until_stopped(config: MemberConfig, log: Logger, files: Sequence[LogFil
         messages = [*filter(None, dict.fromkeys(reasons))]
         if progress.is_up:  # after startup, operators expect the reason in the log
             log.critical("the member exited with an error", reason="; ".join(messages))
-        return _refuse(*messages)
+        return messages
     log.info("stopped", name=config.name)
-    return 0
+    return []
 
 
 async def _run_with_signals(

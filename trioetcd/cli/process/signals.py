@@ -31,7 +31,7 @@ async def stop_on_signals(
         async for number in signals:
             name = signal.Signals(number).name
             if stopping:
-                log.warning("received a second signal; exiting immediately", signal=name)
+                log.critical("received a second signal; exiting immediately", signal=name)
                 end_process(128 + number)
             else:
                 log.info("received signal; shutting down", signal=name)

@@ -38,7 +38,7 @@ class GatewayOptions:
 
 def run_gateway(options: GatewayOptions) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
-    log = make_logger(LogConfig(), sink=open_sink(["stderr"]))
+    log = make_logger(LogConfig(), sink=open_sink(["stderr"], buffered=True))
     try:
         trio.run(partial(_run, options, log=log))
     except (ConfigError, StartRefused, OSError) as error:

@@ -43,7 +43,7 @@ _RETRY_SECONDS: Final = 5.0
 def run_grpc_proxy(options: Mapping[str, Any]) -> int:
     """Run until a signal arrives and return the exit code. Startup errors are printed to stderr."""
     logs_calls = options["debug"] or options["experimental_enable_grpc_logging"]
-    log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"]))
+    log = make_logger(LogConfig(level="debug" if logs_calls else "info"), sink=open_sink(["stderr"], buffered=True))
     settings = ProxySettings(
         max_request_bytes=options["max_send_bytes"],
         keepalive=Keepalive.make(

@@ -287,6 +287,14 @@ class GrpcSession:
                     stream.owner.stop()
             self.flush()
 
+    def activity(self) -> int | None:
+        return None if self.is_busy or self.unread_bytes or self.is_blocked else self._received
+
+    def close_idle(self) -> None:
+        """Close after a GOAWAY, which tells the client that it can retry any call that is already on its way."""
+        self.connection.refuse_more()
+        self.close()
+
     def close(self) -> None:
         """Stop reading, and close the connection after flushing its output."""
         self._receiving.cancel()
