@@ -8,9 +8,13 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import Final
 
 if sys.platform != "win32":
     import fcntl
+
+UNSUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.ENOSYS, errno.EINVAL})
+"""The errors with which different file systems and C libraries report that they lack an operation."""
 
 
 def sync_all(descriptor: int) -> None:
@@ -22,7 +26,7 @@ def sync_all(descriptor: int) -> None:
             return
         except OSError as error:
             # Fall back only if the file system lacks the command. After an I/O error, a second sync proves nothing.
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+            if error.errno not in UNSUPPORTED_ERRNOS:
                 raise
     os.fsync(descriptor)
 
@@ -38,8 +42,12 @@ def sync_data(descriptor: int) -> None:
 def preallocate(descriptor: int, size: int) -> None:
     """Extend a file with zeros. Without `posix_fallocate` no space is reserved, so a full disk fails a later write."""
     if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(descriptor, 0, size)
-    elif os.fstat(descriptor).st_size < size:
+        try:
+            os.posix_fallocate(descriptor, 0, size)
+        except OSError as error:
+            if error.errno not in UNSUPPORTED_ERRNOS:
+                raise
+    if os.fstat(descriptor).st_size < size:
         os.ftruncate(descriptor, size)
 
 

@@ -32,7 +32,13 @@ from trioetcd.raft import decode_conf_change, encode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import Engine, EngineDamage
-from trioetcd.storage.filesystem import NO_SPACE_ERRNOS, DirectoryInUse, DiskFailure, how_to_free_space
+from trioetcd.storage.filesystem import (
+    NO_SPACE_ERRNOS,
+    DirectoryInUse,
+    DiskFailure,
+    how_to_free_space,
+    how_to_grant_access,
+)
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (
     Member,
@@ -92,15 +98,21 @@ def recover(config: MemberConfig, environment: Environment, joining: Joining | N
         try:
             recovered = _recover(config, environment, joining, stack)
         except OSError as error:
-            hint = "choose a --data-dir that this user can create and write to"
-            if error.errno in NO_SPACE_ERRNOS:
-                hint = how_to_free_space(config.data_dir)
-            raise StartRefused(
-                f"{error.filename or config.data_dir} cannot be used to store data: {error.strerror or error}; {hint}"
-            ) from error
+            raise unusable_directory(config, error) from error
         except (DirectoryInUse, DiskFailure, EngineDamage, WalDamage) as error:
             raise StartRefused(str(error)) from error
         yield recovered
+
+
+def unusable_directory(config: MemberConfig, error: OSError) -> StartRefused:
+    """Explain a file system error during startup."""
+    hint = "choose a --data-dir that this user can create and write to"
+    if error.errno in NO_SPACE_ERRNOS:
+        hint = how_to_free_space(config.data_dir)
+    elif isinstance(error, PermissionError):
+        hint += f"; {how_to_grant_access()}"
+    path = error.filename or config.data_dir
+    return StartRefused(f"{path} cannot be used to store data: {error.strerror or error}; {hint}")
 
 
 def _recover(config: MemberConfig, environment: Environment, joining: Joining | None, stack: ExitStack) -> Recovered:
@@ -194,6 +206,8 @@ def has_log(config: MemberConfig, environment: Environment) -> bool:
         return WriteAheadLog.exists(environment.filesystem, config.wal_directory)
     except WalDamage as error:
         raise StartRefused(str(error)) from error
+    except OSError as error:
+        raise unusable_directory(config, error) from error
 
 
 def own_member(config: MemberConfig, members: Sequence[Member]) -> Member:
