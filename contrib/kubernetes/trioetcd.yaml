@@ -1,4 +1,4 @@
-# A three-member cluster. Build contrib/docker/Dockerfile, make the image available to your nodes, and run
+# A three-member cluster. Build contrib/docker/Dockerfile, load the image on your nodes, and run
 # `kubectl apply --filename trioetcd.yaml`. Clients connect to http://trioetcd:2379.
 #
 # If a Pod loses its volume, it fails to start until you replace its member:
@@ -64,7 +64,8 @@ spec:
             matchLabels: {app: trioetcd}
       containers:
         - name: trioetcd
-          image: trioetcd
+          image: trioetcd:0.4.0
+          imagePullPolicy: Never  # the image is not in any public registry; use IfNotPresent with your own
           args:
             - serve
             - --name=$(POD_NAME)

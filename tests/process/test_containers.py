@@ -1,7 +1,4 @@
-"""Runs the commands in contrib/docker and contrib/kubernetes as loopback processes, without building an image.
-
-Each pod's host name is replaced with an address in 127.0.0.0/8, and etcd's ports with free ports.
-"""
+"""Runs the commands in contrib/docker as loopback processes on free ports, without building an image."""
 
 from __future__ import annotations
 
@@ -10,7 +7,6 @@ import json
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -19,12 +15,11 @@ import pytest
 import yaml
 
 from tests.harness.servers import REPOSITORY, Server, free_ports, running
-from tests.process.client import everything, put
 from trioetcd.config.sources import gather
 
 pytestmark = pytest.mark.process
 
-SECONDS_MAX = 60.0
+IMAGE = "trioetcd:0.4.0"
 
 
 def dockerfile() -> dict[str, list[str]]:
@@ -80,14 +75,18 @@ def test_the_image_runs_a_member_that_its_health_check_finds_healthy(tmp_path: P
         log_path=tmp_path / "image.log",
     )
     check = process_of(json.loads(placed(image["HEALTHCHECK"][0].partition("CMD ")[2], places)))
+
+    def exit_code(command: Sequence[str]) -> int:
+        variables = [f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", "ETCDCTL_COMMAND_TIMEOUT=1m"]
+        return subprocess.run(["env", *variables, *command], cwd=REPOSITORY, check=False).returncode
+
     with running(server):
-        subprocess.run(
-            ["env", f"ETCDCTL_ENDPOINTS=127.0.0.1:{client_port}", *check],
-            cwd=REPOSITORY,
-            capture_output=True,
-            check=True,
-        )
+        assert exit_code(check) == 0
+        for words in (["user", "add", "root:secret"], ["auth", "enable"]):
+            assert exit_code(process_of(["trioetcd", *words])) == 0
+        assert exit_code(check) == 0
         assert (tmp_path / "data" / "member").is_dir()
+    assert exit_code(check) == 1
 
 
 @pytest.mark.parametrize("prefix", ["ETCD_", "TRIOETCD_"])
@@ -107,60 +106,16 @@ def manifests() -> dict[str, Any]:
     return {f"{one['kind']} {one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
 
 
-def test_the_pods_of_the_stateful_set_are_a_cluster(tmp_path: Path) -> None:
-    found = manifests()
-    stateful = found["StatefulSet trioetcd"]["spec"]
-    pod = stateful["template"]["spec"]
-    (container,) = pod["containers"]
-    ports = {one["name"]: one["containerPort"] for one in container["ports"]}
-    here = dict(zip(ports.values(), free_ports(len(ports)), strict=True))
-    assert found[f"Service {stateful['serviceName']}"]["spec"]["publishNotReadyAddresses"]
-    names = [f"trioetcd-{number}" for number in range(stateful["replicas"])]
-    addresses = {f"{name}.{stateful['serviceName']}": f"127.0.0.{number}" for number, name in enumerate(names, 11)}
-    servers = []
-    for name, address in zip(names, addresses.values(), strict=True):
-        places = {
-            "$(POD_NAME)": name,
-            **addresses,
-            "0.0.0.0": address,
-            container["volumeMounts"][0]["mountPath"]: str(tmp_path / name),
-            **{f":{port}": f":{there}" for port, there in here.items()},
-        }
-        arguments = [placed(argument, places) for argument in container["args"]]
-        servers.append(
-            PodServer(
-                kind="trioetcd",
-                command=process_of(["trioetcd", *arguments]),
-                directory=tmp_path,
-                client_port=here[ports["client"]],
-                peer_port=here[ports["peer"]],
-                name=name,
-                log_path=tmp_path / f"{name}.log",
-            )
-        )
-        servers[-1].host = address
-    probes = [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
-    with running(*servers):
-        deadline = time.monotonic() + SECONDS_MAX
-        for server in servers:
-            for probe in probes:
-                while get(server.host, here[ports[probe["port"]]], probe["path"]) != 200:
-                    assert time.monotonic() < deadline, server.log_tail()
-                    time.sleep(0.1)
-        put(servers[0], "a", "1")
-        while set(everything(servers[2])[1]) != {"a"}:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
-
-
-class PodServer(Server):
-    """A member with its own loopback address."""
-
-    host = ""
-
-    @property
-    def address(self) -> tuple[str, int]:
-        return (self.host, self.client_port)
+def test_one_local_image_is_named_everywhere() -> None:
+    (container,) = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]["containers"]
+    assert (container["image"], container.get("imagePullPolicy")) == (IMAGE, "Never")
+    texts = [
+        (REPOSITORY / file).read_text()
+        for file in ("contrib/docker/Dockerfile", "docs/KUBERNETES.md", "docs/OPERATING.md", "docs/MIGRATION.md")
+    ]
+    assert set(re.findall(r"(?:image: |--tag )(\S+)", "".join(texts))) == {IMAGE}
+    assert set(re.findall(r"\btrioetcd:\d+\.[\d.]*\d", "".join(texts))) == {IMAGE}
+    assert all(f" {IMAGE}" in line for line in texts[0].splitlines() if "docker run" in line)
 
 
 def test_the_image_and_the_pod_agree() -> None:

@@ -13,8 +13,9 @@ from trioetcd.cli.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_pref
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
-from trioetcd.cli.ctl.member_metrics import UNREADABLE, read_metrics
+from trioetcd.cli.ctl.member_metrics import read_metrics
 from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client import EtcdError
 

@@ -15,6 +15,7 @@ from trioetcd.cli.ctl.command import Invocation, connected, unbounded
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.output.display import AtEndpoint, Health
 from trioetcd.cli.ctl.output.terminal import escape_text
+from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.ctl.settings import OPTIONS, CtlGroup
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.client import Client, EtcdError, PermissionDenied
@@ -44,8 +45,9 @@ async def selected_endpoints(call: Invocation, *, cluster: bool) -> tuple[str, .
 
 @endpoint.command(ignores_more=True)
 @_cluster
+@click.option("--http", is_flag=True, help="Request /health instead, which needs no login when auth is enabled.")
 @connected
-async def health(call: Invocation, *, cluster: bool) -> None:
+async def health(call: Invocation, *, cluster: bool, http: bool) -> None:
     """Check the health of each endpoint.
 
     Reads a key and checks for alarms. Exits with status 1 if any endpoint is unhealthy.
@@ -54,7 +56,7 @@ async def health(call: Invocation, *, cluster: bool) -> None:
     found: dict[str, Health] = {}
 
     async def look(one: str) -> None:
-        found[one] = await _check_health(call, one)
+        found[one] = await (_check_health_page if http else _check_health)(call, one)
 
     async with trio.open_nursery() as nursery:
         for one in endpoints:
@@ -64,20 +66,31 @@ async def health(call: Invocation, *, cluster: bool) -> None:
         raise Refusal("unhealthy cluster")
 
 
+def _took(started: float) -> str:
+    return f"{(trio.current_time() - started) * 1000:.6f}ms"
+
+
+async def _check_health_page(call: Invocation, one: str) -> Health:
+    started = trio.current_time()
+    seconds = call.settings.command_seconds or call.settings.COMMAND_SECONDS
+    try:
+        response = await fetch_page(call.settings, one, "/health", seconds=seconds)
+    except UNREADABLE as failure:
+        return Health(one, is_healthy=False, took=_took(started), error=str(failure) or type(failure).__name__)
+    error = "" if response.status == 200 else f"HTTP {response.status}: {response.body[:200].decode(errors='replace')}"
+    return Health(one, is_healthy=not error, took=_took(started), error=error)
+
+
 async def _check_health(call: Invocation, one: str) -> Health:
     started = trio.current_time()
-
-    def took() -> str:
-        return f"{(trio.current_time() - started) * 1000:.6f}ms"
-
     async with call.at(one) as client:
         try:
             await client.get("health")
         except PermissionDenied:
             pass  # as in etcdctl, a permission error counts as healthy
         except EtcdError as error:
-            return Health(one, is_healthy=False, took=took(), error=error.message)
-        time = took()
+            return Health(one, is_healthy=False, took=_took(started), error=error.message)
+        time = _took(started)
         try:
             alarms = (await client.call(m.AlarmRequest())).alarms
         except EtcdError:

@@ -8,12 +8,8 @@ from typing import Final, NamedTuple
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
+from trioetcd.cli.ctl.pages import fetch_page
 from trioetcd.cli.ctl.settings import Settings
-from trioetcd.client.transport.endpoints import network, parse_endpoint
-from trioetcd.net.http11 import ClientConnection, HttpError
-
-UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpError)
-"""The errors that `read_metrics` raises if the scrape fails."""
 
 _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _TOTALS: Final = {
@@ -37,15 +33,8 @@ class Reading(NamedTuple):
 
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:
-    """Scrape an endpoint's `/metrics`."""
-    place = parse_endpoint(endpoint, scheme="https" if settings.tls else "http")
-    with trio.fail_after(settings.dial_seconds):
-        stream = await network(settings.tls, has_grpc=False)(place)
-        connection = ClientConnection(stream, host=place.authority)
-        try:
-            response = await connection.request("GET", "/metrics")
-        finally:
-            await connection.aclose()
+    """Scrape an endpoint's `/metrics`. Raises `pages.UNREADABLE`."""
+    response = await fetch_page(settings, endpoint, "/metrics", seconds=settings.dial_seconds)
     if response.status != 200:
         raise OSError(f"/metrics returned HTTP {response.status}")
     return _parse(response.body.decode(), trio.current_time())

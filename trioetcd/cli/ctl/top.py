@@ -16,9 +16,10 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
-from trioetcd.cli.ctl.member_metrics import UNREADABLE, Reading, rates, read_metrics
+from trioetcd.cli.ctl.member_metrics import Reading, rates, read_metrics
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.client import EtcdError
 

@@ -1,0 +1,151 @@
+"""Validates contrib/kubernetes with a real kube-apiserver, and runs its Pods as processes in their own namespaces.
+
+This module plays the kubelet. The command, environment, user, paths, ports, probes and DNS names are the manifest's and
+the Dockerfile's, unchanged. Only the program comes from this work tree instead of an image.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.harness.calls import wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.kubernetes import KubeApiServer
+from tests.harness.namespaces import PodNetwork, as_user, pod_network
+from tests.harness.servers import REPOSITORY, lone_member, running
+from tests.process.test_containers import dockerfile, get, manifests
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+STATEFUL_SET = manifests()["StatefulSet trioetcd"]["spec"]
+SPEC = STATEFUL_SET["template"]["spec"]
+(CONTAINER,) = SPEC["containers"]
+SECONDS_MAX = 120.0
+
+
+def test_kube_apiserver_accepts_the_manifest(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path)
+    member = lone_member("trioetcd", tmp_path)
+    certificates.secure([member])
+    with running(member), KubeApiServer([member], certificates, tmp_path) as api:
+
+        def create(resource: dict) -> tuple[int, str]:
+            group = "api/v1" if resource["apiVersion"] == "v1" else f"apis/{resource['apiVersion']}"
+            path = f"/{group}/namespaces/default/{resource['kind'].lower()}s?fieldValidation=Strict"
+            return api.request("POST", path, resource)
+
+        misspelled = json.dumps(manifests()["StatefulSet trioetcd"]).replace("livenessProbe", "livenesProbe")
+        assert "unknown field" in create(json.loads(misspelled))[1]
+        for resource in manifests().values():
+            status, body = create(resource)
+            assert status == 201, body
+
+
+class Pod:
+    """One replica of the StatefulSet. Its volume outlives its process and its address."""
+
+    def __init__(self, number: int, network: PodNetwork, folder: Path, name_servers: list[str]) -> None:
+        self.name = f"trioetcd-{number}"
+        self.host = f"{self.name}.{STATEFUL_SET['serviceName']}"
+        self._full_name = f"{self.host}.default.svc.cluster.local"
+        self._network = network
+        self._folder = folder / self.name
+        self._name_servers = name_servers
+        self.volume = self._folder / "volume"
+        self.volume.mkdir(parents=True)
+        os.chown(self.volume, 0, SPEC["securityContext"]["fsGroup"])
+        self.volume.chmod(0o2775)
+
+    def start(self, address: str) -> None:
+        self.address = address
+        self._network.records[f"{self._full_name}."] = address
+        files = {
+            "hosts": f"127.0.0.1 localhost\n{address} {self._full_name} {self.name}\n",
+            "nsswitch.conf": "hosts: files dns\n",
+            "resolv.conf": "".join(f"nameserver {one}\n" for one in self._name_servers)
+            + "search default.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5 timeout:3\n",
+        }
+        for name, text in files.items():
+            (self._folder / name).write_text(text)
+        user = as_user(
+            SPEC["securityContext"]["runAsUser"],
+            SPEC["securityContext"]["fsGroup"],
+            volume=(self.volume, CONTAINER["volumeMounts"][0]["mountPath"]),
+            files={f"/etc/{name}": self._folder / name for name in files},
+        )
+        image, fields = dockerfile(), {"metadata.name": self.name}
+        own = {one["name"]: fields[one["valueFrom"]["fieldRef"]["fieldPath"]] for one in CONTAINER["env"]}
+        variables = [*image["ENV"], *(f"{name}={value}" for name, value in own.items()), f"PYTHONPATH={REPOSITORY}"]
+        self._program = [*self._network.attach(address), *user, "env", "-i", "-C/", *variables, sys.executable, "-m"]
+        arguments = [re.sub(r"\$\((\w+)\)", lambda found: own[found[1]], one) for one in CONTAINER["args"]]
+        with (self._folder / "log").open("ab") as log:
+            command = [*self._program, *json.loads(image["ENTRYPOINT"][0]), *arguments]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def wait_ready(self) -> None:
+        ports = {one["name"]: one["containerPort"] for one in CONTAINER["ports"]}
+        probes = [CONTAINER[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
+
+        def passes() -> bool | None:
+            assert self.process.poll() is None, self.log()
+            return all(get(self.address, ports[one["port"]], one["path"]) == 200 for one in probes) or None
+
+        wait_for(passes, f"the probes of {self.name} (see {self._folder})", seconds_max=SECONDS_MAX, every=0.2)
+
+    def execute(self, *command: str) -> str:
+        """Run a command as `kubectl exec` would."""
+        return subprocess.check_output([*self._program, *command], text=True, timeout=SECONDS_MAX)
+
+    def delete(self) -> None:
+        self.process.terminate()
+        assert self.process.wait(SPEC["terminationGracePeriodSeconds"]) == 0, self.log()
+        self._network.detach(self.address)
+        del self._network.records[f"{self._full_name}."]
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def log(self) -> str:
+        return (self._folder / "log").read_text()
+
+
+@pytest.fixture
+def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
+    """Three ready Pods. The fixture's parameter lists their name servers."""
+    service = manifests()[f"Service {STATEFUL_SET['serviceName']}"]["spec"]
+    assert service["publishNotReadyAddresses"], "`Pod.start` publishes its name immediately"
+    with pod_network() as network, ExitStack() as stack:
+        pods = [Pod(number, network, tmp_path, request.param) for number in range(STATEFUL_SET["replicas"])]
+        for number, pod in enumerate(pods):
+            pod.start(f"10.244.0.1{number}")
+            stack.callback(pod.kill)
+        for pod in pods:
+            pod.wait_ready()
+        yield pods
+
+
+@pytest.mark.parametrize("pods", [[PodNetwork.NAME_SERVER]], indirect=True)
+def test_pods_form_a_cluster_and_return_with_new_addresses(pods: list[Pod]) -> None:
+    first, second, third = pods
+    assert Path(f"/proc/{first.process.pid}").stat().st_uid == 65532
+    third.delete()
+    first.execute("trioetcd", "put", "key", "value", f"--endpoints={second.host}:2379", "--command-timeout=1m")
+    third.start("10.244.0.22")
+    third.wait_ready()
+    first.delete()  # quorum now depends on the member with the new address
+    assert third.execute("trioetcd", "get", "key", "--command-timeout=1m") == "key\nvalue\n"
+
+
+@pytest.mark.parametrize("pods", [[PodNetwork.DEAD_NAME_SERVER, PodNetwork.NAME_SERVER]], indirect=True)
+def test_pods_form_a_cluster_while_the_first_name_server_is_down(pods: list[Pod]) -> None:
+    assert pods[0].execute("trioetcd", "put", "key", "value", "--command-timeout=1m") == "OK\n"

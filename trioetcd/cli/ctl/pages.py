@@ -1,0 +1,25 @@
+"""Fetches the plain HTTP pages of an endpoint, such as `/metrics` and `/health`. They need no login."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from trioetcd.cli.ctl.settings import Settings
+from trioetcd.client.transport.endpoints import network, parse_endpoint
+from trioetcd.net.http11 import ClientConnection, HttpError, Response
+
+UNREADABLE: Final = (OSError, trio.BrokenResourceError, trio.TooSlowError, HttpError)
+"""The errors that `fetch_page` raises."""
+
+
+async def fetch_page(settings: Settings, endpoint: str, path: str, *, seconds: float) -> Response:
+    """GET `path` with the command's TLS settings."""
+    place = parse_endpoint(endpoint, scheme="https" if settings.tls else "http")
+    with trio.fail_after(seconds):
+        connection = ClientConnection(await network(settings.tls, has_grpc=False)(place), host=place.authority)
+        try:
+            return await connection.request("GET", path)
+        finally:
+            await connection.aclose()
