@@ -62,10 +62,29 @@ def etcd():
         yield server
 
 
+@pytest.fixture
+def crossings(monkeypatch):
+    """A list that grows with each call into a Trio thread."""
+    calls = []
+    monkeypatch.setattr(Work, "start", lambda work, start=Work.start: calls.append(start(work)))
+    return calls
+
+
 @for_each_client
-async def test_items_cross_threads_in_batches(flavor, etcd, monkeypatch):
-    crossings = []
-    monkeypatch.setattr(Work, "start", lambda work, start=Work.start: crossings.append(start(work)))
+async def test_a_backlog_of_watch_responses_is_one_batch(flavor, etcd, crossings):
+    async with flavor.connect(etcd.endpoints) as root:
+        client = root.namespace("live/")
+        async with client.watch("k", prefix=True) as watch, client.watch("end") as end:
+            for key in [*KEYS[:30], "end"]:
+                await client.put(key)
+            await anext(end)  # the watches share a stream, so the earlier responses have arrived
+            crossings.clear()
+            assert [(await anext(watch)).key for _ in range(30)] == KEYS[:30]
+            assert len(crossings) <= 1
+
+
+@for_each_client
+async def test_items_cross_threads_in_batches(flavor, etcd, crossings):
     async with flavor.connect(etcd.endpoints) as client:
         assert [pair.key async for pair in client.scan("k/", prefix=True, page_size=50)] == KEYS
         async with client.watch("k/", prefix=True, start_revision=1) as watch:

@@ -139,6 +139,9 @@ class Watch:
     async def _receive_events(self) -> None:
         while not self._events:
             await self._receive()
+        if self._messages is not None:  # the asyncio and blocking clients cross threads once per call of this method
+            for response in self._messages.receive_backlog():
+                self._take(response)
 
     async def _receive_response(self) -> m.WatchResponse:
         while True:
