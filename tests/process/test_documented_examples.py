@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.servers import Server, etcd_binary, lone_member, running
+from tests.harness.servers import Server, etcd_binary, free_ports, lone_member, running
 
 pytestmark = pytest.mark.process
 
@@ -76,6 +76,10 @@ def test_documented_embedding_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    for program in fenced("embedded", "README.md", "docs/EMBEDDING.md") * 2:
-        exec(compile(program, "<example>", "exec"), {"__name__": "__main__"})
-    assert "run number 2" in capsys.readouterr().out
+    ports = dict(zip(("23791", "23801", "23802"), map(str, free_ports(3)), strict=True))
+    for program in fenced("embedded", "README.md", "docs/EMBEDDING.md"):
+        here = re.sub("|".join(ports), lambda found: ports[found[0]], program)
+        exec(compile(here, "<example>", "exec"), {"__name__": "__main__"})
+    output = capsys.readouterr().out
+    assert "run number 3" in output
+    assert "2 members have" in output

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from os import PathLike
 
+from trioetcd.client import Tls
 from trioetcd.client.aio import Client
 from trioetcd.client.aio_runner import open_client
 from trioetcd.embed import member
@@ -18,8 +20,12 @@ def embed(
     *,
     credentials: tuple[str, str] | None = None,
     wait_ready: bool = True,
+    join: Sequence[str] = (),
+    join_tls: Tls | None = None,
     **settings: object,
 ) -> AbstractAsyncContextManager[Client]:
     """Like `trioetcd.embed.embed`, with an asyncio client."""
-    running = partial(member.embed, data_dir, credentials=credentials, wait_ready=wait_ready, **settings)
+    running = partial(
+        member.embed, data_dir, credentials=credentials, wait_ready=wait_ready, join=join, join_tls=join_tls, **settings
+    )
     return open_client(running, Client)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from os import PathLike
 
+from trioetcd.client import Tls
 from trioetcd.client.blocking import Client
 from trioetcd.client.blocking_runner import Runner
 from trioetcd.client.thread import Handle, TrioThread
@@ -20,13 +21,17 @@ def embed(
     *,
     credentials: tuple[str, str] | None = None,
     wait_ready: bool = True,
+    join: Sequence[str] = (),
+    join_tls: Tls | None = None,
     **settings: object,
 ) -> Iterator[Client]:
     """Like `trioetcd.embed.embed`, with a blocking client. If the member fails, the next call raises its error."""
     thread = TrioThread(name="trioetcd member")
     try:
         runner = Runner(thread, None)
-        running = member.embed(data_dir, credentials=credentials, wait_ready=wait_ready, **settings)
+        running = member.embed(
+            data_dir, credentials=credentials, wait_ready=wait_ready, join=join, join_tls=join_tls, **settings
+        )
         with runner.hold(running) as held, Client(runner, Handle(held.entered())) as client:
             yield client
     finally:

@@ -8,24 +8,28 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
-from functools import partialmethod
+from functools import partial, partialmethod
 from os import PathLike
 from typing import Any
 
 import trio
 
-from trioetcd.client import Client, Endpoint, connect
+from trioetcd.client import Client, Endpoint, Tls, connect
 from trioetcd.client.blocks import sole_error
 from trioetcd.config import MemberConfig, Url
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import look_up
+from trioetcd.embed.identity import check_identity
 from trioetcd.embed.settings import IN_PROCESS_URL, to_flags
+from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import open_file
 from trioetcd.net.sockets import LeanSocketStream
-from trioetcd.node.environment import Environment, Network
+from trioetcd.node.environment import Network
+from trioetcd.node.monitoring.member_view import MemberView
+from trioetcd.node.startup.bootstrap import has_log
 from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
 
@@ -40,6 +44,8 @@ async def embed(
     *,
     credentials: tuple[str, str] | None = None,
     wait_ready: bool = True,
+    join: Sequence[str] = (),
+    join_tls: Tls | None = None,
     **settings: object,
 ) -> AsyncIterator[Client]:
     """Run a member that stores its data in `data_dir`, and yield a client connected to it.
@@ -48,11 +54,15 @@ async def embed(
     `credentials` are the client's user and password. With `wait_ready`, the block starts when the member serves
     requests, which in a new cluster requires a quorum.
 
-    Raises TypeError and ConfigError for invalid settings, StartRefused for an unusable data directory, and OSError for
-    an address in use. If the member fails later, the block is cancelled and the member's error is raised. On any exit
-    from the block, the member shuts down gracefully and transfers leadership.
+    `join` lists client URLs of a running cluster, to which the member adds itself on its first start. It connects to
+    them with `credentials` and `join_tls`. With `wait_ready`, the block starts once the member is a voter.
+
+    Raises TypeError and ConfigError for invalid settings, StartRefused for a data directory that is unusable or belongs
+    to another cluster, and OSError for an address in use. If the member fails later, the block is cancelled and the
+    member's error is raised. On any exit from the block, the member shuts down gracefully and transfers leadership.
     """
-    flags = to_flags({**settings, "data_dir": data_dir})
+    flags = to_flags({**settings, "data_dir": data_dir}, joins=bool(join))
+    has_peer_urls = "listen-peer-urls" in flags
     parsed = look_up(flags, {})
     config = member_config(parsed)
     # The host may change its working directory while the member runs.
@@ -67,7 +77,7 @@ async def embed(
         environment = replace(
             environment,
             network=network,
-            peer_network=environment.peer_network if "listen-peer-urls" in flags else _NoNetwork(),
+            peer_network=environment.peer_network if has_peer_urls else _NoNetwork(),
             notify=lambda state: ready.set() if state == "READY=1" else None,
             sample_stacks=None,
             command_line=(),
@@ -75,23 +85,30 @@ async def embed(
         if config.audit_log is not None:
             audit = stack.enter_context(closing(open_file(config.audit_log.absolute(), flag="audit-log", follows=True)))
             environment = replace(environment, write_audit=audit.write)
+        check = partial(check_identity, joins=bool(join), has_peer_urls=has_peer_urls)
+        run: Callable[..., Awaitable[None]] = partial(run_member, environment=environment, check_recovered=check)
+        if join:
+            cluster = Cluster(endpoints=join, credentials=credentials, tls=join_tls, login_hint="pass credentials=")
+            run = partial(run_joining, cluster, is_new=not has_log(config, environment), run=run, log=log)
         async with (
-            _running(config, environment),
+            _running(config, run) as member,
             connect([IN_PROCESS_URL], credentials=credentials, open_stream=network.dial, transport="grpc") as client,
         ):
             if wait_ready:
                 await ready.wait()
+                while join and member.is_learner():
+                    await member.parts.applier.wait_applied(member.parts.applier.applied_index + 1)
             yield client
 
 
 @asynccontextmanager
-async def _running(config: MemberConfig, environment: Environment) -> AsyncIterator[None]:
+async def _running(config: MemberConfig, member: Callable[..., Awaitable[None]]) -> AsyncIterator[MemberView]:
     stop, scope = trio.Event(), trio.CancelScope()
 
     async def run(*, task_status: trio.TaskStatus[Any]) -> None:
         try:
             with scope:
-                await run_member(config, environment=environment, stop=stop, task_status=task_status)
+                await member(config, stop=stop, task_status=task_status)
         except ExceptionGroup as group:
             failure: BaseException = group
             while isinstance(failure, ExceptionGroup) and len(failure.exceptions) == 1:  # one layer per nursery
@@ -102,10 +119,10 @@ async def _running(config: MemberConfig, environment: Environment) -> AsyncItera
 
     try:
         async with trio.open_nursery() as nursery:
-            await nursery.start(run)
+            view: MemberView = await nursery.start(run)
             scope.shield = True  # a cancelled block still needs the member to release its locks
             try:
-                yield
+                yield view
             finally:
                 stop.set()
         return
