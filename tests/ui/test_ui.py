@@ -166,12 +166,12 @@ async def test_folders_are_counted_paged_and_updated(cluster: list[Server], tmp_
     keys = [f"/f/{folder}/{number:03}" for folder, size in (("a", 450), ("b", 2), ("c", 300)) for number in range(size)]
     for start in range(0, len(keys), 100):
         call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys[start:][:100]]})
-    put(server, "/f/a0", "the first key after the folder")
+    put(server, "/f/a0", "next")  # the first key after the folder
     async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"{server.client_url}/ui/#/keys")
         await page.click(link("/f/753 keys"))
-        await page.wait(f"{texts('.keys a')}.join() === '/f/a/450 keys,/f/a0v1,/f/b/2 keys,/f/c/300 keys'")
+        await page.wait(f"{texts('.keys a')}.join() === '/f/a/450 keys,/f/a0nextv1,/f/b/2 keys,/f/c/300 keys'")
         call(server, "/v3/kv/deleterange", {"key": b64("/f/a/400"), "range_end": b64("/f/c")})
         put(server, "/f/c/000", "updated")
         put(server, "/f/d/e/f", "created")
@@ -185,10 +185,72 @@ async def test_folders_are_counted_paged_and_updated(cluster: list[Server], tmp_
         assert page.problems == []
 
 
+async def test_a_folder_is_searched_and_previewed(cluster: list[Server], tmp_path) -> None:
+    server = cluster[0]
+    keys = [f"/s/filler/{number:04}" for number in range(5100)]  # more than one batch
+    for start in range(0, len(keys), 100):
+        call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys[start:][:100]]})
+    for key, value in (("/s/a-web", "1"), ("/s/z/deep/WEB", HOSTILE), ("/s/other", "web"), ("/t/web", "outside")):
+        put(server, key, value)
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look()
+        await page.open(f"{server.client_url}/ui/#/keys?prefix=/s/")
+        await page.wait(f"{texts('.preview')}.join() === '1,,web,'")
+        await page.click("document.querySelector('#search')")
+        await page.write("Web")
+        await page.press("Enter")
+        await page.wait(f"{texts('.keys .name')}.join() === '/s/a-web,/s/z/deep/WEB'")
+        await page.wait(f"{texts('.preview')}[1] === {HOSTILE!r}")
+        put(server, "/s/unrelated", "3")
+        put(server, "/s/a-web", "2")
+        put(server, "/s/b/web", "x" * 1000)
+        await page.wait(f"{texts('.preview')}.slice(0, 2).join() === '2,{'x' * 120}'")
+        await page.click(link("/s/a-web"))
+        await page.wait("document.querySelector('#value').value === '2'")
+        assert await page.value(texts(".found")) == ["3 matching keys"]
+        await page.click("document.querySelector('#search')")
+        await page.write("filler")
+        await page.press("Enter")
+        await page.wait(f"{texts('.found')}[0] === 'The first 200 matching keys'")
+        await page.click(link("Show more"))
+        await page.wait(f"{texts('.keys a')}.length === 400")
+        assert page.problems == []
+
+
+async def test_json_is_formatted_without_changing_it(cluster: list[Server], tmp_path) -> None:
+    server, editor = cluster[0], "document.querySelector('#value')"
+    original = r'{"id": 12345678901234567890, "2": [1.0, {}], "1": "a, \"b\": {"}'
+    formatted = '{\n  "id": 12345678901234567890,\n  "2": [\n    1.0,\n    {}\n  ],\n  "1": "a, \\"b\\": {"\n}'
+    put(server, "json", original)
+
+    def stored() -> str:
+        return call(server, "/v3/kv/range", {"key": b64("json")})["kvs"][0]["value"]
+
+    async def save(text: str, status: str) -> None:
+        await page.click(editor)
+        await page.write(text)
+        await page.click("document.querySelector('.key button.main')")
+        await page.wait(f"document.querySelector('.status').textContent.startsWith({status!r})")
+
+    async with browsing(chromium(), tmp_path) as page:
+        await page.look()
+        await page.open(f"{server.client_url}/ui/#/keys?prefix=json&key=json")
+        assert await page.wait(f"{editor}.value") == formatted
+        for name, shown in (("text", original), ("json", formatted)):
+            await page.click(f"document.querySelector('input[value={name}]')")
+            assert await page.value(f"{editor}.value") == shown
+            assert await page.value("document.querySelector('.key button.main').disabled")
+        await save('{"id": ', "This value is not valid JSON")
+        assert stored() == b64(original)
+        await save(formatted.replace("1.0", "2.0"), "Saved.")
+        assert stored() == b64(r'{"id":12345678901234567890,"2":[2.0,{}],"1":"a, \"b\": {"}')
+        assert page.problems == []
+
+
 async def test_versions_are_compared(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     for key in ("flags/dark-mode", "flags/new-cart", "locks/deploy", "region", "routes/api", "routes/web", "version"):
-        put(server, f"shop/{key}", "1")
+        put(server, f"shop/{key}", {"region": "eu-west", "version": "2.4.1"}.get(key, "1"))
     for version, replicas in ((7, 2), (7, 3), (8, 5)):
         put(server, "shop/checkout", f'{{"name":"checkout","version":{version},"port":8080,"replicas":{replicas}}}')
     async with browsing(chromium(), tmp_path) as page:

@@ -1,5 +1,7 @@
 // Lossless conversions between bytes and text that can be displayed and typed.
 
+const PREVIEW_CHARACTERS = 120;
+
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
@@ -21,6 +23,7 @@ const INVISIBLE = /[\p{C}\p{Z}]/u;
 
 /** Format a key as one line, with `\x00` for an unprintable byte and `\\` for a backslash. */
 export function showKey(bytes) {
+  if (bytes.every((byte) => byte >= 0x20 && byte < 0x7f && byte !== 0x5c)) return strict.decode(bytes); // fast, for searches
   let shown = "";
   for (let at = 0; at < bytes.length; ) {
     const length = lengthAt(bytes, at);
@@ -71,6 +74,12 @@ export function toHex(bytes) {
   const lines = [];
   for (let at = 0; at < bytes.length; at += 16) lines.push(Array.from(bytes.subarray(at, at + 16), hex).join(" "));
   return lines.join("\n");
+}
+
+/** The start of a value, as text or else in hexadecimal. */
+export function preview(bytes) {
+  const text = asText(bytes);
+  return { text: (text ?? toHex(bytes.subarray(0, PREVIEW_CHARACTERS))).slice(0, PREVIEW_CHARACTERS), isBinary: text === null };
 }
 
 /** The inverse of `toHex`. Throws on invalid input. */

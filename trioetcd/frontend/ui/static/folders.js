@@ -5,6 +5,7 @@ import { fromBase64, prefixEnd, showKey, toBase64 } from "./bytes.js";
 
 const SLASH = 0x2f;
 const BATCH_KEYS = 200;
+const SEARCH_BATCH_KEYS = 5000;
 
 /** The folder directly under `prefix` that contains `key`, or null. A leading slash is part of the folder's name. */
 export function folderOf(key, prefix) {
@@ -44,5 +45,27 @@ export async function listFolder(prefix, limit, signal) {
     const unread = Number(batch.count) - batch.kvs.length;
     batch = await read(row.size ? prefixEnd(row.key) : Uint8Array.from([...row.key, 0]), listing.revision);
     if (row.size) row.size += unread - Number(batch.count ?? 0);
+  }
+}
+
+/** Whether the part of `key` after `prefix` contains `search` as it is displayed, ignoring case. */
+export function matches(key, prefix, search) {
+  return showKey(key.subarray(prefix.length)).toLowerCase().includes(search.toLowerCase());
+}
+
+/** Like `listFolder`, but list the matching keys at any depth. etcd cannot filter, so this reads the names of all keys. */
+export async function searchFolder(prefix, search, limit, signal) {
+  const rows = new Map();
+  for (let from = prefix, revision; ; ) {
+    const batch = await call("kv/range", { ...rangeOf(prefix, from), revision, limit: SEARCH_BATCH_KEYS, keys_only: true }, signal);
+    revision ??= batch.header.revision;
+    for (const kv of batch.kvs ?? []) {
+      const key = fromBase64(kv.key);
+      if (!matches(key, prefix, search)) continue;
+      if (rows.size === limit) return { rows, revision, next: key };
+      rows.set(showKey(key), { key, version: kv.version });
+    }
+    if (!batch.more) return { rows, revision, next: null };
+    from = Uint8Array.from([...fromBase64(batch.kvs.at(-1).key), 0]);
   }
 }

@@ -1,14 +1,14 @@
 // The pane for one key: value editor, history and live updates.
 
 import { call } from "./api.js";
-import { asText, compare, fromBase64, fromText, parseHex, parseKey, showKey, toBase64, toHex } from "./bytes.js";
+import { asText, compare, fromBase64, fromText, parseHex, parseKey, preview, showKey, toBase64, toHex } from "./bytes.js";
 import { renderDiff } from "./diff.js";
 import { count, duration, h, setText, size } from "./dom.js";
+import { compactJson, indentJson, isJson } from "./json.js";
 import { showLease } from "./leases.js";
 
 const HISTORY_STEP = 10;
 const HISTORY_LINES = 200;
-const PREVIEW_CHARACTERS = 120;
 const FLUSH_MS = 100; // limits redraws for a frequently updated key
 
 export class KeyPane {
@@ -18,6 +18,8 @@ export class KeyPane {
     this.events = []; // watch events that are not displayed yet
     this.kv = null; // the latest known version
     this.base = null; // the version that the edit is based on
+    this.format = "text";
+    this.filled = null; // { format, text, bytes } last put into the editor
     this.access = { mayWrite: () => false };
     this.drafts = new Map(); // displayed key -> { format, text, base } of an unsaved edit
     this.name = h("h3", { class: "key-name", tabIndex: -1 });
@@ -25,7 +27,7 @@ export class KeyPane {
     this.naming = h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), this.newKey);
     this.facts = h("p", { class: "facts" });
     this.text = h("textarea", { id: "value", spellcheck: false, oninput: () => this.refresh() });
-    this.formats = Object.fromEntries(["text", "hex"].map((format) => [format,
+    this.formats = Object.fromEntries(["json", "text", "hex"].map((format) => [format,
       h("input", { type: "radio", name: "format", value: format, onchange: () => this.reformat(format) })]));
     this.status = h("p", { class: "status", role: "status" });
     this.theirs = h("button", { type: "button", hidden: true, onclick: () => this.take(this.kv) }, "Load latest value");
@@ -45,7 +47,7 @@ export class KeyPane {
       this.naming,
       h("div", { class: "value-head" }, h("label", { for: "value" }, "Value"),
         h("fieldset", {}, h("legend", { class: "sr-only" }, "Show the value as"),
-          h("label", {}, this.formats.text, "Text"), h("label", {}, this.formats.hex, "Hex"))),
+          h("label", {}, this.formats.json, "JSON"), h("label", {}, this.formats.text, "Text"), h("label", {}, this.formats.hex, "Hex"))),
       this.text, h("div", { class: "buttons" }, this.save, this.remove, this.theirs), this.status),
       this.history, this.diff);
   }
@@ -81,7 +83,7 @@ export class KeyPane {
     const draft = this.drafts.get(showKey(this.key));
     if (!draft) return;
     this.drafts.delete(showKey(this.key));
-    this.formats[draft.format].checked = true;
+    this.select(draft.format);
     this.text.value = draft.text;
     const isOld = draft.base?.mod_revision !== this.kv?.mod_revision;
     if (isOld) this.conflict(this.kv, "The key has changed since you made this edit.");
@@ -135,33 +137,46 @@ export class KeyPane {
     this.refresh();
   }
 
+  /** Show a value. JSON that has several lines was already formatted by its author, so it is shown as text. */
   fill(bytes) {
     const text = asText(bytes);
-    const format = text === null ? "hex" : "text";
+    this.formats.text.disabled = this.formats.json.disabled = text === null;
+    this.display(bytes, text === null ? "hex" : /^[[{][^\n]*$/.test(text) && isJson(text) ? "json" : "text");
+  }
+
+  /** Put bytes into the editor. Throws if the format cannot represent them. */
+  display(bytes, format) {
+    const text = format === "hex" ? toHex(bytes) : asText(bytes);
+    if (text === null) throw new Error("This value contains bytes that cannot be edited as text.");
+    if (format === "json" && !isJson(text)) throw new Error("This value is not valid JSON.");
+    this.text.value = format === "json" ? indentJson(text) : text;
+    this.filled = { format, text: this.text.value, bytes };
+    this.select(format);
+  }
+
+  select(format) {
+    this.format = format;
     this.formats[format].checked = true;
-    this.formats.text.disabled = text === null;
-    this.text.value = text ?? toHex(bytes);
   }
 
-  get format() {
-    return this.formats.hex.checked ? "hex" : "text";
-  }
-
+  /** The value to save. Formatting never changes a value that was not edited. Throws on invalid input. */
   get bytes() {
-    return this.format === "hex" ? parseHex(this.text.value) : fromText(this.text.value);
+    const text = this.text.value;
+    if (this.format === this.filled.format && text === this.filled.text) return this.filled.bytes;
+    if (this.format === "hex") return parseHex(text);
+    if (this.format === "text") return fromText(text);
+    if (!isJson(text)) throw new Error("This value is not valid JSON. Select Text to save it anyway.");
+    return fromText(compactJson(text));
   }
 
   reformat(format) {
-    const isSame = this.text.value === this.stored;
+    const text = this.text.value;
     try {
-      const bytes = format === "hex" ? fromText(this.text.value) : parseHex(this.text.value);
-      const text = format === "hex" ? toHex(bytes) : asText(bytes);
-      if (text === null) throw new Error("This value contains bytes that cannot be edited as text.");
-      this.text.value = text;
-      if (isSame) this.stored = text;
+      this.display(this.format === "json" && !isJson(text) ? fromText(text) : this.bytes, format);
+      if (text === this.stored) this.stored = this.text.value;
       setText(this.status, "");
     } catch (error) {
-      this.formats[format === "hex" ? "text" : "hex"].checked = true;
+      this.select(this.format);
       setText(this.status, error.message);
     }
   }
@@ -299,11 +314,10 @@ export class KeyPane {
     const lines = Array.from(this.past.children);
     if (lines.some((line) => line.revision === revision)) return;
     const bytes = fromBase64(kv.value);
-    const text = asText(bytes);
-    const preview = (text ?? toHex(bytes)).slice(0, PREVIEW_CHARACTERS);
+    const { text, isBinary } = preview(bytes);
     const line = h("li", { revision, kv },
       h("span", { class: "revision" }, count(revision)),
-      isDeletion ? h("span", { class: "deleted" }, "deleted") : h("code", { class: text === null ? "bytes" : "" }, preview || "empty"),
+      isDeletion ? h("span", { class: "deleted" }, "deleted") : h("code", { class: isBinary ? "bytes" : "" }, text || "empty"),
       Number(kv.version) > 1 && h("button", { type: "button", class: "link", "aria-label": `Show the changes in revision ${revision}`, onclick: () => this.showDiff(kv) }, "Diff"),
       !isDeletion && h("button", { type: "button", class: "link", "aria-label": `Edit the value of revision ${revision}`, onclick: () => {
         this.fill(bytes);

@@ -1,10 +1,10 @@
 // The key browser: a live list of the keys and folders under a prefix.
 
 import { accessOf } from "./access.js";
-import { watch } from "./api.js";
-import { compare, fromBase64, parseKey, showKey } from "./bytes.js";
+import { call, watch } from "./api.js";
+import { compare, fromBase64, parseKey, preview, showKey, toBase64 } from "./bytes.js";
 import { count, h, plural, reconcile, setText } from "./dom.js";
-import { folderOf, listFolder, rangeOf } from "./folders.js";
+import { folderOf, listFolder, matches, rangeOf, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
 
 const PAGE_ROWS = 200;
@@ -16,13 +16,19 @@ export class KeysView {
   constructor() {
     this.title = "Keys";
     this.prefix = "";
-    this.rows = new Map(); // as `listFolder` returns them
+    this.search = "";
+    this.rows = new Map(); // as `listFolder` returns them, with a `preview` once the value is known
+    this.onScreen = new IntersectionObserver((entries) => {
+      for (const entry of entries) entry.target.isOnScreen = entry.isIntersecting;
+      this.loadPreviews();
+    });
     this.limit = PAGE_ROWS;
     this.path = h("p", { class: "path", role: "navigation", "aria-label": "Parent folders" });
     this.feed = [];
     this.cluster = null;
     this.access = { mayWrite: () => false, readable: null };
     this.field = h("input", { type: "search", id: "prefix", spellcheck: false, autocomplete: "off", placeholder: "all keys" });
+    this.searchField = h("input", { type: "search", id: "search", spellcheck: false, autocomplete: "off", placeholder: "any text" });
     this.found = h("p", { class: "found", role: "status" });
     this.list = h("ol", { class: "keys", onkeydown: moveFocus });
     this.more = h("button", { type: "button", onclick: () => this.loadMore(), hidden: true }, "Show more");
@@ -36,21 +42,27 @@ export class KeysView {
       h("section", { class: "panel list" },
         h("form", { class: "bar", role: "search", onsubmit: (event) => {
           event.preventDefault();
-          this.go({ prefix: this.field.value, key: null });
+          this.go({ prefix: this.field.value, search: this.searchField.value, key: null });
         } },
         h("div", { class: "field" }, h("label", { for: "prefix" }, "Key prefix"), this.field),
+        h("div", { class: "field" }, h("label", { for: "search" }, "Name contains"), this.searchField),
         h("button", {}, "Find"),
         this.create = h("button", { type: "button", onclick: () => this.go({ key: "", isNew: true }) }, "New key")),
         this.path, this.found, this.problem, this.list, this.more),
       this.side);
   }
 
-  go({ prefix = this.prefix, key, isNew = false }) {
+  go(place) {
+    location.hash = this.hashOf(place);
+  }
+
+  hashOf({ prefix = this.prefix, search = this.search, key, isNew = false }) {
     const query = new URLSearchParams();
     if (prefix) query.set("prefix", prefix);
+    if (search) query.set("search", search);
     if (isNew) query.set("new", "");
     else if (key !== null && key !== undefined) query.set("key", key);
-    location.hash = `#/keys${query.size ? `?${query}` : ""}`;
+    return `#/keys${query.size ? `?${query}` : ""}`;
   }
 
   async update(cluster) {
@@ -88,8 +100,9 @@ export class KeysView {
 
   navigate(query) {
     const prefix = query.get("prefix") ?? "";
-    if (prefix !== this.prefix) {
-      this.prefix = prefix;
+    const search = query.get("search") ?? "";
+    if (prefix !== this.prefix || search !== this.search) {
+      Object.assign(this, { prefix, search });
       this.feed = [];
       this.limit = PAGE_ROWS;
       this.rows.clear();
@@ -97,6 +110,7 @@ export class KeysView {
       this.following?.abort(); // `show` restarts with the new prefix
     }
     this.field.value = prefix;
+    this.searchField.value = search;
     this.path.replaceChildren(h("a", { href: "#/keys" }, "All keys"), ...Array.from(prefix.matchAll(/.[^/]*\/?/g), (part) =>
       h("a", { href: `#/keys?${new URLSearchParams({ prefix: prefix.slice(0, part.index) + part[0] })}` }, part[0])));
     const [key, isNew] = [query.get("key"), query.has("new")];
@@ -111,13 +125,15 @@ export class KeysView {
       this.pane.create(this.prefix);
     } else {
       this.pane.leave();
-      this.rowOf(before)?.focus(); // return focus to the key that was open
+      this.linkOf(before)?.focus(); // return focus to the key that was open
     }
     this.mark(key);
   }
 
   async follow(prefix, signal) {
-    const { rows, total, next, revision } = await listFolder(prefix, this.limit, signal);
+    if (this.search) setText(this.found, "Searching…");
+    const listing = this.search ? searchFolder(prefix, this.search, this.limit, signal) : listFolder(prefix, this.limit, signal);
+    const { rows, total = 0, next, revision } = await listing;
     Object.assign(this, { rows, total, next });
     this.problem.hidden = true;
     this.draw();
@@ -139,10 +155,11 @@ export class KeysView {
     const isDeletion = event.type === "DELETE";
     const growth = isDeletion ? -1 : Number(event.kv.version === "1");
     this.total += growth;
-    if (this.next === null || compare(key, this.next) < 0) {
-      const folder = folderOf(key, prefix);
+    const isListed = this.next === null || compare(key, this.next) < 0;
+    if (isListed && (!this.search || matches(key, prefix, this.search))) {
+      const folder = this.search ? null : folderOf(key, prefix);
       const name = folder ? showKey(folder) : shown;
-      const row = folder ? { key: folder, size: (this.rows.get(name)?.size ?? 0) + growth } : { key, version: event.kv.version };
+      const row = folder ? { key: folder, size: (this.rows.get(name)?.size ?? 0) + growth } : rowOf(key, event.kv);
       if (isDeletion && !row.size) this.rows.delete(name);
       else this.rows.set(name, { ...row, isFresh: true });
     }
@@ -159,19 +176,24 @@ export class KeysView {
     const excess = rows.splice(this.limit);
     for (const [name] of excess) this.rows.delete(name);
     if (excess.length) this.next = excess[0][1].key;
-    setText(this.found, `${plural(this.total, "key")}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
+    if (this.search) setText(this.found, `${this.next ? "The first " : ""}${plural(rows.length, "matching key")}`);
+    else setText(this.found, `${plural(this.total, "key")}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
     this.more.hidden = !this.next;
     reconcile(this.list, rows.map(([shown]) => shown), (shown) => {
       const isFolder = Boolean(this.rows.get(shown).size);
-      const query = new URLSearchParams(isFolder ? { prefix: shown } : { prefix: this.prefix, key: shown });
-      return h("li", { class: isFolder ? "folder" : null }, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, shown), h("span", { class: "version" })));
+      const item = h("li", { class: isFolder ? "folder" : null }, h("a", { href: this.hashOf(isFolder ? { prefix: shown } : { key: shown }) },
+        h("span", { class: "name" }, shown), h("span", { class: "preview" }), h("span", { class: "version" })));
+      if (!isFolder) this.onScreen.observe(item);
+      return item;
     });
     rows.forEach(([, row], at) => {
       const link = this.list.children[at].firstChild;
       setText(link.lastChild, row.size ? plural(row.size, "key") : `v${row.version}`);
+      if (row.preview !== undefined) setText(link.children[1], row.preview);
       if (row.isFresh) flash(link);
       row.isFresh = false;
     });
+    this.loadPreviews();
     this.mark(new URLSearchParams(location.hash.split("?")[1]).get("key"));
     if (this.latest.isConnected) {
       this.changes.replaceChildren(...this.feed.map((one) => h("li", {},
@@ -182,7 +204,22 @@ export class KeysView {
     }
   }
 
-  rowOf(shown) {
+  /** Fetch the values of the rows on screen. Listing with values could transfer hundreds of megabytes. */
+  loadPreviews() {
+    for (const item of this.list.children) {
+      const row = this.rows.get(item.dataset.name);
+      if (!item.isOnScreen || !row || row.preview !== undefined || row.isLoading) continue;
+      row.isLoading = true;
+      call("kv/range", { key: toBase64(row.key) }, this.following.signal).then(({ kvs }) => {
+        row.preview = preview(fromBase64(kvs?.[0].value)).text;
+        if (this.rows.get(item.dataset.name) === row) setText(item.firstChild.children[1], row.preview);
+      }, () => {
+        row.isLoading = false; // the next redraw retries, and `follow` reports an outage
+      });
+    }
+  }
+
+  linkOf(shown) {
     return Array.from(this.list.querySelectorAll("a")).find((link) => link.firstChild.textContent === shown);
   }
 
@@ -205,6 +242,10 @@ export class KeysView {
     this.problem.append(h("p", {}, "You can read these prefixes:"), h("ul", {}, ...readable.map((one) => h("li", {},
       h("button", { type: "button", class: "link", onclick: () => this.go({ prefix: showKey(one.key), key: null }) }, showKey(one.key))))));
   }
+}
+
+function rowOf(key, kv) {
+  return { key, version: kv.version, preview: preview(fromBase64(kv.value)).text };
 }
 
 function flash(element) {
