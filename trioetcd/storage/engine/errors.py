@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from pathlib import Path
 
 from trioetcd.config import how_to_replace
+from trioetcd.storage.filesystem import how_to_grant_access
 
 
 class EngineDamage(Exception):
     """The database is corrupt, or an I/O error occurred. The member must stop."""
 
     def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(
-            f"database {path} failed: {reason}. It was not modified. Check the disk; or, {how_to_replace('MEMBER')}"
-        )
+        advice = f"Check the disk; or, {how_to_replace('MEMBER')}"
+        if os.strerror(errno.EACCES) in reason:  # LevelDB reports errors only as text
+            advice = f"Check the permissions: {how_to_grant_access()}"
+        super().__init__(f"database {path} failed: {reason}. It was not modified. {advice}")
         self.path = path
         self.reason = reason
 

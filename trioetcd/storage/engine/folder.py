@@ -32,7 +32,7 @@ from trioetcd.storage.engine.leveldb_files import CURRENT, empty_engine, remove_
 from trioetcd.storage.engine.leveldb_log import LevelDamage
 from trioetcd.storage.engine.protocol import Engine
 from trioetcd.storage.engine.transfer import EngineReceiver
-from trioetcd.storage.filesystem import FILE_MODE, FileSystem, OsFileSystem
+from trioetcd.storage.filesystem import FILE_MODE, FileSystem, OsFileSystem, restrict_mode
 
 _NOT_RENAMED: Final = frozenset((errno.EXDEV, errno.EBUSY))
 
@@ -180,7 +180,7 @@ def _link_or_copy(source: Path, target: Path) -> None:
         target.hardlink_to(source)
     except OSError:
         shutil.copyfile(source, target)
-        target.chmod(FILE_MODE)
+        restrict_mode(target, FILE_MODE)
         file = OsFileSystem().open(target)
         try:
             file.sync()

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.storage.engine.errors import EngineMissing
-from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem
+from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem, restrict_mode
 
 BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
@@ -88,10 +88,10 @@ def empty_engine(path: Path) -> None:
 
 def restrict_modes(path: Path) -> None:
     """Restrict existing database files to their owner. Files created later depend on the umask."""
-    path.chmod(DIRECTORY_MODE)
+    restrict_mode(path, DIRECTORY_MODE)
     for file in _files_of(path):
         with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-            file.chmod(FILE_MODE)
+            restrict_mode(file, FILE_MODE)
 
 
 def _files_of(path: Path) -> list[Path]:

@@ -1,0 +1,48 @@
+"""File systems that lack some operations."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from trioetcd.storage.engine.leveldb import LevelEngine
+from trioetcd.storage.filesystem import OsFileSystem
+
+
+def failing(number: int):
+    def fail(*_: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    return fail
+
+
+@pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS])
+def test_a_file_is_extended_without_fallocate_or_holes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    with closing(OsFileSystem().create(tmp_path / "file")) as file, monkeypatch.context() as patch:
+        patch.setattr(os, "posix_fallocate", failing(number), raising=False)
+        patch.setattr(os, "lseek", failing(number))
+        file.write(0, b"data")
+        file.preallocate(8)
+        file.preallocate(2)
+        assert (file.read(0, 100), file.written_size()) == (b"data\0\0\0\0", 8)
+
+
+def test_a_full_disk_is_still_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "posix_fallocate", failing(errno.ENOSPC), raising=False)
+    with closing(OsFileSystem().create(tmp_path / "file")) as file, pytest.raises(OSError, match="No space"):
+        file.preallocate(8)
+
+
+@pytest.mark.parametrize("number", [errno.EPERM, errno.EOPNOTSUPP])
+def test_a_database_opens_if_its_modes_cannot_be_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    monkeypatch.setattr(Path, "chmod", failing(number))
+    with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
+        assert engine.get(b"key") is None
