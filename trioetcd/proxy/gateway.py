@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.log import Logger
+from trioetcd.net.sockets import step_timeout
 
 _CHUNK_BYTES: Final = 65_536
 _DIAL_SECONDS: Final = 5.0
@@ -89,12 +90,12 @@ class Gateway:
 
     async def _connect(self, endpoint: Endpoint) -> trio.abc.HalfCloseableStream | None:
         try:
-            with trio.fail_after(_DIAL_SECONDS):
+            with step_timeout(_DIAL_SECONDS, "connecting"):
                 member = await self._dial(endpoint.host, endpoint.port)
-        except (OSError, trio.TooSlowError) as error:
+        except OSError as error:
             if endpoint not in self._failed:
                 self._failed.add(endpoint)
-                self._log.warning("deactivated endpoint", address=str(endpoint), error=str(error) or "timed out")
+                self._log.warning("deactivated endpoint", address=str(endpoint), error=str(error))
             return None
         if endpoint in self._failed:
             self._failed.discard(endpoint)

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import trio
 
 from trioetcd.client.transport.tls import Tls
-from trioetcd.net.sockets import LeanSocketStream, take_socket
+from trioetcd.net.sockets import LeanSocketStream, connect, take_socket
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.secure import SecureConnector
@@ -90,7 +90,7 @@ def network(tls: Tls | ssl.SSLContext | None, *, has_grpc: bool) -> OpenStream:
         if endpoint.is_path:
             sock = take_socket(await trio.open_unix_socket(endpoint.host))
         else:
-            sock = take_socket(await trio.open_tcp_stream(endpoint.host, endpoint.port))
+            sock = take_socket(await connect(endpoint.host, endpoint.port))
             _keep_alive(sock)
         if not endpoint.tls:
             return LeanSocketStream(sock)

@@ -325,7 +325,4 @@ class _Watched(Messages):
 def reason_of(error: Exception) -> str:
     """Return an error's message, followed by its notes."""
     text = str(error) or ("timed out" if isinstance(error, trio.TooSlowError) else type(error).__name__)
-    if type(error) is OSError:  # Trio wraps the errors of all attempted addresses
-        causes = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error.__cause__,)
-        text = ", ".join(dict.fromkeys(cause.strerror or "" for cause in causes if isinstance(cause, OSError))) or text
     return "; ".join((text, *getattr(error, "__notes__", ())))
