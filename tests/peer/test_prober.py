@@ -66,6 +66,21 @@ async def test_an_invalid_response_is_a_peer_failure(body: bytes) -> None:
         await prober._probe(Connection())
 
 
+async def test_one_slow_probe_is_smoothed(autojump_clock) -> None:
+    class Connection:
+        async def request(self, *_: object, **__: object) -> SimpleNamespace:
+            await trio.sleep(delays.pop(0))
+            return SimpleNamespace(status=200, body=b'{"Now":"1970-01-01T00:00:00Z"}')
+
+    delays = [0.008, 0.808, 0.108]
+    link = SimpleNamespace(rtt_seconds=None, counters=SimpleNamespace(round_trips=RoundTrips()))
+    prober = Prober(link=link, wall_clock=lambda: 0.0)
+    while delays:
+        await prober._probe(Connection())
+    assert link.rtt_seconds == pytest.approx(0.108)
+    assert link.counters.round_trips.counts == RoundTrips().with_one(0.008).with_one(0.108).with_one(0.108).counts
+
+
 async def test_a_down_peer_has_no_round_trip_time(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     await trio.sleep(5)

@@ -15,12 +15,15 @@ from trioetcd.peer.link import Link
 
 PROBE_SECONDS: Final = 4.0
 CLOCK_DIFFERENCE_WARN_SECONDS: Final = 1.0
+_SAMPLE_WEIGHT: Final = 0.125  # in the smoothed round-trip time, as in etcd and TCP (RFC 6298)
 _RESPONSE_BYTES_MAX: Final = 4096
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Prober:
     """Updates a link's `rtt_seconds` and `clock_difference_seconds`. `wall_clock` returns Unix time.
+
+    The round-trip time is smoothed, so that one slow probe does not trigger an alert on its 99th percentile.
 
     The difference is local time minus peer time, corrected by half a round trip. Drift above one second is logged when
     it starts and when it clears, because it can affect expiry times.
@@ -55,8 +58,9 @@ class Prober:
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             raise PeerFailure(f"invalid probe response (status {response.status})") from error
         link = self._link
-        link.rtt_seconds = rtt
-        link.counters.round_trips = link.counters.round_trips.with_one(rtt)
+        previous = rtt if link.rtt_seconds is None else link.rtt_seconds
+        link.rtt_seconds = previous + _SAMPLE_WEIGHT * (rtt - previous)
+        link.counters.round_trips = link.counters.round_trips.with_one(link.rtt_seconds)
         link.clock_difference_seconds = now - peer_time - rtt / 2
         self._check_drift(link.clock_difference_seconds)
 
