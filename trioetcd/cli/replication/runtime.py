@@ -35,7 +35,7 @@ class PositiveDuration(Duration):
 
 
 def real_runtime() -> Runtime:
-    log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs))
+    log = make_logger(LogConfig(), sink=open_sink(LogConfig().outputs, buffered=True))
     return Runtime(time.time, trio.to_thread.run_sync, Random(), log)  # noqa: S311 # IDs, not secrets
 
 
