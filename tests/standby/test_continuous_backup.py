@@ -3,84 +3,32 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
 import trio
-from click.testing import CliRunner
 from trio.testing import MockClock
 
+from tests.standby.backups import Backups
 from tests.standby.rig import Pair, enable_auth, machine_of, random_write, replicated_state, start_from
 from trioetcd.api import messages as m
-from trioetcd.cli.replication.backup import backup
-from trioetcd.client.blocks import background
-from trioetcd.standby.archive import Generation, format_time, generation_paths, staging_path
-from trioetcd.standby.backup import Backup
+from trioetcd.client import put_op
+from trioetcd.standby.archive import format_time
 from trioetcd.standby.restore import inspect
-from trioetcd.storage.engine.memory import MemoryEngine
-from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.filesystem import DirectoryInUse
-from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.slices import run_to_completion
-
-
-class Archive:
-    def __init__(self, pair: Pair) -> None:
-        self.pair = pair
-        self.path = pair.snapshot.with_name("backup")
-        self.first = self.path / "generation-000001"
-        self.output = pair.snapshot.with_name("restored.snap")
-
-    @asynccontextmanager
-    async def recording(self, **options: float) -> AsyncIterator[None]:
-        options = {"snapshot_seconds": 1000, "retention_seconds": 1000, "segment_bytes": 1000} | options
-        async with background() as nursery:
-            pair = self.pair
-            nursery.start_soon(
-                Backup(source=pair.source_client, directory=self.path, runtime=pair.runtime, **options).run
-            )
-            await trio.sleep(0.1)
-            yield
-            await trio.sleep(0.3)
-
-    async def write(self, count: int) -> None:
-        for number in range(count):
-            await self.pair.source_client.put("k", str(number))
-            await trio.sleep(0.1)
-
-    def verify(self, code: int = 0) -> str:
-        result = CliRunner().invoke(backup, ["verify", str(self.path)], catch_exceptions=False)
-        assert result.exit_code == code, result.output
-        return result.output
-
-    def restore(self, *flags: str, code: int = 0) -> str:
-        self.output.unlink(missing_ok=True)
-        result = CliRunner().invoke(
-            backup, ["restore", str(self.path), str(self.output), *flags], catch_exceptions=False
-        )
-        assert result.exit_code == code, result.output
-        assert list(self.output.parent.glob("restored*")) == ([] if code else [self.output])
-        return result.output
-
-    def restored_hash(self, *flags: str) -> int:
-        self.restore(*flags)
-        engine = MemoryEngine()
-        with open_source(self.output) as source:
-            engine.write(list(engine_pairs(source.database)))
-        return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.for_revision(0)).hash
+from trioetcd.storage.mvcc.store import MvccStore
 
 
 @pytest.fixture
-async def archive(pair: Pair) -> Archive:
-    return Archive(pair)
+async def archive(pair: Pair) -> Backups:
+    return Backups(pair)
 
 
 async def test_restore_to_just_before_everything_was_deleted(
-    autojump_clock: MockClock, archive: Archive, pair: Pair
+    autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     client, random = pair.source_client, Random(2)
     async with archive.recording():
@@ -104,13 +52,13 @@ async def test_restore_to_just_before_everything_was_deleted(
 
 
 async def test_every_revision_survives_restarts_and_new_generations(
-    autojump_clock: MockClock, archive: Archive, pair: Pair
+    autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     for _ in range(2):
         async with archive.recording(snapshot_seconds=0.6):
             await archive.write(4)
         await archive.write(3)  # these arrive as one batch after the restart
-    assert len(generation_paths(archive.path)) > 2
+    assert len(archive.numbers()) > 2
     assert "gap" not in archive.verify()
     for revision in range(2, 14):
         expected = await pair.source_client.call(m.HashKVRequest(revision))
@@ -135,13 +83,13 @@ def truncate(path: Path) -> None:
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
 async def test_a_bad_segment_is_named(
-    autojump_clock: MockClock, archive: Archive, index: int, damage: Callable[[Path], None]
+    autojump_clock: MockClock, archive: Backups, index: int, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
         await archive.write(25)
     segment = sorted(archive.first.glob("*.changes"))[index]
     damage(segment)
-    last = inspect(archive.first).last_revision
+    last = inspect(archive.generation(1)).last.revision
     assert 2 < last <= (20 if index == 1 else 27)
     for output in (archive.verify(1), archive.restore(code=1), archive.restore(f"--revision={last + 1}", code=1)):
         assert str(segment) in output
@@ -152,7 +100,7 @@ async def test_a_bad_segment_is_named(
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
 @pytest.mark.parametrize("name", ["snapshot.db", "manifest.json"])
 async def test_a_bad_generation_is_named_and_not_continued(
-    autojump_clock: MockClock, archive: Archive, name: str, damage: Callable[[Path], None]
+    autojump_clock: MockClock, archive: Backups, name: str, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
         await archive.write(1)
@@ -166,13 +114,13 @@ async def test_a_bad_generation_is_named_and_not_continued(
 
 @pytest.mark.parametrize("torn_bytes", [5, 30])
 async def test_a_torn_record_after_a_crash_is_not_damage(
-    autojump_clock: MockClock, archive: Archive, torn_bytes: int
+    autojump_clock: MockClock, archive: Backups, torn_bytes: int
 ) -> None:
     async with archive.recording(segment_bytes=1 << 20):
         await archive.write(2)
-        manifest = (archive.first / "manifest.json").read_bytes()
-    (archive.first / "manifest.json").write_bytes(manifest)  # a crash skips the final update
-    segment = Generation(archive.first).segment_path(1)
+    (end,) = archive.first.glob("*.end-*")
+    end.unlink()  # a crash skips this file
+    segment = archive.first / "000001.changes"
     segment.write_bytes(segment.read_bytes() + segment.read_bytes()[:torn_bytes])
     assert "revisions 2 to 4" in archive.verify()
     async with archive.recording():
@@ -180,15 +128,15 @@ async def test_a_torn_record_after_a_crash_is_not_damage(
     assert "revisions 2 to 5" in archive.verify()
 
 
-async def test_retention_keeps_the_whole_period(autojump_clock: MockClock, archive: Archive) -> None:
+async def test_retention_keeps_the_whole_period(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording(snapshot_seconds=1, retention_seconds=2.5):
-        await archive.write(58)
-    assert [path.name[-1] for path in generation_paths(archive.path)] == list("4567")
+        await archive.write(60)
+    assert archive.numbers() == [4, 5, 6, 7]
     assert "generation-000004" in archive.restore(f"--time={format_time(archive.pair.runtime.now_ms() - 2500)}")
 
 
 async def test_a_restored_source_makes_revisions_ambiguous(
-    autojump_clock: MockClock, archive: Archive, pair: Pair
+    autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     async with archive.recording():
         await archive.write(2)
@@ -201,7 +149,7 @@ async def test_a_restored_source_makes_revisions_ambiguous(
     assert archive.restored_hash("--revision=3", "--generation=1") == original
 
 
-async def test_a_directory_has_one_writer(autojump_clock: MockClock, archive: Archive) -> None:
+async def test_a_directory_has_one_writer(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording():
         with pytest.raises(DirectoryInUse):
             async with archive.recording():
@@ -209,15 +157,54 @@ async def test_a_directory_has_one_writer(autojump_clock: MockClock, archive: Ar
 
 
 async def test_writes_during_the_last_snapshot_are_restored(
-    autojump_clock: MockClock, archive: Archive, pair: Pair
+    autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     """The source is lost before the new generation catches up, so only the previous one has the newest writes."""
     async with archive.recording():
         await archive.write(3)
-    staged = staging_path(archive.path)
-    staged.mkdir()
-    shutil.copy(archive.first / "snapshot.db", staged)
-    now_ms = pair.runtime.now_ms()
-    Generation.publish(staged, source_id=1, history=1, created_ms=now_ms)
+    now_ms, second = pair.runtime.now_ms(), archive.path / "generation-000002"
+    second.mkdir()
+    shutil.copy(archive.first / "snapshot.db", second)
+    manifest = msgspec.structs.replace(archive.generation(1).manifest, created_ms=now_ms)
+    (second / "manifest.json").write_bytes(msgspec.json.encode(manifest))
     assert "revision 5 from generation-000001" in archive.restore()
     assert "revision 5 from generation-000001" in archive.restore(f"--time={format_time(now_ms)}")
+
+
+async def test_verify_fails_for_a_stale_backup(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trioetcd.cli.replication.backup.real_runtime", lambda: pair.runtime)
+    async with archive.recording():
+        await trio.sleep(6)  # an idle source is not stale
+        archive.verify(0, "--max-age=5s")
+        await pair.source.members[0].stop()
+        await trio.sleep(31)
+        assert "the backup is stale" in archive.verify(1, "--max-age=30s")
+        archive.verify(0, "--max-age=1m")
+        assert 31 <= archive.status().lag_seconds < 32
+        assert "10.0.0.1:2379" in archive.status().problem
+    monkeypatch.setattr(
+        "trioetcd.cli.replication.backup.real_runtime", lambda: pair.runtime._replace(wall_seconds=lambda: 0)
+    )
+    assert "ends in the future" in archive.verify(1, "--max-age=1m")
+
+
+async def test_verify_compares_a_restore_with_the_sources_hash(
+    autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = pair.source_client
+    async with archive.recording(hash_seconds=1):
+        for start in range(3):
+            await client.txn(success=[put_op(f"many/{start}/{number}", "v") for number in range(100)])
+        await archive.write(2)
+        deleted = (await client.delete("many/", prefix=True)).header.revision
+        for compacted in (0, deleted - 1, deleted):
+            if compacted:
+                await client.compact(compacted)
+            await trio.sleep(2)
+            assert f"The hash matches the source's at revision {deleted}." in archive.verify(0, "--restore")
+    put = MvccStore.put
+    monkeypatch.setattr(MvccStore, "put", lambda store, key, value, lease: put(store, key, value + b"!", lease))
+    archive.verify()
+    assert "does not restore the source's data" in archive.verify(1, "--restore")

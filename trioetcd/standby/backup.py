@@ -1,141 +1,256 @@
-"""Continuous backup: writes a replicator's changes to an archive, starts new generations and deletes expired ones."""
+"""Continuous backup: starts generations on schedule, deletes expired ones, and reports its status.
+
+    current generation   ----record--------------------------------------------| stop
+    next generation          download snapshot | manifest | record ------------------------>
+                                                          | upload snapshot  |
+
+Both generations are recorded during the upload. The current one is the only restorable one until the upload finishes,
+and the next one could not catch up afterwards if the source compacted in the meantime.
+"""
 
 from __future__ import annotations
 
-import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
 from functools import partial
-from pathlib import Path
-from typing import Final
+from io import BufferedIOBase
+from math import inf
+from typing import Final, NamedTuple
 
 import trio
 
-from trioetcd.client import Client, EtcdError
-from trioetcd.standby.archive import (
-    SEGMENT_BYTES,
-    SNAPSHOT,
-    BackupError,
-    Generation,
-    SegmentWriter,
-    generation_paths,
-    staging_path,
-)
-from trioetcd.standby.replicator import Replicator
+from trioetcd.api.errors import Code
+from trioetcd.client import Client, EtcdError, Unavailable
+from trioetcd.client.blocks import background
+from trioetcd.standby.archive import Archive, BackupError, Generation, Manifest, path_of
+from trioetcd.standby.archive_writer import GenerationWriter, delete_expired
+from trioetcd.standby.clock import SteadyClock
+from trioetcd.standby.recording import FENCED, RETRY_SECONDS, Progress, Recording, Schedule, is_fenced, retry
+from trioetcd.standby.replicator import FellBehind
+from trioetcd.standby.snapshots import Position, read_position
 from trioetcd.standby.source import Runtime, Source, is_permanent
-from trioetcd.storage.changes import Changes, Diverged
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.standby.stores import Cipher, Store
+from trioetcd.storage.changes import Diverged
+from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 
-_RETRY_SECONDS: Final = 1.0
 _RESTART_SECONDS: Final = 60.0
 """The minimum time between unplanned snapshots, which limits disk use if the source keeps diverging."""
+_BACKOFF_SECONDS: Final = (10.0, 900.0)
+"""The first and the longest wait after a snapshot could not be saved. Each attempt loads the source and the disk."""
+_EXPIRE_SECONDS: Final = 600.0
+_HEALTHY_LAG_SECONDS: Final = 30.0
+"""In addition to the upload interval."""
+
+
+class BackupStatus(NamedTuple):
+    revision: int
+    lag_seconds: float
+    snapshot_age_seconds: float
+    has_snapshot_failed: bool
+    is_fenced: bool
+    write_failures: int
+    gaps: int
+    problem: str
 
 
 class Backup:
     def __init__(
-        self,
-        *,
-        source: Client,
-        directory: Path,
-        snapshot_seconds: float,
-        retention_seconds: float,
-        runtime: Runtime,
-        segment_bytes: int = SEGMENT_BYTES,
+        self, *, source: Client, store: Store, schedule: Schedule, runtime: Runtime, encrypt: Cipher | None = None
     ) -> None:
         self._client = source
-        self._directory = directory
-        self._snapshot_seconds = snapshot_seconds
-        self._retention_seconds = retention_seconds
-        self._runtime = runtime
-        self._segment_bytes = segment_bytes
-        self._filesystem = OsFileSystem()
+        self._store = store
+        self._schedule = schedule
+        self._encrypt = encrypt
+        self._clock = SteadyClock(runtime.wall_seconds, runtime.log)
+        self._runtime = runtime._replace(wall_seconds=self._clock.seconds)
+        self._current: Recording | None = None  # of the newest generation that has its snapshot
+        self._previous = Progress(0, -inf)  # of the generation before it
+        self._snapshot_at = self._restart_at = self._retry_at = self._expire_at = -inf
+        self._backoff_seconds = _BACKOFF_SECONDS[0]
+        self._snapshot_problem = ""
+        self._write_failures = self._gaps = 0
+
+    def status(self) -> BackupStatus:
+        current, now = self._current, trio.current_time()
+        stored = self._previous
+        if current is not None and current.stored.synced_at >= stored.synced_at:
+            stored = current.stored
+        is_source_fenced = self._snapshot_problem == FENCED or (current is not None and current.is_fenced)
+        problem = FENCED if is_source_fenced else self._snapshot_problem
+        if not problem and now - stored.synced_at > self._schedule.upload_seconds + _HEALTHY_LAG_SECONDS:
+            problem = "the first snapshot is not saved yet" if current is None else current.problem or "catching up"
+        return BackupStatus(
+            revision=stored.revision,
+            lag_seconds=now - stored.synced_at,
+            snapshot_age_seconds=now - self._snapshot_at,
+            has_snapshot_failed=bool(self._snapshot_problem),
+            is_fenced=is_source_fenced,
+            write_failures=self._write_failures,
+            gaps=self._gaps,
+            problem=problem,
+        )
 
     async def run(self) -> None:
-        """Back up until cancelled. Raises disk errors, `DirectoryInUse` and permanent `EtcdError`s."""
-        runtime, restart_at = self._runtime, trio.current_time()
-        self._filesystem.make_directory(self._directory)
-        with self._filesystem.lock(self._directory):
-            writer: SegmentWriter | None = await runtime.run_blocking(self._resume)
-            while True:
-                try:
-                    if writer is None:
-                        await trio.sleep_until(restart_at)
-                        source = Source(self._client, runtime)
-                        writer = await self._publish(await self._download(source), source, history=None)
-                        restart_at = trio.current_time() + _RESTART_SECONDS
-                    writer = await self._record(writer)
-                except Diverged as error:
-                    runtime.log.error("the backup has a gap; starting from a new snapshot", error=str(error))
-                    writer = None
-                except EtcdError as error:
-                    if is_permanent(error):
-                        raise
-                    runtime.log.warning("the backup was interrupted", error=error.message)
-                    await trio.sleep(_RETRY_SECONDS)
+        """Back up until cancelled. Raises `BackupError`, permanent `EtcdError`s, and errors in opening the store."""
+        with self._store.lock():
+            resumed = await self._runtime.run_blocking(self._resume)
+            async with background() as nursery:
+                if resumed is not None:
+                    self._current = self._start_recording(nursery, *resumed)
+                    age_ms = max(self._runtime.now_ms() - self._current.manifest.created_ms, 0)
+                    self._snapshot_at = trio.current_time() - age_ms / 1000
+                while True:
+                    if trio.current_time() >= self._expire_at:
+                        await self._delete_expired()
+                    with trio.move_on_at(self._expire_at) as waiting:
+                        await self._wait_for_snapshot_time()
+                    if not waiting.cancelled_caught:
+                        await self._try_next_generation(nursery)
 
-    def _resume(self) -> SegmentWriter | None:
-        paths = generation_paths(self._directory)
-        if not paths:
-            return None
+    def _resume(self) -> tuple[GenerationWriter, Position] | None:
+        archive = Archive(self._store)
         try:
-            generation = Generation(paths[-1])
-            generation.check_snapshot()
-            return SegmentWriter(generation, self._segment_bytes)
+            generations = (Generation(archive, number) for number in reversed(archive.numbers()))
+            last = next((one for one in generations if one.is_complete), None)
+            if last is None or self._encrypt is not None:  # without a private key, the last position is unreadable
+                return None
+            if not last.manifest.is_encrypted:
+                return GenerationWriter.resume(self._store, last, segment_bytes=self._schedule.segment_bytes)
         except BackupError as error:
             self._runtime.log.error("the last generation is damaged; starting from a new snapshot", error=str(error))
+            self._gaps += 1
             return None
+        raise BackupError(f"{self._store.locate()} is encrypted: pass --recipient, or use a new destination")
 
-    async def _record(self, writer: SegmentWriter) -> SegmentWriter:
-        """Record a generation until it overlaps the next snapshot. Return the writer of the next generation."""
-        runtime, manifest = self._runtime, writer.generation.manifest
-        source = Source(self._client, runtime, manifest.source_id)
+    def _start_recording(self, nursery: trio.Nursery, writer: GenerationWriter, position: Position) -> Recording:
+        recording = Recording(
+            writer,
+            position,
+            client=self._client,
+            schedule=self._schedule,
+            clock=self._clock,
+            runtime=self._runtime,
+            report=self._note_write_error,
+        )
+        nursery.start_soon(recording.run)
+        return recording
 
-        async def write(changes: Changes) -> None:
-            await runtime.run_blocking(partial(writer.append, changes))
+    async def _wait_for_snapshot_time(self) -> None:
+        if self._current is not None:
+            with trio.move_on_at(self._snapshot_at + self._schedule.snapshot_seconds):
+                await self._current.wait_diverged()
+                await trio.sleep_until(self._restart_at)
+        await trio.sleep_until(self._retry_at)
 
-        replicator = Replicator(source=source, write=write, position=writer.position, runtime=runtime)
+    async def _try_next_generation(self, nursery: trio.Nursery) -> None:
         try:
-            async with replicator.running():
-                runtime.log.info(
-                    "recording changes", path=str(writer.generation.path), revision=writer.position.revision
-                )
-                await runtime.run_blocking(self._delete_expired)
-                age_seconds = max(runtime.now_ms() - manifest.created_ms, 0) / 1000
-                await trio.sleep(max(self._snapshot_seconds - age_seconds, 0))
-                staged = await self._download(source)
-                await replicator.catch_up()
+            await self._start_next_generation(nursery)
+        except (EtcdError, Diverged) as error:
+            if isinstance(error, EtcdError) and is_permanent(error):
+                raise
+            self._note_snapshot_problem(error.message if isinstance(error, EtcdError) else str(error))
+            self._retry_at = trio.current_time() + RETRY_SECONDS
+        except (OSError, BoltDamage) as error:
+            self._note_snapshot_error(error)
+            self._retry_at = trio.current_time() + self._backoff_seconds
+            self._backoff_seconds = min(2 * self._backoff_seconds, _BACKOFF_SECONDS[1])
+        else:
+            self._snapshot_problem, self._backoff_seconds, self._expire_at = "", _BACKOFF_SECONDS[0], -inf
+
+    async def _start_next_generation(self, nursery: trio.Nursery) -> None:
+        run_blocking, current = self._runtime.run_blocking, self._current
+        gap = None if current is None else current.divergence
+        source = Source(self._client, self._runtime)
+        async with self._temporary(self._store.staging) as staged:
+            position = await self._download(source, staged)
+            while not self._clock.is_settled:  # noqa: ASYNC110 # the clock can only be polled
+                await trio.sleep(RETRY_SECONDS)
+            created_ms, created_at = self._runtime.now_ms() + 1, trio.current_time()
+            if current is not None and gap is None:
+                await current.wait_synced()  # proves that the snapshot belongs to the current history
+                if current.divergence is not None:
+                    return
+            number = max(await run_blocking(Archive(self._store).numbers), default=0) + 1
+            manifest = Manifest(
+                format=2,
+                source_id=source.cluster_id,
+                history=number if current is None or gap is not None else current.manifest.history,
+                created_ms=created_ms,
+                position=position if self._encrypt is None else position._replace(checksum=0),
+                is_encrypted=self._encrypt is not None,
+                is_replacement=gap is not None and not isinstance(gap, FellBehind),
+            )
+            writer = GenerationWriter(
+                self._store, number, manifest, encrypt=self._encrypt, segment_bytes=self._schedule.segment_bytes
+            )
+            await retry(partial(run_blocking, writer.write_manifest), self._note_snapshot_error)
+            successor = self._start_recording(nursery, writer, position)
+            await retry(partial(run_blocking, partial(writer.write_snapshot, staged)), self._note_snapshot_error)
+        self._runtime.log.info("saved a snapshot", path=self._store.locate(writer.name), revision=position.revision)
+        if current is not None:
+            current.stop()
+            self._previous = current.stored
+        if manifest.history == number:
+            self._restart_at = trio.current_time() + _RESTART_SECONDS
+        self._gaps += gap is not None
+        self._current, self._snapshot_at = successor, created_at
+
+    async def _download(self, source: Source, staged: BufferedIOBase) -> Position:
+        """Write a verified snapshot to `staged`. Plaintext never reaches the store of an encrypted backup."""
+        if self._encrypt is None:
+            return await self._download_plaintext(source, staged)
+        async with self._temporary(tempfile.TemporaryFile) as plaintext:
+            position = await self._download_plaintext(source, plaintext)
+            plaintext.seek(0)
+            await self._runtime.run_blocking(partial(self._encrypt, plaintext, staged))
+        return position
+
+    async def _download_plaintext(self, source: Source, file: BufferedIOBase) -> Position:
+        await source.head()
+        await _check_unfenced(source)
+        await source.download(file)
+        await _check_unfenced(source)
+        position: Position = await self._runtime.run_blocking(lambda: read_position(path_of(file)))
+        return position
+
+    @asynccontextmanager
+    async def _temporary(
+        self, open_file: Callable[[], AbstractContextManager[BufferedIOBase]]
+    ) -> AsyncIterator[BufferedIOBase]:
+        """Create and delete a file in a thread. Deleting a large one can take seconds."""
+        stack = ExitStack()
+        try:
+            yield await self._runtime.run_blocking(lambda: stack.enter_context(open_file()))
         finally:
             with trio.CancelScope(shield=True):
-                await runtime.run_blocking(writer.save_manifest)
-        return await self._publish(staged, source, history=manifest.history)
+                await self._runtime.run_blocking(stack.close)
 
-    async def _download(self, source: Source) -> Path:
-        staged: Path = await self._runtime.run_blocking(partial(staging_path, self._directory))
-        self._filesystem.make_directory(staged)
-        self._filesystem.create(staged / SNAPSHOT).close()  # readable only by its owner
-        with (staged / SNAPSHOT).open("wb") as file:
-            await source.download(file)
-        return staged
+    async def _delete_expired(self) -> None:
+        oldest_ms = self._runtime.now_ms() - 1000 * self._schedule.retention_seconds
+        try:
+            await self._runtime.run_blocking(
+                partial(delete_expired, self._store, oldest_ms=oldest_ms, log=self._runtime.log)
+            )
+        except OSError as error:
+            self._write_failures += 1
+            self._runtime.log.error("failed to delete expired generations", error=str(error))
+        self._expire_at = trio.current_time() + _EXPIRE_SECONDS
 
-    async def _publish(self, staged: Path, source: Source, *, history: int | None) -> SegmentWriter:
-        created_ms = self._runtime.now_ms() + 1
-        publish = partial(
-            Generation.publish, staged, source_id=source.cluster_id, history=history, created_ms=created_ms
-        )
-        return SegmentWriter(await self._runtime.run_blocking(publish), self._segment_bytes)
+    def _note_write_error(self, error: OSError) -> None:
+        self._write_failures += 1
+        self._runtime.log.warning("failed to save changes; retrying", error=str(error))
 
-    def _delete_expired(self) -> None:
-        """Delete the generations before the newest intact snapshot that is older than the retention period."""
-        oldest_ms = self._runtime.now_ms() - 1000 * self._retention_seconds
-        paths = generation_paths(self._directory)
-        while len(paths) > 1:
-            try:
-                generation = Generation(paths.pop())
-                if generation.manifest.created_ms > oldest_ms:
-                    continue
-                generation.check_snapshot()
-            except BackupError as error:
-                self._runtime.log.error("a generation is damaged", error=str(error))
-                continue
-            for path in paths:
-                shutil.rmtree(path.rename(staging_path(self._directory)))
-                self._runtime.log.info("deleted an expired generation", path=str(path))
-            return
+    def _note_snapshot_error(self, error: Exception) -> None:
+        self._write_failures += 1
+        self._note_snapshot_problem(f"the snapshot could not be saved: {error}")
+
+    def _note_snapshot_problem(self, problem: str) -> None:
+        if problem != self._snapshot_problem:
+            self._runtime.log.error("failed to start a new generation; retrying", error=problem)
+        self._snapshot_problem = problem
+
+
+async def _check_unfenced(source: Source) -> None:
+    if await is_fenced(source):
+        raise Unavailable(Code.UNAVAILABLE, FENCED)

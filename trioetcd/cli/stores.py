@@ -1,0 +1,76 @@
+"""The destination and key options that `backup` and `snapshot save` share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+
+from trioetcd.standby.stores import Cipher, Store
+from trioetcd.standby.stores.directory import Directory
+
+
+def is_url(location: str) -> bool:
+    return re.match(r"[A-Za-z][A-Za-z0-9+]*://", location) is not None
+
+
+def open_store(location: str) -> Store:
+    """Return the store at a path or URL. Raises `OSError` if the S3 configuration is invalid."""
+    if not is_url(location):
+        return Directory(Path(location))
+    if not re.fullmatch(r"s3://[\w.-]+(/.*)?", location):
+        raise click.UsageError("the only supported URLs are s3://BUCKET and s3://BUCKET/PATH")
+    with _backup_extra("S3"):
+        from trioetcd.standby.stores.bucket import Bucket  # noqa: PLC0415 # optional
+    return Bucket(location)
+
+
+@contextmanager
+def _backup_extra(feature: str) -> Iterator[None]:
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise click.ClickException(f"{feature} needs {error.name}: install trioetcd[backup]") from error
+
+
+def _recipients(_: click.Context, __: click.Parameter, keys: tuple[str, ...]) -> Cipher | None:
+    if not keys:
+        return None
+    with _backup_extra("Encryption"):
+        from trioetcd.standby.stores.encryption import encrypt_to  # noqa: PLC0415 # optional
+    try:
+        return encrypt_to(keys)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+
+
+def _identities(_: click.Context, __: click.Parameter, files: tuple[Path, ...]) -> Cipher | None:
+    if not files:
+        return None
+    with _backup_extra("Decryption"):
+        from trioetcd.standby.stores.encryption import decrypt_with  # noqa: PLC0415 # optional
+    try:
+        return decrypt_with(files)
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(str(error)) from error
+
+
+recipient_option = click.option(
+    "--recipient",
+    "encrypt",
+    metavar="KEY",
+    multiple=True,
+    callback=_recipients,
+    help="Encrypt to this age public key. May be repeated.",
+)
+identity_option = click.option(
+    "--identity",
+    "decrypt",
+    type=click.Path(path_type=Path, dir_okay=False),
+    multiple=True,
+    callback=_identities,
+    help="Decrypt with the age private keys in this file. May be repeated.",
+)

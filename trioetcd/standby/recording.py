@@ -1,0 +1,228 @@
+"""Records the source's changes in one generation of a backup.
+
+    Replicator --> buffer --(every upload interval)--> GenerationWriter
+
+The two halves retry independently. While the store is unavailable the buffer fills, and then the replicator waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client import Client, EtcdError
+from trioetcd.client.blocks import background
+from trioetcd.standby.archive import BackupError, SourceHash, encode_record
+from trioetcd.standby.archive_writer import SEGMENT_BYTES, GenerationWriter
+from trioetcd.standby.clock import SteadyClock
+from trioetcd.standby.replicator import Replicator
+from trioetcd.standby.snapshots import Position
+from trioetcd.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent
+from trioetcd.storage.changes import Changes, Diverged
+
+RETRY_SECONDS: Final = 1.0
+FENCED: Final = (
+    "the source has a CORRUPT alarm: it is fenced or corrupt. If a standby was promoted, back up that cluster instead"
+)
+_RETRY_SECONDS_MAX: Final = 15.0
+_REHASH_SECONDS: Final = 60.0
+_BUFFER_BYTES_MAX: Final = 16 << 20
+
+
+class Schedule(NamedTuple):
+    snapshot_seconds: float
+    retention_seconds: float
+    upload_seconds: float = 0.0
+    hash_seconds: float = 3600.0
+    segment_bytes: int = SEGMENT_BYTES
+
+
+class Progress(NamedTuple):
+    revision: int
+    synced_at: float
+    """No later revision was committed before this time on Trio's clock."""
+
+
+async def is_fenced(source: Source) -> bool:
+    """Return whether the source has a CORRUPT alarm. Listing the alarms instead would write to the source's log."""
+    return any("CORRUPT" in error for error in (await source.call(m.StatusRequest())).errors)
+
+
+async def retry(work: Callable[[], Awaitable[object]], report: Callable[[OSError], None]) -> None:
+    """Repeat a write until the store accepts it."""
+    seconds = RETRY_SECONDS
+    while True:
+        try:
+            await work()
+            return
+        except OSError as error:
+            report(error)
+        await trio.sleep(seconds)
+        seconds = min(2 * seconds, _RETRY_SECONDS_MAX)
+
+
+class Recording:
+    def __init__(
+        self,
+        writer: GenerationWriter,
+        position: Position,
+        *,
+        client: Client,
+        schedule: Schedule,
+        clock: SteadyClock,
+        runtime: Runtime,
+        report: Callable[[OSError], None],
+    ) -> None:
+        """`report` is called with each error of the store."""
+        self.manifest = writer.manifest
+        self.stored = Progress(position.revision, -inf)
+        self.divergence: Diverged | None = None
+        self.is_fenced = False
+        self.problem = ""
+        """The last error of the source or the store, until the next write succeeds."""
+        self._writer = writer
+        self._position = position  # of the last buffered record
+        self._source = Source(client, runtime, writer.manifest.source_id)
+        self._schedule = schedule
+        self._clock = clock
+        self._runtime = runtime
+        self._report = report
+        self._buffer = bytearray()
+        self._batch: tuple[bytes, Progress] | None = None  # taken from the buffer, and not known to be stored
+        self._synced_at = -inf
+        self._compact_revision = 1
+        self._hash_at = -inf
+        self._following = trio.CancelScope()
+        self._changed = trio.Event()
+
+    async def run(self) -> None:
+        """Record until `stop` is called or the source diverges, then write the remaining records.
+
+        Raises permanent `EtcdError`s, and `BackupError` if another process writes to the generation.
+        """
+        try:
+            async with background() as nursery:
+                nursery.start_soon(self._write_periodically)
+                with self._following:
+                    await self._follow()
+            await retry(self._finish, self._note_store_error)
+        except (trio.Cancelled, EtcdError):
+            with trio.CancelScope(shield=True):
+                try:
+                    await self._finish()
+                except (OSError, BackupError) as error:
+                    self._runtime.log.error("the last changes were not saved", error=str(error))
+            raise
+
+    def stop(self) -> None:
+        self._following.cancel()
+
+    async def wait_diverged(self) -> None:
+        await self._wait_until(lambda: self.divergence is not None)
+
+    async def wait_synced(self) -> None:
+        """Wait until every revision committed so far has been received, or the source has diverged."""
+        now = trio.current_time()
+        await self._wait_until(lambda: self._synced_at >= now or self.divergence is not None)
+
+    async def _follow(self) -> None:
+        log = self._runtime.log
+        while True:
+            replicator = Replicator(
+                source=self._source, write=self._add, position=self._position, runtime=self._runtime
+            )
+            try:
+                async with replicator.running():
+                    log.info("recording changes", generation=self._writer.name, revision=self._position.revision)
+                    while True:
+                        await trio.sleep_until(self._hash_at)
+                        await self._add_hash(replicator)
+            except Diverged as error:
+                log.error("the backup has a gap; starting from a new snapshot", error=str(error))
+                self.divergence, self.problem = error, str(error)
+                self._notify()
+                return
+            except EtcdError as error:
+                if is_permanent(error):
+                    raise
+                log.warning("the backup was interrupted", error=error.message)
+                self.problem = error.message
+            except OSError as error:  # reading users and roles needs a temporary file
+                self._note_store_error(error)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def _add(self, changes: Changes) -> None:
+        # Buffered records are written even after the replicator stops, so they count as durable for it.
+        age_seconds, now = (changes.observed_ms - changes.synced_ms) / 1000, trio.current_time()
+        is_timed = self._clock.is_settled and age_seconds >= 0
+        if changes.synced_ms and (await self._check_fence() or not is_timed):
+            return
+        await self._wait_until(lambda: len(self._buffer) < _BUFFER_BYTES_MAX)
+        if not is_timed:
+            changes.observed_ms = 0
+        if changes.synced_ms:
+            self._synced_at = max(self._synced_at, now - age_seconds)
+        self._buffer += encode_record(changes)
+        self._position = self._position.after(changes)
+        self._compact_revision = max(self._compact_revision, changes.compact_revision)
+        self._notify()
+
+    async def _check_fence(self) -> bool:
+        """A fenced source has no new revisions, but its successor may, so the backup must not claim to be current."""
+        was_fenced, self.is_fenced = self.is_fenced, await is_fenced(self._source)
+        if self.is_fenced and not was_fenced:
+            self._runtime.log.warning(FENCED)
+        return self.is_fenced
+
+    async def _add_hash(self, replicator: Replicator) -> None:
+        self._hash_at = trio.current_time() + min(self._schedule.hash_seconds, _REHASH_SECONDS)
+        await replicator.catch_up()
+        response = await self._source.call(m.HashKVRequest(), SCAN_SECONDS)
+        revision, compacted = response.hash_revision or response.header.revision, max(response.compact_revision, 1)
+        await replicator.catch_up()
+        await replicator.sync_compaction()
+        # A hash depends on the compact revision, and the compact revision itself has one only while it is the latest.
+        if compacted == self._compact_revision and (compacted < revision or revision == self._position.revision):
+            self._buffer += encode_record(SourceHash(revision, response.hash))
+            self._hash_at = trio.current_time() + self._schedule.hash_seconds
+            self._notify()
+
+    async def _write_periodically(self) -> None:
+        due = -inf
+        while True:
+            await self._wait_until(lambda: bool(self._buffer))
+            with trio.move_on_at(due):
+                await self._wait_until(lambda: len(self._buffer) >= _BUFFER_BYTES_MAX)
+            due = trio.current_time() + self._schedule.upload_seconds
+            await retry(self._write_batch, self._note_store_error)
+
+    async def _write_batch(self) -> None:
+        if self._batch is None:
+            self._batch = (bytes(self._buffer), Progress(self._position.revision, self._synced_at))
+            self._buffer.clear()
+            self._notify()
+        data, progress = self._batch
+        await self._runtime.run_blocking(partial(self._writer.write_records, data))
+        self._batch, self.stored, self.problem = None, progress, str(self.divergence or "")
+
+    async def _finish(self) -> None:
+        while self._batch is not None or self._buffer:
+            await self._write_batch()
+        await self._runtime.run_blocking(self._writer.finish_segment)
+
+    def _note_store_error(self, error: OSError) -> None:
+        self.problem = str(error)
+        self._report(error)
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await self._changed.wait()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()

@@ -1,0 +1,61 @@
+"""Where backups are kept: a directory or an S3 bucket, optionally encrypted with age.
+
+`bucket.py` and `encryption.py` need the `backup` extra, so they are imported only when they are used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from io import BufferedIOBase
+from typing import Protocol
+
+Cipher = Callable[[BufferedIOBase, BufferedIOBase], None]
+"""Encrypts or decrypts the rest of the first file into the second. Raises `OSError` or `DecryptionFailed`."""
+
+
+class DecryptionFailed(Exception):
+    """The data is damaged, or was encrypted to another key."""
+
+
+class Store(Protocol):
+    """Named files in folders. Names are relative and use `/`. Methods block, and raise `OSError`.
+
+    A file appears atomically, and is durable when the method that creates it returns. A failed call may be repeated.
+    """
+
+    def locate(self, name: str = "") -> str:
+        """Return the path or URL of a file, for messages."""
+        ...
+
+    def list(self, folder: str = "") -> list[str]:
+        """Return the names of the files and folders directly in `folder`."""
+        ...
+
+    def open(self, name: str) -> BufferedIOBase:
+        """Return a seekable file that has a descriptor. Raises `FileNotFoundError` if it does not exist."""
+        ...
+
+    def create(self, name: str, data: bytes) -> None:
+        """Create a small file. Raises `FileExistsError` if a concurrent writer has created it with other content."""
+        ...
+
+    def staging(self) -> AbstractContextManager[BufferedIOBase]:
+        """Provide a temporary file to be filled and passed to `put`."""
+        ...
+
+    def put(self, name: str, staged: BufferedIOBase) -> None:
+        """Store a file of any size."""
+        ...
+
+    def delete(self, name: str) -> None:
+        """Delete a file."""
+        ...
+
+    def delete_folder(self, folder: str) -> None:
+        """Delete a folder and its files, in any order."""
+        ...
+
+    def lock(self) -> AbstractContextManager[None]:
+        """Prepare the store for writing, and exclude other writers if it can."""
+        ...

@@ -1,0 +1,79 @@
+"""A `Store` in a local directory. Only its owner can read the files."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from io import BufferedIOBase
+from pathlib import Path
+from typing import Final
+
+from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, OsFile, OsFileSystem, replace_file
+
+_FS: Final = OsFileSystem()
+
+
+class Directory:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._scratch = path / f"generation{TEMPORARY_SUFFIX}"
+        self._staged = self._scratch / "snapshot"
+
+    def locate(self, name: str = "") -> str:
+        return str(self._path / name)
+
+    def list(self, folder: str = "") -> list[str]:
+        try:
+            return [path.name for path in (self._path / folder).iterdir()]
+        except FileNotFoundError:  # a bucket cannot tell a missing folder from an empty one either
+            return []
+
+    def open(self, name: str) -> BufferedIOBase:
+        return (self._path / name).open("rb")
+
+    def create(self, name: str, data: bytes) -> None:
+        path = self._path / name
+        _FS.make_directory(path.parent)
+        replace_file(_FS, path, data)  # the lock excludes other writers, so an existing file is a failed attempt
+
+    def append(self, name: str, offset: int, data: bytes) -> None:
+        """Durably write `data` at `offset`, the end of the last successful write."""
+        with closing(_FS.open(self._path / name)) as file:
+            file.write(offset, data)
+            file.sync()
+
+    @contextmanager
+    def staging(self) -> Iterator[BufferedIOBase]:
+        try:
+            _FS.make_directory(self._scratch)
+            _FS.create(self._staged).close()
+            with self._staged.open("r+b") as file:
+                yield file
+        finally:
+            self._clear_scratch()
+
+    def put(self, name: str, staged: BufferedIOBase) -> None:
+        path = self._path / name
+        if self._staged.exists():  # an earlier attempt may have failed after the rename
+            staged.flush()
+            OsFile(staged.fileno()).sync()
+            self._staged.rename(path)
+        _FS.sync_directory(path.parent)
+
+    def delete(self, name: str) -> None:
+        (self._path / name).unlink(missing_ok=True)
+
+    def delete_folder(self, folder: str) -> None:
+        shutil.rmtree(self._path / folder)
+
+    @contextmanager
+    def lock(self) -> Iterator[None]:
+        _FS.make_directory(self._path)
+        with _FS.lock(self._path):
+            self._clear_scratch()
+            yield
+
+    def _clear_scratch(self) -> None:
+        if self._scratch.exists():
+            shutil.rmtree(self._scratch)

@@ -1,0 +1,65 @@
+"""Encryption in the age format (https://age-encryption.org/v1) with X25519 keys, by pyrage."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from io import BufferedIOBase
+from pathlib import Path
+from typing import Any
+
+import pyrage
+
+from trioetcd.standby.stores import Cipher, DecryptionFailed
+
+
+def encrypt_to(public_keys: Sequence[str]) -> Cipher:
+    """Raises `ValueError` for an invalid key. The message omits the key, because it may be a private one."""
+    try:
+        recipients = [pyrage.x25519.Recipient.from_str(key.strip()) for key in public_keys]
+    except pyrage.RecipientError as error:
+        raise ValueError("expected an age public key (age1...), as printed by `age-keygen -y FILE`") from error
+    return partial(_convert, pyrage.encrypt_io, recipients)
+
+
+def decrypt_with(files: Sequence[Path]) -> Cipher:
+    """Read private keys in the format of `age-keygen`. Raises `OSError` or `ValueError`."""
+    identities = []
+    for path in files:
+        if path.name.startswith("AGE-SECRET-KEY-"):  # the error for a missing file would print it
+            raise ValueError("this option takes a file, not the key itself")
+        lines = (line.strip() for line in path.read_text("utf-8-sig", "replace").splitlines())
+        keys = [line for line in lines if line and not line.startswith("#")]
+        try:
+            identities += [pyrage.x25519.Identity.from_str(key) for key in keys or [""]]
+        except pyrage.IdentityError as error:
+            raise ValueError(f"{path} must contain age private keys (AGE-SECRET-KEY-1...), one per line") from error
+    return partial(_convert, pyrage.decrypt_io, identities)
+
+
+def _convert(function: Callable[..., None], keys: list[Any], source: BufferedIOBase, target: BufferedIOBase) -> None:
+    files = _Files(source, target)
+    try:
+        function(files, files, keys)
+    except (pyrage.EncryptError, pyrage.DecryptError, OSError) as error:
+        raise files.error or DecryptionFailed(str(error)) from error
+    if files.error is not None:
+        raise files.error
+    target.flush()
+
+
+class _Files:
+    """Keeps I/O errors. pyrage reports them like damaged input, and ignores a failure of the last write."""
+
+    def __init__(self, source: BufferedIOBase, target: BufferedIOBase) -> None:
+        self.error: OSError | None = None
+        self.read = partial(self._call, source.read)
+        self.write = partial(self._call, target.write)
+        self.flush = partial(self._call, target.flush)
+
+    def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
+        try:
+            return method(*arguments)
+        except OSError as error:
+            self.error = error
+            raise
