@@ -15,7 +15,7 @@ RARE = {
     *("trioetcd.frontend.pprof", "trioetcd.frontend.ui", "trioetcd.frontend.v2", "trioetcd.node.monitoring.collector"),
 }
 OF_MEMBERS = {"plyvel", "structlog", "trioetcd.config", "trioetcd.node", "trioetcd.raft", "trioetcd.storage"}
-OF_JSON_AND_TLS = {"h11", "httptools", "msgspec", "trioetcd.net.http11", "trioetcd.net.tls.contexts"}
+OF_JSON_AND_TLS = {"h11", "msgspec", "trioetcd.net.http11", "trioetcd.net.tls.contexts"}
 OF_MSGSPEC = {"decimal"}  # imported by its C extension
 PROGRAMS = {
     "import trioetcd.cli.main": {*RARE, *OF_MEMBERS, *OF_JSON_AND_TLS, "trio", "trioetcd.api", "trioetcd.client"},

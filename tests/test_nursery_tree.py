@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
 
 import pytest
 import trio
@@ -13,8 +12,6 @@ from trio.testing import MockClock
 from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
-from trioetcd.config import Url
-from trioetcd.frontend.listener import ClientListener
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.calls import ANYONE
 from trioetcd.nursery_server import GRACE_SECONDS
@@ -189,23 +186,6 @@ async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clo
         assert ticks["waits_seconds"] == 0
         assert ticks["waits_for"] == "sleep_until"
         nursery.cancel_scope.cancel()
-
-
-async def test_every_client_listener_has_the_engine_of_the_flag(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    engines: list[str] = []
-
-    class Noted(ClientListener):
-        def __init__(self, **given: Any) -> None:
-            engines.append(given["engine"])
-            super().__init__(**given)
-
-    monkeypatch.setattr("trioetcd.frontend.clients.ClientListener", Noted)
-    metrics = (Url("http", "10.0.0.1", 2381),)
-    async with MemoryCluster(1, http_engine="h11", listen_metrics_urls=metrics) as cluster:
-        await cluster.client.get("any")  # it serves clients now
-        assert engines == ["h11", "h11"]
 
 
 async def test_an_address_that_is_taken_is_an_error_and_leaves_nothing_open(autojump_clock: MockClock) -> None:

@@ -60,7 +60,6 @@ def test_every_flag_reaches_its_field() -> None:
         max_request_bytes="13",
         max_txn_ops="14",
         experimental_watch_progress_notify_interval="200ms",
-        http_engine="h11",
         busy_poll="false",
         log_level="warn",
         log_format="console",
@@ -75,7 +74,7 @@ def test_every_flag_reaches_its_field() -> None:
     assert (config.max_wals, config.max_snapshots) == (0, 12)
     assert (config.max_request_bytes, config.max_txn_ops) == (13, 14)
     assert config.watch_progress_notify_interval_seconds == pytest.approx(0.2)
-    assert (config.http_engine, config.busy_poll) == ("h11", False)
+    assert not config.busy_poll
     assert (config.log.level, config.log.format, config.log.outputs) == ("warn", "console", ("stderr", "/l"))
 
 

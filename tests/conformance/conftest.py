@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from tests.conformance.cases import Case, Transport
-from tests.conformance.differences import ON_PURPOSE_WITH
 from tests.conformance.over_grpc import over_grpc
 from tests.conformance.pair import Pair, running_pair, subject_flags, subject_kind
 from tests.conformance.wires import GRPC, JSON, NEWEST, Wire
@@ -93,10 +92,6 @@ def pair(keeper: PairKeeper) -> Pair:
     return keeper.pair()
 
 
-def _with_flags() -> set[str]:
-    return {name for flag in subject_flags() for name in ON_PURPOSE_WITH.get(flag, {})}
-
-
 @pytest.fixture
 def check(keeper: PairKeeper, wire: Wire) -> Callable[..., None]:
     """Compare a case on both servers."""
@@ -105,7 +100,7 @@ def check(keeper: PairKeeper, wire: Wire) -> Callable[..., None]:
         __tracebackhide__ = True
         said = case if wire is JSON else over_grpc(case)
         assert said is not None, "gRPC has no messages for this: mark it with wires('json')"
-        if case.name not in wire.on_purpose.keys() | _with_flags() or subject_kind() != "trioetcd":
+        if case.name not in wire.on_purpose or subject_kind() != "trioetcd":
             keeper.pair().check(said, transport=transport)
         elif keeper.pair().difference(said, transport=transport) is None and not subject_flags():
             pytest.fail(f"{case.name!r} no longer differs from etcd: take it off the table of {wire.name}")

@@ -124,14 +124,6 @@ ON_PURPOSE: dict[str, str] = {
     "Expect on a path that is not there": "the body had come with the head, so the connection can stay",
 }
 
-ON_PURPOSE_WITH: dict[str, dict[str, str]] = {
-    "--http-engine=h11": {
-        "chunked, too large a size": "h11 takes sizes of up to 20 digits, and waits for as much",
-        "chunked, bare line feeds": "h11 takes a lone LF in the framing of chunks too",
-    },
-}
-"""Additional differences, keyed by the trioetcd flag that causes them (see CONFORMANCE_FLAGS)."""
-
 OVER_GRPC: dict[str, str] = {
     **ON_PURPOSE,
     "a token in other fields": "blanks around a token do not count, as over HTTP/1.1",

@@ -68,8 +68,8 @@ def member() -> FakeMember:
     return FakeMember()
 
 
-@pytest.fixture(params=["httptools", "h11"])
-def serve(request: pytest.FixtureRequest, member: FakeMember) -> Serve:
+@pytest.fixture
+def serve(member: FakeMember) -> Serve:
     @asynccontextmanager
     async def serve_member(more: object = None, **options: object) -> AsyncIterator[Server]:
         listener = MemoryListener()
@@ -78,7 +78,6 @@ def serve(request: pytest.FixtureRequest, member: FakeMember) -> Serve:
             listeners=[listener],
             routes=routes,
             log=null_logger(),
-            engine=request.param,
             **options,  # type: ignore[arg-type] # passed through by tests
         )
         async with trio.open_nursery() as nursery:

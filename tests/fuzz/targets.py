@@ -21,7 +21,6 @@ from trioetcd.frontend.grpc.framing import MessageReader, frame_message
 from trioetcd.net.http2 import frames
 from trioetcd.net.http2.client import ClientConnection
 from trioetcd.net.http11 import HeaderCache, HttpError
-from trioetcd.net.http11.engines import head_parser
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
 from trioetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
@@ -114,9 +113,9 @@ def json_stream(_: Path) -> Target:
     )
 
 
-def _http1(engine: str, _: Path) -> Target:
+def _http1(_: Path) -> Target:
     def parse(data: bytes) -> None:
-        reader = RequestReader(parse_head=head_parser(engine), header_cache=HeaderCache(), head_bytes_max=4096)
+        reader = RequestReader(header_cache=HeaderCache(), head_bytes_max=4096)
         for piece in _pieces(data):
             reader.feed(piece)
             while reader.take() is not None:
@@ -259,8 +258,7 @@ _BUILDERS = (
     *(log_entries, snapshot_stream, wal, snapshot_file, bbolt, etcd_wal),
 )
 TARGETS: dict[str, Callable[[Path], Target]] = {build.__name__: build for build in _BUILDERS} | {
-    "http1_httptools": partial(_http1, "httptools"),
-    "http1_h11": partial(_http1, "h11"),
+    "http1": _http1,
     "leveldb_table": partial(_leveldb, "*.ldb", find_fault),
     "leveldb_manifest": partial(_leveldb, "MANIFEST-*", read_manifest),
 }

@@ -18,7 +18,6 @@ from trioetcd.config.member import (
     LEASE_CHECKPOINT_INTERVAL_SECONDS,
     PROGRESS_INTERVAL_SECONDS_DEFAULT,
     ClusterState,
-    HttpEngine,
     InitialMember,
     LogConfig,
     LogFormat,
@@ -108,7 +107,6 @@ def member_config(
             slow_apply_seconds=duration_seconds(text("experimental-warning-apply-duration")),
             audit_log=Path(text("audit-log")) if text("audit-log") else None,
             enable_ui=boolean(text("enable-ui")),
-            http_engine=cast("HttpEngine", text("http-engine")),
             **parts,
         )
     except ConfigError as error:

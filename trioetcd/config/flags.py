@@ -187,12 +187,6 @@ OPERATION: Final = (
         "Disable fsync. For testing only: a power failure can lose writes or corrupt the data directory.",
         Kind.BOOLEAN,
     ),
-    Flag(
-        "http-engine",
-        "auto",
-        "HTTP/1.1 parser for client requests. auto selects httptools.",
-        choices=("auto", "httptools", "h11"),
-    ),
     Flag("busy-poll", "true", "Poll briefly before sleeping if the CPU is otherwise idle.", Kind.BOOLEAN),
     Flag(
         "experimental-watch-progress-notify-interval",

@@ -151,7 +151,7 @@ class MemberConfig:
     tracing: TracingConfig | None = None
     enable_ui: bool = False
     """Whether to serve the dashboard at /ui."""
-    http_engine: HttpEngine = "auto"
+    http_engine: HttpEngine = "auto"  # ignored; earlier releases accepted it
     enable_v2: bool = False
     busy_poll: bool = True
     log: LogConfig = LogConfig()

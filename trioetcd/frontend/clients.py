@@ -13,7 +13,7 @@ from trioetcd.frontend.hosts import Table, guard_hosts
 from trioetcd.frontend.listener import ClientListener
 from trioetcd.frontend.response_headers import TEXT, Cors
 from trioetcd.frontend.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
-from trioetcd.net.http11 import DateField, Engine
+from trioetcd.net.http11 import DateField
 from trioetcd.net.sockets import EpollReader
 from trioetcd.node.background.file_descriptors import client_connections_max, descriptor_limit
 from trioetcd.node.environment import Environment
@@ -49,7 +49,6 @@ class ClientFrontEnd:
         self._audit = audit
         self._reader = reader
         self._cors = Cors(config.cors_origins)
-        self._engine: Engine = "h11" if config.http_engine == "h11" else "httptools"
 
     def make_listeners(self, listeners: Sequence[Listener], http_listeners: Sequence[Listener]) -> list[ClientListener]:
         """Create the API listeners. If `http_listeners` is not empty, they serve HTTP and `listeners` only gRPC."""
@@ -73,7 +72,6 @@ class ClientFrontEnd:
             listeners=listeners,
             routes=build_metrics_routes(member=self._member),
             log=self._environment.log,
-            engine=self._engine,
             date=DateField(self._environment.wall_seconds),
             connections_max=METRICS_CONNECTIONS_MAX,
             name="metrics",
@@ -88,7 +86,6 @@ class ClientFrontEnd:
             secure_routes=routes,
             grpc=grpc,
             log=self._environment.log,
-            engine=self._engine,
             date=DateField(self._environment.wall_seconds),
             connections_max=connections_max // 2 if self._config.listen_client_http_urls else connections_max,
             reader=self._reader,

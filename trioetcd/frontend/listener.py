@@ -16,7 +16,6 @@ from trioetcd.frontend.hosts import Table
 from trioetcd.log import Logger
 from trioetcd.net.http11 import (
     DateField,
-    Engine,
     HeaderCache,
     Limits,
     Reaper,
@@ -50,7 +49,6 @@ class ClientListener:
         secure_routes: Table | None = None,
         grpc: GrpcServer | None = None,
         log: Logger,
-        engine: Engine = "httptools",
         limits: Limits | None = None,
         connections_max: int = 10_000,
         name: str = "client",
@@ -70,7 +68,6 @@ class ClientListener:
         self._grpc = grpc
         self._protocols = HTTP1 if grpc is None else HTTP1_OR_2
         self._log = log
-        self._engine: Engine = engine
         self._limits = limits or Limits()
         self._date = date or DateField()
         self._limit = ConnectionLimit(connections_max, listener=name, log=log)
@@ -183,7 +180,6 @@ class ClientListener:
         def http1(stream: trio.abc.Stream) -> Session:
             connection = ServerConnection(
                 stream,
-                engine=self._engine,
                 limits=self._limits,
                 date=self._date,
                 header_cache=self._header_cache[routes],

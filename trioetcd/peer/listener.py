@@ -207,7 +207,7 @@ class PeerListener:
             await trio.aclose_forcefully(stream)
 
     async def _serve_requests(self, guard: GuardedStream, slot: Slot) -> None:
-        connection = ServerConnection(guard, engine="h11", limits=self._limits)
+        connection = ServerConnection(guard, limits=self._limits)
         slot.activity = lambda: None if connection.phase is Phase.BUSY else connection.requests_served
         try:
             while (request := await connection.next_request()) is not None:

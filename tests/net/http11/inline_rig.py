@@ -159,12 +159,11 @@ class Rig:
 
 
 async def start(reader: EpollReader, nursery: trio.Nursery, limits: Limits | None = None) -> Rig:
-    """Start a connection, and prime its header cache for bodies of three and four bytes."""
+    """Start a connection, and prime its header cache."""
     rig = Rig(reader, limits=limits)
     await nursery.start(rig.reaper.run)
     nursery.start_soon(rig.serve)
-    for body in (b"1st", b"four"):
-        assert await rig.exchange(post(body)) == ok(b"long:" + body)
+    assert await rig.exchange(post(b"1st")) == ok(b"long:1st")
     return rig
 
 

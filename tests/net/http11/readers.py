@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-from typing import get_args
-
-from trioetcd.net.http11 import Engine, HeaderCache, Request
-from trioetcd.net.http11.engines import head_parser
+from trioetcd.net.http11 import HeaderCache, Request
 from trioetcd.net.http11.request_reader import RequestReader
 
-ENGINES: tuple[Engine, ...] = get_args(Engine)
 
-
-def make_reader(
-    engine: Engine, *, head_bytes_max: int = 65_536, header_cache: HeaderCache | None = None
-) -> RequestReader:
-    return RequestReader(
-        parse_head=head_parser(engine), header_cache=header_cache or HeaderCache(), head_bytes_max=head_bytes_max
-    )
+def make_reader(*, head_bytes_max: int = 65_536, header_cache: HeaderCache | None = None) -> RequestReader:
+    return RequestReader(header_cache=header_cache or HeaderCache(), head_bytes_max=head_bytes_max)
 
 
 def read(reader: RequestReader, data: bytes) -> list[Request]:

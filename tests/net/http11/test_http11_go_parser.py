@@ -1,4 +1,4 @@
-"""Headers that a parser engine rejects are parsed again with Go's rules, so both engines agree."""
+"""Headers that h11 rejects are parsed again with Go's rules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.net.http11.readers import ENGINES, body_of, make_reader, read
+from tests.net.http11.readers import body_of, make_reader, read
 from trioetcd.net.http11 import BadBody, BadRequest, NotHttp
 from trioetcd.net.http11.request_reader import RequestReader
 
@@ -16,9 +16,9 @@ UNSUPPORTED = "505 HTTP Version Not Supported: unsupported protocol version"
 CHUNKED = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
-@pytest.fixture(params=ENGINES)
-def reader(request: pytest.FixtureRequest) -> RequestReader:
-    return make_reader(request.param, head_bytes_max=4096)
+@pytest.fixture
+def reader() -> RequestReader:
+    return make_reader(head_bytes_max=4096)
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_http_1_0_has_no_chunking(reader: RequestReader) -> None:
 
 def test_headers_are_not_rescanned_for_every_byte() -> None:
     """Rescanning a megabyte of headers for each arriving byte would block the event loop for minutes."""
-    reader = make_reader("httptools", head_bytes_max=1 << 20)
+    reader = make_reader(head_bytes_max=1 << 20)
     began = time.process_time()
     reader.feed(b"GET / HTTP/1.1\nHost: a\nX: " + b"a\t" * 400_000)
     for _ in range(50_000):

@@ -6,11 +6,10 @@ from random import Random
 
 import pytest
 
-from tests.net.http11.readers import ENGINES, body_of, make_reader, read
-from trioetcd.net.http11 import BadRequest, Engine, HeaderCache, Request
-from trioetcd.net.http11.engines import head_parser
+from tests.net.http11.readers import body_of, make_reader, read
+from trioetcd.net.http11 import BadRequest, HeaderCache, Request
+from trioetcd.net.http11.h11_parser import parse_head
 from trioetcd.net.http11.header_cache import HEADS_MAX
-from trioetcd.net.http11.request_reader import RequestReader
 
 
 def post(body: bytes, *, path: str = "/v3/kv/put", fields: str = "") -> bytes:
@@ -22,25 +21,36 @@ def facts(request: Request) -> tuple[object, ...]:
     return (request.method, request.target, request.headers, body_of(request), request.keep_alive, request.complete)
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-def test_headers_are_parsed_once(engine: Engine) -> None:
+def test_headers_are_parsed_once_for_bodies_of_any_length(monkeypatch) -> None:
     parsed = []
 
     def parse(head: bytes) -> Request:
         parsed.append(head)
-        return head_parser(engine)(head)
+        return parse_head(head)
 
+    monkeypatch.setattr("trioetcd.net.http11.request_reader.parse_head", parse)
     known = HeaderCache()
     for _ in range(2):
-        reader = RequestReader(parse_head=parse, header_cache=known, head_bytes_max=65_536)
-        for body in (b"first", b"other", b"third"):
+        reader = make_reader(header_cache=known)
+        for body in (b"first", b"", b"third" * 100):
             [request] = read(reader, post(body))
-            assert facts(request) == (
-                "POST", "/v3/kv/put", {b"host": b"a", b"content-length": b"5"}, body, True, True
-            )  # fmt: skip
+            assert facts(request) == ("POST", "/v3/kv/put", {b"host": b"a"}, body, True, True)
+            assert request.body_bytes == len(body)
     assert len(parsed) == 1
-    read(reader, post(b"sixsix"))
-    assert len(parsed) == 2, "another length is another head"
+
+
+@pytest.mark.parametrize("other", ["Content-Length: 1", "CONTENT-LENGTH:1"])
+@pytest.mark.parametrize("is_first", [False, True])
+def test_conflicting_lengths_are_rejected_after_equal_ones_were_accepted(other, is_first) -> None:
+    def request(body):
+        fields = [f"Content-Length: {len(body)}", other][:: -1 if is_first else 1]
+        return "\r\n".join(["POST / HTTP/1.1", "Host: a", *fields, "", body]).encode()
+
+    reader = make_reader()
+    assert len(read(reader, request("x"))) == 1
+    assert reader.take_known(request("xy")) is None
+    with pytest.raises(BadRequest):
+        read(reader, request("xy"))
 
 
 @pytest.mark.parametrize(
@@ -57,17 +67,17 @@ def test_headers_are_parsed_once(engine: Engine) -> None:
 )
 def test_unusual_headers_are_not_cached(data: bytes) -> None:
     known = HeaderCache()
-    assert len(read(make_reader("httptools", header_cache=known), data)) == 1
-    assert make_reader("httptools", header_cache=known).take_known(data) is None
+    assert len(read(make_reader(header_cache=known), data)) == 1
+    assert make_reader(header_cache=known).take_known(data) is None
 
 
 def test_the_cache_matches_exactly_one_complete_request() -> None:
     known = HeaderCache()
-    reader = make_reader("httptools", header_cache=known)
+    reader = make_reader(header_cache=known)
     read(reader, post(b"four"))
     read(reader, post(b""))
     partial = (post(b"four")[:-1], post(b"")[:-1], post(b"")[:-4])
-    for data in (*partial, post(b"four") + b"x", post(b"four") * 2, post(b"three"), b"", b"\r\n\r\n"):
+    for data in (*partial, post(b"four") + b"x", post(b"four") * 2, post(b"four", path="/"), b"", b"\r\n\r\n"):
         assert reader.take_known(data) is None
     taken = reader.take_known(post(b"body"))
     assert taken is not None
@@ -77,7 +87,7 @@ def test_the_cache_matches_exactly_one_complete_request() -> None:
 
 
 def test_cached_headers_inside_a_body_stay_body() -> None:
-    reader = make_reader("httptools")
+    reader = make_reader()
     inner = post(b"inner")
     read(reader, inner)
     outer = post(inner)
@@ -89,7 +99,7 @@ def test_cached_headers_inside_a_body_stay_body() -> None:
 
 
 def test_cached_headers_after_a_broken_message_are_not_served() -> None:
-    reader = make_reader("httptools")
+    reader = make_reader()
     read(reader, post(b"known"))
     reader.feed(b"no HTTP at all\r\n\r\n")
     assert reader.take_known(post(b"known")) is None
@@ -103,17 +113,16 @@ def test_pipelined_requests_are_not_cached_as_one() -> None:
     """Go accepts bare LF line endings, so the first CRLF CRLF here belongs to the second request."""
     known = HeaderCache()
     data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"
-    requests = read(make_reader("httptools", header_cache=known), data)
+    requests = read(make_reader(header_cache=known), data)
     assert [request.target for request in requests] == ["/v3/kv/put", "/version"]
-    assert make_reader("httptools", header_cache=known).take_known(data) is None
+    assert make_reader(header_cache=known).take_known(data) is None
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-def test_a_cache_hit_does_not_change_errors(engine: Engine) -> None:
+def test_a_cache_hit_does_not_change_errors() -> None:
     """Only a connection's first line can indicate another protocol. A later bad line gets an HTTP error."""
     known = HeaderCache()
     for _ in range(2):
-        reader = make_reader(engine, header_cache=known)
+        reader = make_reader(header_cache=known)
         if reader.take_known(post(b"x")) is None:
             read(reader, post(b"x"))
         with pytest.raises(BadRequest, match="505"):
@@ -121,20 +130,19 @@ def test_a_cache_hit_does_not_change_errors(engine: Engine) -> None:
 
 
 def test_the_cache_is_bounded() -> None:
-    reader = make_reader("httptools")
+    reader = make_reader()
     for number in range(HEADS_MAX + 1):
         assert len(read(reader, post(b"x", path=f"/{number}"))) == 1
     assert reader.take_known(post(b"x", path="/0")) is None
     assert reader.take_known(post(b"x", path=f"/{HEADS_MAX}")) is not None
 
 
-@pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("seed", range(20))
-def test_any_stream_in_any_pieces_is_read_alike(engine: Engine, seed: int) -> None:
+def test_any_stream_in_any_pieces_is_read_alike(seed: int) -> None:
     random = Random(seed)
     kinds = [
         post(b"abc"),
-        post(b"abd"),
+        post(b"abcd"),
         post(post(b"abc")),
         b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n",
         b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n",
@@ -145,15 +153,15 @@ def test_any_stream_in_any_pieces_is_read_alike(engine: Engine, seed: int) -> No
     for message in messages:
         cuts = sorted(random.sample(range(1, len(message)), random.choice((0, 0, 0, 1, 3))))
         pieces += [message[a:b] for a, b in zip((0, *cuts), (*cuts, len(message)), strict=True)]
-    reader = make_reader(engine)
+    reader = make_reader()
     taken: list[Request] = []
     for piece in pieces:
         if (known := reader.take_known(piece)) is not None:
-            taken.append(known[0].again(known[1]))
+            taken.append(known[0].again(len(known[1]), known[1]))
             continue
         reader.feed(piece)
         while random.random() < 0.9 and (request := reader.take()) is not None:
             taken.append(request)
     taken += iter(reader.take, None)
-    alone = [read(make_reader(engine), message)[0] for message in messages]
+    alone = [read(make_reader(), message)[0] for message in messages]
     assert [facts(request) for request in taken] == [facts(request) for request in alone]

@@ -66,7 +66,7 @@ async def test_the_task_serves_a_handed_back_request(rig: Rig, *, is_late: bool)
             assert await rig.exchange(post(b"back")) == ok(b"long:back")
         assert rig.reader.calls.count == 0
         assert await rig.exchange(post(b"now")) == ok(b"now")
-    assert rig.connection.requests_served == 6
+    assert rig.connection.requests_served == 5
 
 
 @pytest.mark.parametrize("ends_first", [False, True])
@@ -100,7 +100,7 @@ async def test_an_immediate_response_needs_no_task(rig: Rig) -> None:
         assert await rig.exchange(post(b"now")) == ok(b"now")
     assert rig.inline_bodies == [b"now"] * 3
     assert rig.connection.phase is Phase.IDLE
-    assert rig.connection.requests_served == 5
+    assert rig.connection.requests_served == 4
     assert rig.reader.calls.count == 0
 
 
@@ -118,7 +118,7 @@ async def test_a_pending_request_is_answered_from_another_task(rig: Rig) -> None
 
 async def test_a_declined_request_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
     assert await rig.exchange(post(b"long")) == ok(b"long:long")
-    assert rig.connection.requests_served == 3
+    assert rig.connection.requests_served == 2
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
@@ -152,7 +152,6 @@ async def test_without_a_reader_the_task_serves_all() -> None:
 
 async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
     """The exception propagates like one from a handler, and does not crash the reader shared by all connections."""
-    assert await rig.exchange(post(b"broken-")) == ok(b"long:broken-")  # these headers are not cached yet
     rig.send(post(b"broken-"))
     assert await ends(rig)
     assert isinstance(rig.error, ValueError)

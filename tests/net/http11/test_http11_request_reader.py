@@ -1,16 +1,15 @@
-"""Both parser engines yield the same requests however the input is split, and raise only BadRequest for garbage."""
+"""The reader yields the same requests however the input is split, and raises only BadRequest for garbage."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from itertools import pairwise
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.net.http11.readers import ENGINES, body_of, make_reader
-from trioetcd.net.http11 import Engine, HttpError
+from tests.net.http11.readers import body_of, make_reader
+from trioetcd.net.http11 import HttpError
 
 bodies = st.binary(max_size=40)
 requests = st.lists(
@@ -46,13 +45,10 @@ def written(target: str, body: bytes | list[bytes]) -> bytes:
     return head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks + b"0\r\n\r\n"
 
 
-@pytest.mark.parametrize("engine", ENGINES)
 @given(sent=requests, cuts=st.sets(st.integers(1, 600), max_size=8))
-def test_chunk_boundaries_do_not_matter(
-    engine: Engine, sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]
-) -> None:
+def test_chunk_boundaries_do_not_matter(sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]) -> None:
     data = b"".join(written(target, body) for target, body in sent)
-    reader = make_reader(engine)
+    reader = make_reader()
     received = []
     places = [0, *sorted(cut for cut in cuts if cut < len(data)), len(data)]
     for start, end in pairwise(places):
@@ -66,10 +62,9 @@ def test_chunk_boundaries_do_not_matter(
     assert whole == [(target, body if isinstance(body, bytes) else b"".join(body)) for target, body in sent]
 
 
-@pytest.mark.parametrize("engine", ENGINES)
 @given(pieces=fragments)
-def test_noise_is_refused_and_nothing_else_happens(engine: Engine, pieces: list[bytes]) -> None:
-    reader = make_reader(engine)
+def test_noise_is_refused_and_nothing_else_happens(pieces: list[bytes]) -> None:
+    reader = make_reader()
     with suppress(HttpError):
         for piece in pieces:
             if piece:
@@ -78,9 +73,8 @@ def test_noise_is_refused_and_nothing_else_happens(engine: Engine, pieces: list[
                 continue
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-def test_connect_is_a_method_like_others(engine: Engine) -> None:
-    reader = make_reader(engine)
+def test_connect_is_a_method_like_others() -> None:
+    reader = make_reader()
     reader.feed(b"CONNECT /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
     request = reader.take()
     assert request is not None

@@ -1,4 +1,4 @@
-"""The HTTP/1.1 server over in-memory streams, with both parser engines."""
+"""The HTTP/1.1 server over in-memory streams."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from trioetcd.net.http11 import (
     BadRequest,
     BodyTooLarge,
     DateField,
-    Engine,
     Limits,
     NotHttp,
     Phase,
@@ -29,18 +28,12 @@ DATE_LINE = b"Date: Sun, 06 Nov 1994 08:49:37 GMT\r\n"
 GET = b"GET /path?x=1 HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
-@pytest.fixture(params=["httptools", "h11"])
-def engine(request: pytest.FixtureRequest) -> Engine:
-    value: Engine = request.param
-    return value
-
-
 class Peer:
     """A client that sends and receives raw bytes."""
 
-    def __init__(self, engine: Engine, limits: Limits | None = None) -> None:
+    def __init__(self, limits: Limits | None = None) -> None:
         theirs, self.stream = memory_stream_pair()
-        self.connection = ServerConnection(theirs, engine=engine, date=DATE, limits=limits)
+        self.connection = ServerConnection(theirs, date=DATE, limits=limits)
 
     async def send(self, data: bytes) -> None:
         await self.stream.send_all(data)
@@ -60,22 +53,23 @@ def expected(body: bytes, extra: bytes = b"") -> bytes:
     return b"HTTP/1.1 200 OK\r\n%b%bContent-Length: %d\r\n\r\n%b" % (extra, DATE_LINE, len(body), body)
 
 
-async def test_a_request_whole_in_one_piece(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_request_whole_in_one_piece() -> None:
+    peer = Peer()
     await peer.send(
         b"POST /a%20b?q=1&r HTTP/1.1\r\nHost: a\r\nX-A: 1\r\nx-a: 2\r\nX-Empty:\r\nContent-Length: 4\r\n\r\nbody"
     )
     request = await peer.connection.next_request()
     assert request is not None
     assert (request.method, request.target, request.path, request.query) == ("POST", "/a%20b?q=1&r", "/a%20b", "q=1&r")
-    assert request.headers == {b"host": b"a", b"x-a": b"1, 2", b"x-empty": b"", b"content-length": b"4"}
+    assert request.headers == {b"host": b"a", b"x-a": b"1, 2", b"x-empty": b""}
+    assert request.body_bytes == 4
     assert (request.body, request.complete, request.keep_alive) == (b"body", True, True)
     await peer.connection.respond(200, [(b"X-B", b"3")], b"hi")
     assert await peer.received() == expected(b"hi", b"X-B: 3\r\n")
 
 
-async def test_a_request_byte_by_byte(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_request_byte_by_byte() -> None:
+    peer = Peer()
     data = b"POST /abc HTTP/1.1\r\nHost: example\r\nX-Long-Name: some value\r\nContent-Length: 5\r\n\r\nhello"
 
     async def drip() -> None:
@@ -94,17 +88,17 @@ async def test_a_request_byte_by_byte(engine: Engine) -> None:
         await peer.connection.respond(200, [], b"")
 
 
-async def test_no_content_has_no_length(engine: Engine) -> None:
+async def test_no_content_has_no_length() -> None:
     """RFC 9110, section 8.6: a 204 response must not have a Content-Length."""
-    peer = Peer(engine)
+    peer = Peer()
     await peer.send(GET)
     await peer.connection.next_request()
     await peer.connection.respond(204, [], b"")
     assert await peer.received() == b"HTTP/1.1 204 No Content\r\n%b\r\n" % DATE_LINE
 
 
-async def test_pipelined_requests_are_answered_in_order(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_pipelined_requests_are_answered_in_order() -> None:
+    peer = Peer()
     await peer.send(GET + b"POST /2 HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc" + GET.replace(b"path", b"3"))
     await peer.close()
     targets = []
@@ -115,8 +109,8 @@ async def test_pipelined_requests_are_answered_in_order(engine: Engine) -> None:
     assert await peer.received() == expected(b"/path") + expected(b"/2") + expected(b"/3")
 
 
-async def test_a_bad_request_after_good_ones_waits_for_its_turn(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_bad_request_after_good_ones_waits_for_its_turn() -> None:
+    peer = Peer()
     await peer.send(GET + b"nonsense\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(200, [], b"")
@@ -128,8 +122,8 @@ async def test_a_bad_request_after_good_ones_waits_for_its_turn(engine: Engine) 
     assert await peer.connection.next_request() is None
 
 
-async def test_chunked_bodies(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_chunked_bodies() -> None:
+    peer = Peer()
     head = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     await peer.send(head + b"3\r\nabc\r\n2;ext=1\r\nde\r\n0\r\nTrailer: x\r\n\r\n" + GET)
     request = await peer.connection.next_request()
@@ -142,8 +136,8 @@ async def test_chunked_bodies(engine: Engine) -> None:
     assert following.headers == {b"host": b"a"}
 
 
-async def test_a_body_read_as_it_arrives_while_the_response_streams(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_body_read_as_it_arrives_while_the_response_streams() -> None:
+    peer = Peer()
     connection = peer.connection
     await peer.send(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await connection.next_request() is not None
@@ -164,8 +158,8 @@ async def test_a_body_read_as_it_arrives_while_the_response_streams(engine: Engi
     assert await connection.next_request() is not None
 
 
-async def test_a_stream_that_ends_before_its_request_ends_the_connection(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_stream_that_ends_before_its_request_ends_the_connection() -> None:
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.connection.start_stream(200, [])
@@ -175,8 +169,8 @@ async def test_a_stream_that_ends_before_its_request_ends_the_connection(engine:
     assert await peer.connection.next_request() is None
 
 
-async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked() -> None:
+    peer = Peer()
     await peer.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(200, [], b"x")
@@ -193,8 +187,8 @@ async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked(engine: Engine) 
     assert await peer.connection.next_request() is None
 
 
-async def test_connection_close_is_honored(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_connection_close_is_honored() -> None:
+    peer = Peer()
     await peer.send(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" + GET)
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(200, [], b"")
@@ -202,8 +196,8 @@ async def test_connection_close_is_honored(engine: Engine) -> None:
     assert await peer.connection.next_request() is None
 
 
-async def test_expect_continue_is_answered_when_the_body_is_wanted(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_expect_continue_is_answered_when_the_body_is_wanted() -> None:
+    peer = Peer()
     head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
     await peer.send(head)
     request = await peer.connection.next_request()
@@ -230,8 +224,8 @@ async def test_expect_continue_is_answered_when_the_body_is_wanted(engine: Engin
     assert await peer.received() == expected(b"")
 
 
-async def test_responding_before_100_continue_closes_the_connection(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_responding_before_100_continue_closes_the_connection() -> None:
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(200, [], b"")  # the unread body may or may not arrive, so reuse is unsafe
@@ -239,8 +233,8 @@ async def test_responding_before_100_continue_closes_the_connection(engine: Engi
     assert await peer.connection.next_request() is None
 
 
-async def test_an_unread_body_is_skipped(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_an_unread_body_is_skipped() -> None:
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\nabcd")
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(200, [], b"")
@@ -253,8 +247,8 @@ async def test_an_unread_body_is_skipped(engine: Engine) -> None:
 @pytest.mark.parametrize(
     "framing", [b"Content-Length: 11\r\n\r\n", b"Transfer-Encoding: chunked\r\n\r\nb\r\n01234567890\r\n0\r\n\r\n"]
 )
-async def test_a_body_beyond_the_limit_is_refused(engine: Engine, framing: bytes) -> None:
-    peer = Peer(engine)
+async def test_a_body_beyond_the_limit_is_refused(framing: bytes) -> None:
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\n" + framing)
     assert await peer.connection.next_request() is not None
     with pytest.raises(BodyTooLarge) as caught:
@@ -262,9 +256,9 @@ async def test_a_body_beyond_the_limit_is_refused(engine: Engine, framing: bytes
     assert (caught.value.size, caught.value.limit) == (11, 10)
 
 
-async def test_a_body_in_many_pieces_is_put_together_as_they_come(engine: Engine, nursery: trio.Nursery) -> None:
+async def test_a_body_in_many_pieces_is_put_together_as_they_come(nursery: trio.Nursery) -> None:
     """Reprocessing earlier chunks for each new one would take quadratic time."""
-    peer = Peer(engine)
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     request = await peer.connection.next_request()
     assert request is not None
@@ -298,8 +292,8 @@ async def test_a_body_in_many_pieces_is_put_together_as_they_come(engine: Engine
         (b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 70_000 + b"\r\n", 431),
     ],
 )
-async def test_invalid_http_is_rejected(engine: Engine, data: bytes, status: int) -> None:
-    peer = Peer(engine, Limits(head_bytes_max=65_536))
+async def test_invalid_http_is_rejected(data: bytes, status: int) -> None:
+    peer = Peer(Limits(head_bytes_max=65_536))
     await peer.send(data)
     with pytest.raises(BadRequest) as caught:
         await peer.connection.next_request()
@@ -307,15 +301,15 @@ async def test_invalid_http_is_rejected(engine: Engine, data: bytes, status: int
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"])
-async def test_non_http_input_gets_no_response(engine: Engine, data: bytes) -> None:
-    peer = Peer(engine)
+async def test_non_http_input_gets_no_response(data: bytes) -> None:
+    peer = Peer()
     await peer.send(data)
     with pytest.raises(NotHttp):
         await peer.connection.next_request()
 
 
-async def test_a_broken_chunk_is_refused_where_it_is_read(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_broken_chunk_is_refused_where_it_is_read() -> None:
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.send(b"zz\r\n")
@@ -323,14 +317,14 @@ async def test_a_broken_chunk_is_refused_where_it_is_read(engine: Engine) -> Non
         await peer.connection.read_body(100)
 
 
-async def test_the_client_leaves_in_the_middle(engine: Engine) -> None:
+async def test_the_client_leaves_in_the_middle() -> None:
     for sent in (b"", b"GET / HT"):
-        peer = Peer(engine)
+        peer = Peer()
         if sent:
             await peer.send(sent)
         await peer.close()
         assert await peer.connection.next_request() is None
-    peer = Peer(engine)
+    peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\nabcd")
     await peer.close()
     assert await peer.connection.next_request() is not None
@@ -338,8 +332,8 @@ async def test_the_client_leaves_in_the_middle(engine: Engine) -> None:
         await peer.connection.read_body(8)
 
 
-async def test_an_unknown_upgrade_is_ignored(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_an_unknown_upgrade_is_ignored() -> None:
+    peer = Peer()
     head = (
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
     )
@@ -351,8 +345,8 @@ async def test_an_unknown_upgrade_is_ignored(engine: Engine) -> None:
     assert await peer.connection.next_request() is not None
 
 
-async def test_a_websocket_upgrade_detaches_with_buffered_data(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_a_websocket_upgrade_detaches_with_buffered_data() -> None:
+    peer = Peer()
     head = b"GET /v3/watch HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n\r\n"
     await peer.send(head + b"\x81\x00")
     request = await peer.connection.next_request()
@@ -367,8 +361,8 @@ async def test_a_websocket_upgrade_detaches_with_buffered_data(engine: Engine) -
     assert await peer.received() == b"answer"
 
 
-async def test_head_requests_get_only_headers(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_head_requests_get_only_headers() -> None:
+    peer = Peer()
     await peer.send(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
     assert await peer.connection.next_request() is not None
     await peer.connection.respond(405, [], b"Method Not Allowed\n")
@@ -377,8 +371,8 @@ async def test_head_requests_get_only_headers(engine: Engine) -> None:
     assert answer.endswith(b"Content-Length: 19\r\n\r\n")
 
 
-async def test_finish_lets_no_request_follow(engine: Engine) -> None:
-    peer = Peer(engine)
+async def test_finish_lets_no_request_follow() -> None:
+    peer = Peer()
     await peer.send(GET + GET)
     assert await peer.connection.next_request() is not None
     peer.connection.finish()
@@ -410,8 +404,8 @@ async def guarded(peer: Peer, handler: Callable[[], Awaitable[None]]) -> AsyncIt
         nursery.cancel_scope.cancel()
 
 
-async def test_slow_headers_and_idle_connections_time_out(engine: Engine, autojump_clock: MockClock) -> None:
-    peer = Peer(engine, Limits(head_seconds=10, idle_seconds=60))
+async def test_slow_headers_and_idle_connections_time_out(autojump_clock: MockClock) -> None:
+    peer = Peer(Limits(head_seconds=10, idle_seconds=60))
 
     async def answer() -> None:
         await peer.connection.respond(200, [], b"")
@@ -426,7 +420,7 @@ async def test_slow_headers_and_idle_connections_time_out(engine: Engine, autoju
         assert ended.is_set()
 
     for sent in (b"", b"GET / HT"):
-        peer = Peer(engine, Limits(head_seconds=10, idle_seconds=60))
+        peer = Peer(Limits(head_seconds=10, idle_seconds=60))
         async with guarded(peer, answer) as ended:
             if sent:
                 await peer.send(sent)
@@ -449,7 +443,7 @@ async def test_quiet_connections_are_not_polled(
         return phase(connection)
 
     monkeypatch.setattr(ServerConnection, "phase", property(counted))
-    peer = Peer("httptools", Limits(idle_seconds=60))
+    peer = Peer(Limits(idle_seconds=60))
 
     async def handle() -> None:
         if waits:
@@ -480,7 +474,7 @@ async def test_simultaneous_timeouts_are_handled_in_batches(autojump_clock: Mock
     reaper = Reaper()
 
     async def idle() -> None:
-        with reaper.guard(Peer("httptools").connection) as scope:
+        with reaper.guard(Peer().connection) as scope:
             await trio.sleep_forever()
         assert scope.cancelled_caught
         ended_in[turn] += 1
@@ -496,8 +490,8 @@ async def test_simultaneous_timeouts_are_handled_in_batches(autojump_clock: Mock
     assert max(ended_in.values()) == CALLS_PER_ITERATION
 
 
-async def test_a_client_that_leaves_cancels_the_request_that_waits(engine: Engine, autojump_clock: MockClock) -> None:
-    peer = Peer(engine)
+async def test_a_client_that_leaves_cancels_the_request_that_waits(autojump_clock: MockClock) -> None:
+    peer = Peer()
     async with guarded(peer, trio.sleep_forever) as ended:
         await peer.send(GET)
         await trio.sleep(600)
@@ -507,8 +501,8 @@ async def test_a_client_that_leaves_cancels_the_request_that_waits(engine: Engin
         assert ended.is_set()
 
 
-async def test_data_received_during_a_request_is_served_after_it(engine: Engine, autojump_clock: MockClock) -> None:
-    peer = Peer(engine)
+async def test_data_received_during_a_request_is_served_after_it(autojump_clock: MockClock) -> None:
+    peer = Peer()
 
     async def slow() -> None:
         await trio.sleep(5)
@@ -544,10 +538,10 @@ class Unhurried(trio.abc.Stream):
         await self._stream.aclose()
 
 
-async def test_a_request_that_comes_while_its_reader_changes_is_served(engine: Engine) -> None:
+async def test_a_request_that_comes_while_its_reader_changes_is_served() -> None:
     """The task that watches for disconnects reads the request just as it is cancelled."""
     theirs, ours = memory_stream_pair()
-    connection = ServerConnection(Unhurried(theirs), engine=engine, date=DATE)
+    connection = ServerConnection(Unhurried(theirs), date=DATE)
     await ours.send_all(GET)
     assert await connection.next_request() is not None
 
@@ -564,8 +558,8 @@ async def test_a_request_that_comes_while_its_reader_changes_is_served(engine: E
         assert await connection.next_request() is not None
 
 
-async def test_a_slow_body_times_out(engine: Engine, autojump_clock: MockClock) -> None:
-    peer = Peer(engine, Limits(head_seconds=10, body_bytes_per_second_min=1024))
+async def test_a_slow_body_times_out(autojump_clock: MockClock) -> None:
+    peer = Peer(Limits(head_seconds=10, body_bytes_per_second_min=1024))
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n")
     assert await peer.connection.next_request() is not None
 

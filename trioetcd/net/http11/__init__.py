@@ -1,4 +1,4 @@
-"""An HTTP/1.1 client and server for Trio streams. Only this package imports h11 and httptools.
+"""An HTTP/1.1 client and server for Trio streams. Only this package imports h11.
 
 `ServerConnection` and `ClientConnection` each drive one connection. A `Reaper` enforces server timeouts. The server is
 fastest on a `LeanSocketStream` with an `EpollReader`.
@@ -9,7 +9,6 @@ As in h11, the *head* of a message is its request line or status line plus its h
 from __future__ import annotations
 
 from trioetcd.net.http11.client import ClientConnection, ClientExchange
-from trioetcd.net.http11.engines import Engine
 from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.messages import (
     BadBody,
@@ -39,7 +38,6 @@ __all__ = [
     "ClientExchange",
     "ClientGone",
     "DateField",
-    "Engine",
     "HeaderCache",
     "HeaderList",
     "Headers",

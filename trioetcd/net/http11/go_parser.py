@@ -1,8 +1,7 @@
 """A fallback request parser that follows Go's net/http.
 
-Go is more lenient than httptools and h11. It accepts unregistered methods, bare LF line endings, HTTP/1.2, folded
-headers, and Content-Length combined with Transfer-Encoding. This parser is slow, so it only runs on requests that the
-main parser rejects.
+It runs only on requests that h11 rejects. Go accepts some of them, such as those with an empty Content-Length or a
+non-ASCII target, and has its own error responses for the others.
 """
 
 from __future__ import annotations

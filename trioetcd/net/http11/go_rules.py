@@ -1,4 +1,4 @@
-"""Request validation rules of Go's server that differ from those of httptools and h11."""
+"""Request validation rules of Go's server that differ from those of h11."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ def make_request(*, method: str, target: bytes, headers: Headers, version: tuple
         headers.pop(b"transfer-encoding", None)  # not defined in HTTP/1.0
     check_head(method=method, target=target, headers=headers, version=version)
     chunked = b"transfer-encoding" in headers
-    if chunked:
-        headers.pop(b"content-length", None)
+    length = headers.pop(b"content-length", None)  # cached headers are shared by requests of any length
     return Request(
         method=method,
         target=target.decode("latin-1"),
@@ -34,7 +33,7 @@ def make_request(*, method: str, target: bytes, headers: Headers, version: tuple
         keep_alive=keeps_alive(headers, version_1_0=version_1_0),
         version_1_0=version_1_0,
         upgrade=b"upgrade" in headers and requests_websocket(method, headers),
-        body_bytes=None if chunked else int(headers.get(b"content-length") or 0),
+        body_bytes=None if chunked else int(length or 0),
     )
 
 

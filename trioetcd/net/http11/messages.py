@@ -120,8 +120,8 @@ class Request:
         self.started_call: Any = None  # the state of its inline call, when the connection's task has to finish it
         self.memo: Any = None  # caches a value derived only from the request line and headers
 
-    def again(self, body: bytes | None) -> Request:
-        """Return a copy with a different body. The headers are shared and must not be modified."""
+    def again(self, body_bytes: int, body: bytes | None = None) -> Request:
+        """Return a copy with a different body, if it has arrived. The headers are shared and must not be modified."""
         request = Request.__new__(Request)
         request.method = self.method
         request.target = self.target
@@ -129,7 +129,7 @@ class Request:
         request.keep_alive = self.keep_alive
         request.version_1_0 = self.version_1_0
         request.upgrade = self.upgrade
-        request.body_bytes = self.body_bytes
+        request.body_bytes = body_bytes
         request.body = body
         request.parts = []
         request.complete = body is not None
@@ -161,8 +161,7 @@ class Request:
     def expects_continue(self) -> bool:
         """True if the client waits for `100 Continue` before it sends its body."""
         expected = self.headers.get(b"expect", b"").lower()
-        has_body = self.headers.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in self.headers
-        return b"100-continue" in expected and has_body and not self.version_1_0
+        return b"100-continue" in expected and self.body_bytes != 0 and not self.version_1_0
 
     def head_bytes(self) -> bytes:
         """Serialize the request line and headers for the WebSocket library, which parses them itself."""

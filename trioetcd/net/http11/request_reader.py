@@ -2,12 +2,11 @@
 
 The request line and headers are buffered until complete, and then tried against the following, in order:
 
-    HeaderCache        a cache shared by all connections
-    the engine        httptools or h11
+    HeaderCache       a cache shared by all connections
+    parse_head        h11
     parse_go_head     a fallback that follows Go's net/http, which etcd uses
 
-Because of the fallback, both engines accept the same requests and report the same errors. Pipelined requests stay in
-the buffer until `take` is called.
+Pipelined requests stay in the buffer until `take` is called.
 
 If the first line of a connection is not HTTP/1, the connection is closed without a response, as etcd's connection
 multiplexer (cmux) does.
@@ -16,11 +15,11 @@ multiplexer (cmux) does.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final
 
 from trioetcd.net.http11.bodies import BodyReader, ChunkedBody, SizedBody
 from trioetcd.net.http11.go_parser import parse_go_head
+from trioetcd.net.http11.h11_parser import parse_head
 from trioetcd.net.http11.header_cache import HEAD_END, HeaderCache
 from trioetcd.net.http11.messages import BadRequest, HttpError, NotHttp, Request
 
@@ -30,18 +29,12 @@ _FIRST_LINE: Final = re.compile(rb"[^ \n]* [^ \n]* HTTP/\+?0*1\.\+?[0-9]+\r?\n")
 _FIRST_LINE_BYTES_MAX: Final = 4096
 
 
-HeadParser = Callable[[bytes], Request]
-"""Parses a request up to and including the blank line. If it raises BadRequest, the fallback parser is tried."""
-
-
 class RequestReader:
     """A sans-I/O request parser."""
 
-    def __init__(self, *, parse_head: HeadParser, header_cache: HeaderCache, head_bytes_max: int) -> None:
+    def __init__(self, *, header_cache: HeaderCache, head_bytes_max: int) -> None:
         self.error: HttpError | None = None  # a parse error, which is fatal to the connection
-        self._parse_head = parse_head
         self._header_cache = header_cache
-        self._find_known = header_cache.find
         self._head_bytes_max = head_bytes_max
         self._buffer = bytearray()
         self._searched = 0  # offset at which to resume searching for the blank line
@@ -68,11 +61,11 @@ class RequestReader:
         if self._buffer or self._open is not None or self.error is not None:
             return None
         head, end, body = data.partition(HEAD_END)
-        request = self._find_known(head)
-        if request is None or len(body) != request.body_bytes or not end:
+        known = self._header_cache.find(head) if end else None
+        if known is None or known[1] != len(body):
             return None
         self._is_first = False
-        return request, body
+        return known[0], body
 
     def feed(self, data: bytes) -> None:
         """Buffer received data, moving body data to the current request's `parts`."""
@@ -107,8 +100,9 @@ class RequestReader:
             return None
         self._searched = 0
         head = bytes(self._buffer[:end])
-        request = self._header_cache.get(head)
-        if request is None:
+        if (known := self._header_cache.find(head.removesuffix(HEAD_END))) is not None:
+            request = known[0].again(known[1])
+        else:
             request = self._parse(head)
             self._header_cache.learn(head, request)
         del self._buffer[:end]
@@ -127,7 +121,7 @@ class RequestReader:
 
     def _parse(self, head: bytes) -> Request:
         try:
-            return self._parse_head(head)
+            return parse_head(head)
         except BadRequest:
             return parse_go_head(head)
 

@@ -17,7 +17,6 @@ from typing import Final, Protocol
 
 import trio
 
-from trioetcd.net.http11.engines import Engine, head_parser
 from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.incoming import Incoming, ReplayStream
 from trioetcd.net.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
@@ -78,7 +77,6 @@ class ServerConnection:
         self,
         stream: trio.abc.Stream,
         *,
-        engine: Engine = "httptools",
         limits: Limits | None = None,
         date: DateField | None = None,
         header_cache: HeaderCache | None = None,
@@ -89,7 +87,6 @@ class ServerConnection:
         """Called when data arrives and after the connection's task has handled a request."""
         self._stream = stream
         self._reader = RequestReader(
-            parse_head=head_parser(engine),
             header_cache=HeaderCache() if header_cache is None else header_cache,
             head_bytes_max=self.limits.head_bytes_max,
         )
@@ -241,7 +238,7 @@ class ServerConnection:
         """
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        self._request = self._current_request().again(self._body)
+        self._request = self._current_request().again(len(self._body), self._body)
         self._request.started_call = started_call
         self._returned = True
         self._end_inline(stream)

@@ -1,4 +1,4 @@
-"""The portable, pure-Python request parser, based on h11. It is about ten times slower than httptools."""
+"""Parses a request line and its headers with h11."""
 
 from __future__ import annotations
 
