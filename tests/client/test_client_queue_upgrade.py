@@ -1,0 +1,103 @@
+"""Workers of an earlier release and of this one share a queue."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.client.flavors import Flavor, for_each_client
+from tests.harness.releases import extract_earlier_version
+from trioetcd.testing.server import MemoryServer
+
+pytestmark = pytest.mark.process
+
+WORKER = """
+import sys
+sys.path.insert(0, sys.argv[1])
+from trioetcd.client import blocking
+assert blocking.__file__.startswith(sys.argv[1])
+
+with blocking.connect([sys.argv[2]]) as client:
+    for line in sys.stdin:
+        command, name, *values = line.split()
+        queue = client.within(30).queue(name)
+        if command == "put":
+            for value in values:
+                queue.put(value)
+            print("stored", flush=True)
+        elif command == "get":
+            print(queue.get().decode(), flush=True)
+        else:
+            with queue.work() as item:
+                print(item.decode(), flush=True)
+                if command == "hold":
+                    sys.stdin.readline()
+"""
+
+
+class OldWorker:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self._process = process
+
+    def send(self, line: str) -> None:
+        print(line, file=self._process.stdin, flush=True)
+
+    def receive(self) -> str:
+        return self._process.stdout.readline().strip()
+
+    def do(self, line: str) -> str:
+        self.send(line)
+        return self.receive()
+
+
+@pytest.fixture(scope="module")
+def etcd() -> Iterator[MemoryServer]:
+    with MemoryServer() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def old(etcd: MemoryServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[OldWorker]:
+    tree: Path = extract_earlier_version(tmp_path_factory.mktemp("release"), "0.3.0")
+    command = [sys.executable, "-c", WORKER, str(tree), etcd.endpoints[0]]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        yield OldWorker(process)
+        process.kill()
+
+
+@pytest.mark.parametrize("name", ["jobs", "app/jobs"])
+@for_each_client
+async def test_old_and_new_workers_respect_each_others_claims(
+    flavor: Flavor, etcd: MemoryServer, old: OldWorker, name: str
+) -> None:
+    async with flavor.connect(etcd.endpoints) as client:
+        queue = client.queue(name)
+        assert old.do(f"put {name} 1 2 3") == "stored"
+        async with queue.work() as item:
+            await queue.put("4")
+            assert (item, old.do(f"get {name}"), old.do(f"hold {name}")) == (b"1", "2", "3")
+            assert await queue.get() == b"4"
+        with pytest.raises(TimeoutError):
+            await flavor.within(0.2, client, lambda client: client.queue(name).get())
+        old.send("done")
+        assert old.do(f"put {name}") == "stored"  # the old worker has left its block
+        assert (await client.get("", prefix=True)).count == 0
+
+
+@for_each_client
+async def test_racing_workers_receive_each_item_once(flavor: Flavor, etcd: MemoryServer, old: OldWorker) -> None:
+    items, rounds = [str(number) for number in range(40)], 10
+    assert old.do(f"put app/jobs {' '.join(items)}") == "stored"
+    received = []
+    async with flavor.connect(etcd.endpoints) as client:
+        queue = client.queue("app/jobs")
+        for _ in range(rounds):
+            old.send("work app/jobs\nget app/jobs")
+            async with queue.work() as item:
+                received += [item.decode(), (await queue.get()).decode(), old.receive(), old.receive()]
+        assert sorted(received) == sorted(items)
+        assert (await client.get("", prefix=True)).count == 0
