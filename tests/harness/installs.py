@@ -13,7 +13,12 @@ from tests.harness.tiers import require, require_full_run
 
 PYTHON_ETCD3 = ("etcd3==0.12.0", "tenacity==9.2.1")
 NODE_ETCD3 = ("etcd3@1.1.2", "@grpc/grpc-js@1.14.7")
-KUBERNETES = "kubernetes-server=1.34.3"
+CONDA_PACKAGES = {
+    "age": "age=1.3.1",
+    "age-keygen": "age=1.3.1",
+    "kube-apiserver": "kubernetes-server=1.34.3",
+    "weed": "seaweedfs=4.18",
+}
 INSTALL_SECONDS_MAX = 300
 
 
@@ -34,12 +39,28 @@ def node_etcd3() -> Path:
 
 
 def kube_apiserver() -> str:
-    """Return the path of kube-apiserver: the one on PATH, or else conda-forge's, installed with micromamba."""
+    return conda_program("kube-apiserver")
+
+
+def conda_program(name: str) -> str:
+    """Return the path of a program: the one on PATH, or else conda-forge's, installed with micromamba."""
     require_full_run()
-    if path := shutil.which("kube-apiserver"):
+    if path := shutil.which(name):
         return path
-    command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", KUBERNETES]
-    return str(_installed(KUBERNETES.replace("=", "-"), command) / "env/bin/kube-apiserver")
+    package = CONDA_PACKAGES[name]
+    command = [require("micromamba"), "create", "--quiet", "--yes", "--prefix=./env", "-c", "conda-forge", package]
+    return str(_installed(package.replace("=", "-"), command) / "env/bin" / name)
+
+
+def promtool() -> str:
+    """Return the path of promtool: the one on PATH, or else Debian's. conda-forge's Prometheus does not include it."""
+    require_full_run()
+    if path := shutil.which("promtool"):
+        return path
+    require("apt-get")
+    # Installing the package would start a Prometheus server. Debian 12 has no separate package for the tool.
+    script = "(apt-get -qq download promtool || apt-get -qq download prometheus) && dpkg-deb -x ./*.deb ."
+    return str(_installed("promtool", ["sh", "-c", script]) / "usr/bin/promtool")
 
 
 def _installed(name: str, command: list[str]) -> Path:

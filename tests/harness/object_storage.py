@@ -1,0 +1,167 @@
+"""A real S3 server (SeaweedFS) on loopback, and a relay that makes it slow or unreachable.
+
+Clients always get an explicit endpoint and static credentials. Without them, they would contact AWS and the instance
+metadata address.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+
+from obstore.exceptions import BaseError
+from obstore.store import S3Store
+
+from tests.harness.calls import wait_for
+from tests.harness.certificates import Certificates
+from tests.harness.installs import conda_program
+from tests.harness.servers import ServerError, free_ports
+
+BUCKET = "backups"
+ACCESS_KEY, SECRET_KEY = "test-access-key", "test-secret-key"
+_PARTS = ("master", "volume", "filer", "s3")
+
+
+def client_environment(endpoint: str, base: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return an environment with `endpoint` instead of any AWS or proxy settings."""
+    kept = {name: value for name, value in base.items() if not _redirects_clients(name.upper())}
+    return kept | {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+
+
+def _redirects_clients(name: str) -> bool:
+    return name.startswith(("AWS_", "SSL_CERT_")) or name.endswith("_PROXY")
+
+
+@contextmanager
+def s3_server(folder: Path, certificates: Certificates | None = None) -> Iterator[int]:
+    """Run a server that has `BUCKET`, and yield its port. With `certificates`, that port uses TLS."""
+    folder.mkdir(exist_ok=True)
+    identity = {
+        "name": "test",
+        "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}],
+        "actions": ["Admin"],
+    }
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    names = [f"{part}.port{kind}" for part in _PARTS for kind in ("", ".grpc")]
+    *others, tls_port = free_ports(len(names) + 1)
+    ports = dict(zip(names, others, strict=True))
+    flags = {
+        **ports,
+        "ip": "127.0.0.1",
+        "master.telemetry": "false",
+        "master.peers": "none",
+        "master.volumeSizeLimitMB": 256,
+        "volume.max": 32,
+        "volume.minFreeSpace": "1MiB",
+        "dir": ".",
+        "s3": "true",
+        "s3.config": "s3.json",
+        "s3.port.iceberg": 0,
+        "s3.localSocket": "s3.sock",
+        "filer.localSocket": "filer.sock",
+    }
+    if certificates is not None:
+        flags |= {
+            "s3.port.https": tls_port,
+            "s3.cert.file": certificates.member_certificate,
+            "s3.key.file": certificates.member_key,
+        }
+    endpoint = f"http://127.0.0.1:{ports['s3.port']}"
+    command = [conda_program("weed"), "server", *(f"-{name}={value}" for name, value in flags.items())]
+    with (folder / "weed.log").open("wb") as log:
+        process = subprocess.Popen(command, cwd=folder, env=client_environment(endpoint), stdout=log, stderr=log)
+    client = S3Store(
+        BUCKET,
+        endpoint=endpoint,
+        aws_endpoint_url_s3=endpoint,
+        access_key_id=ACCESS_KEY,
+        secret_access_key=SECRET_KEY,
+        client_options={"allow_http": True, "timeout": timedelta(seconds=5)},
+        retry_config={"max_retries": 0},
+    )
+
+    def is_ready() -> bool | None:
+        if process.poll() is not None:
+            raise ServerError(f"SeaweedFS exited:\n{(folder / 'weed.log').read_text()[-3000:]}")
+        try:
+            client.put("ready", b"yes")  # an administrator's first write creates the bucket
+        except (BaseError, FileNotFoundError):
+            return None
+        return True
+
+    try:
+        wait_for(is_ready, f"SeaweedFS (see {folder})", seconds_max=120, every=0.5)
+        yield ports["s3.port"] if certificates is None else tls_port
+    finally:
+        process.kill()
+        process.wait()
+        for part in _PARTS:  # these paths cannot be configured
+            Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
+
+
+class Relay(ThreadingTCPServer):
+    """Forwards connections to a port on loopback, with the faults that its attributes select."""
+
+    daemon_threads = True
+
+    def __init__(self, target: int) -> None:
+        super().__init__(("127.0.0.1", 0), _Forward)
+        self.target = target
+        self.endpoint = f"http://127.0.0.1:{self.server_address[1]}"
+        self.is_down = False
+        self.loses_responses = False
+        self.large_uploads = threading.Event()
+        """While this is clear, a request is held after its first megabyte."""
+        self.large_uploads.set()
+        self.upload_bytes_per_second = float("inf")
+        self.requests: list[bytes] = []
+
+    @contextmanager
+    def running(self) -> Iterator[Relay]:
+        thread = threading.Thread(target=self.serve_forever, args=(0.05,))
+        thread.start()
+        try:
+            yield self
+        finally:
+            self.large_uploads.set()
+            self.shutdown()
+            thread.join()
+            self.server_close()
+
+
+class _Forward(BaseRequestHandler):
+    server: Relay
+
+    def handle(self) -> None:
+        with socket.create_connection(("127.0.0.1", self.server.target)) as upstream:
+            responses = threading.Thread(target=self._respond, args=(upstream,), daemon=True)
+            responses.start()
+            relay, request_bytes = self.server, 0
+            with suppress(OSError):
+                while (data := self.request.recv(1 << 16)) and not relay.is_down:
+                    if data.startswith((b"GET /", b"PUT /", b"POST /")):
+                        relay.requests.append(data.partition(b"\r\n")[0])
+                        request_bytes = 0
+                    if (request_bytes := request_bytes + len(data)) > 1 << 20:
+                        relay.large_uploads.wait()
+                    time.sleep(len(data) / relay.upload_bytes_per_second)
+                    upstream.sendall(data)
+            with suppress(OSError):
+                upstream.shutdown(socket.SHUT_RDWR)
+            responses.join()
+
+    def _respond(self, upstream: socket.socket) -> None:
+        with suppress(OSError):
+            while (data := upstream.recv(1 << 16)) and not self.server.loses_responses:
+                self.request.sendall(data)
+        with suppress(OSError):
+            self.request.shutdown(socket.SHUT_RDWR)
