@@ -95,7 +95,7 @@ class Alarms:
         self._model.corrupt_members |= {member_id for _, member_id in expected}
         if not config.corrupt_check_interval_seconds:
             await clients.call(m.CompactionRequest(revision=revision), clients.voter_route())
-        seconds = 3 * interval + 14 * self._health.bound_seconds  # a check may be incomplete, and pause
+        seconds = 2 * (interval + self._health.bound_seconds)  # a check in progress may miss the change
         await cluster.wait_for(
             lambda: expected <= self._model.alarms.keys(), "corruption to be detected", timeout_seconds=seconds
         )

@@ -19,7 +19,11 @@ from tempfile import TemporaryDirectory
 from tests.simulation.planted_bugs import BUGS, Bug
 
 ROOT = Path(__file__).resolve().parents[2]
-TESTS = {"simulation": ("tests.simulation", "--no-reduce"), "storage": ("tests.storage.model",)}
+TESTS = {
+    "simulation": ("tests.simulation", "--no-reduce"),
+    "standby": ("tests.standby.simulation", "--no-reduce"),
+    "storage": ("tests.storage.model",),
+}
 """The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""
 
 

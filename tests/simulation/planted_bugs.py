@@ -12,7 +12,7 @@ class Bug(NamedTuple):
     module: str
     old: str
     new: str
-    test: str = "simulation"  # or "storage", for the model test on real LevelDB
+    test: str = "simulation"  # the test that must find it: a key of `mutants.TESTS`
 
 
 BUGS = [

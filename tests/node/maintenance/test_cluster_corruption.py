@@ -179,12 +179,17 @@ async def test_a_follower_that_lags_behind_steady_writes_is_compared(autojump_cl
         assert await blamed(leader, 0) == {follower.id}
 
 
-async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autojump_clock):
+@pytest.mark.parametrize("is_partitioned", [False, True])
+async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autojump_clock, is_partitioned):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         leader, follower, _ = await leader_first(cluster)
         rot(follower)
-        await follower.stop()
+        if is_partitioned:
+            cluster.isolate(follower)
+        else:
+            await follower.stop()
         await leader.client.compact(2)
         assert not await blamed(leader)
-        await follower.start()
+        cluster.heal()
+        await cluster.start_all()
         assert await blamed(leader) == {follower.id}

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -41,14 +41,18 @@ _LAG_SECONDS: Final = 2.0
 _LAG_POLL_SECONDS: Final = 0.2
 
 _RETRY_PAUSE_FACTOR: Final = 10
-"""An incomplete check of a compaction is repeated after this many times its duration, which limits the CPU cost."""
+"""An incomplete check of a compaction is repeated after this many times the hashing time, to limit the CPU cost."""
 
 _CORRUPT: Final = int(m.AlarmType.CORRUPT)
 
 
-async def collect_hashes(
-    machine: StateMachine, peers: Sequence[Member], source: HashSource, log: Logger
-) -> tuple[HashKv, dict[int, PeerHash]]:
+class Hashes(NamedTuple):
+    own: HashKv
+    peers: dict[int, PeerHash]  # by member ID
+    own_seconds: float
+
+
+async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source: HashSource, log: Logger) -> Hashes:
     """Hash the latest revision here and on `peers`. Peers that provide no hash are logged and omitted.
 
     All members start together, so that a compaction is unlikely to come between them. May raise `ApiError`.
@@ -69,8 +73,8 @@ async def collect_hashes(
             nursery.start_soon(fetch, peer)
         try:
             own = await hash_keys(machine, revision)
-            now = trio.current_time()
-            nursery.cancel_scope.deadline = now + PEER_SECONDS + PEER_SLOWDOWN_MAX * (now - started)
+            own_seconds = trio.current_time() - started
+            nursery.cancel_scope.deadline = trio.current_time() + PEER_SECONDS + PEER_SLOWDOWN_MAX * own_seconds
         except ApiError as error:  # the nursery would wrap it in an exception group
             own = error
             nursery.cancel_scope.cancel()
@@ -79,7 +83,7 @@ async def collect_hashes(
     for peer in peers:
         if peer.id not in hashes:
             _log_skipped(log, peer.id, reasons.get(peer.id, f"timed out after {trio.current_time() - started:.0f} s"))
-    return own, hashes
+    return Hashes(own, hashes, own_seconds)
 
 
 async def _fetch_when_applied(source: HashSource, urls: Sequence[str], revision: int) -> PeerHash:
@@ -109,7 +113,7 @@ def _peers_of(machine: StateMachine, member_id: int) -> list[Member]:
 
 async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source: HashSource, log: Logger) -> None:
     """Raise `StartRefused` if any peer has a different hash at this member's revision."""
-    own, peers = await collect_hashes(machine, _peers_of(machine, member_id), source, log)
+    own, peers, _ = await collect_hashes(machine, _peers_of(machine, member_id), source, log)
     compared = {one: peer.hash for one, peer in peers.items() if _is_comparable(own, one, peer, log)}
     different = [f"{one:x}" for one in sorted(compared) if compared[one] != own.hash]
     log.info(
@@ -151,6 +155,7 @@ class CorruptionCheck:
     ) -> None:
         self._after_compactions = after_compactions
         self._compacted = machine.store.compact_revision  # as of the last complete check
+        self._hash_seconds = 0.0  # how long this member's last hash took
         self._machine = machine
         self._leadership = leadership
         self._reads = reads
@@ -166,7 +171,7 @@ class CorruptionCheck:
         task_status.started()
         while True:
             await trio.sleep(self._interval_seconds)
-            started, compacted = trio.current_time(), self._machine.store.compact_revision
+            compacted = self._machine.store.compact_revision
             if not self._leadership.is_leader or (self._after_compactions and compacted == self._compacted):
                 continue
             try:
@@ -178,13 +183,13 @@ class CorruptionCheck:
             if result != "incomplete":
                 self._compacted = compacted
             elif self._after_compactions:
-                await trio.sleep(_RETRY_PAUSE_FACTOR * (trio.current_time() - started))
+                await trio.sleep(_RETRY_PAUSE_FACTOR * self._hash_seconds)
 
     async def _check(self) -> str:
         """Compare hashes, raise any alarms and return the outcome. May raise `ApiError`."""
         machine, own_id = self._machine, self._leadership.member_id
         peers = _peers_of(machine, own_id)
-        own, hashes = await collect_hashes(machine, peers, self._source, self._log)
+        own, hashes, self._hash_seconds = await collect_hashes(machine, peers, self._source, self._log)
         await self._reads.wait_linearizable()
         states = {own_id: f"{own.hash:08x}"}
         for member_id, peer in hashes.items():
