@@ -76,6 +76,7 @@ nav:
       - docs/TLS.md
       - docs/UPGRADING.md
       - docs/MIGRATION.md
+      - docs/BACKUP.md
       - docs/STANDBY.md
       - docs/KUBERNETES.md
       - docs/PROXY.md

@@ -68,7 +68,12 @@ BANS = (
     Ban(
         "trio.to_thread.",
         "blocking work is passed in",
-        owners=("production/environment.py", "cli/process/log_control.py", "cli/replication/runtime.py"),
+        owners=(
+            "production/environment.py",
+            "cli/process/log_control.py",
+            "cli/replication/runtime.py",
+            "cli/ctl/snapshot.py",
+        ),
     ),
     Ban(
         "threading.",

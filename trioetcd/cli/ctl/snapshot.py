@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import posixpath
 import re
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
 from io import BufferedIOBase
 from pathlib import Path
@@ -19,7 +23,10 @@ from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import CtlGroup, Duration
 from trioetcd.cli.output_file import output_file
+from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
+from trioetcd.standby.stores import Cipher, Store
+from trioetcd.standby.stores.directory import Directory
 
 _DIGEST_BYTES: Final = 32
 
@@ -41,54 +48,85 @@ def snapshot() -> None:
 
 
 @snapshot.command(needs="snapshot save expects one argument <filename>")
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False))
 @click.option("--every", type=Duration(), help="Save a snapshot at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(min=1), default=None, help="Number of snapshots to keep with --every.")
+@recipient_option
 @unbounded
-async def save(call: Invocation, file: Path, every: float | None, keep: int | None) -> None:
-    """Save a snapshot of a member to FILE.
+async def save(call: Invocation, file: str, every: float | None, keep: int | None, encrypt: Cipher | None) -> None:
+    """Save a snapshot of a member to FILE, which may be an s3:// URL.
 
-    FILE is written atomically and is readable only by its owner.
+    FILE is written atomically. A local file is readable only by its owner.
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues.
     """
+    if every is None and keep is not None:
+        raise bad_arguments("--keep requires --every")
+    folder, name = posixpath.split(file) if is_url(file) else (str(Path(file).parent), Path(file).name)
+    if is_url(file) and not (name and is_url(folder)):
+        raise bad_arguments("the URL must name an object, as in s3://BUCKET/backup.snap")
+    with _refusing(file):
+        store = open_store(folder)
     if every is None:
-        if keep is not None:
-            raise bad_arguments("--keep requires --every")
-        await _save(call, file)
+        await _save(call, store, name, encrypt)
         return
+    stem, suffix = Path(name).stem, Path(name).suffix
     while True:
         started = trio.current_time()
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         try:
-            await _save(call, file.with_stem(f"{file.stem}-{stamp}"))
-        except (EtcdError, Refusal) as error:
+            await _save(call, store, f"{stem}-{stamp}{suffix}", encrypt)
+            if keep:
+                with _refusing(file):
+                    await trio.to_thread.run_sync(_remove_old, store, stem, suffix, keep)
+        except Refusal as error:
             click.echo(f"Error: {escape_text(str(error))}", err=True)
-        else:
-            _remove_old(file, keep)
         await trio.sleep_until(started + every)
 
 
-def _remove_old(file: Path, keep: int | None) -> None:
+def _remove_old(store: Store, stem: str, suffix: str, keep: int) -> None:
     """Delete all but the newest `keep` snapshots that `--every` created."""
-    name = re.compile(re.escape(file.stem) + r"-\d{8}T\d{6}Z" + re.escape(file.suffix))
-    saved = sorted(path for path in file.parent.iterdir() if name.fullmatch(path.name))
-    for path in saved[:-keep] if keep else ():
-        path.unlink()
+    pattern = re.compile(re.escape(stem) + r"-\d{8}T\d{6}Z" + re.escape(suffix))
+    for name in sorted(filter(pattern.fullmatch, store.list()))[:-keep]:
+        store.delete(name)
 
 
-async def _save(call: Invocation, file: Path) -> None:
+@contextmanager
+def _refusing(location: str) -> Iterator[None]:
     try:
-        with output_file(file) as output:
-            version = await _receive(call.client, output)
+        yield
     except EtcdError as error:
         raise Refusal(error.message, Exit.INTERRUPTED) from error
     except OSError as error:
-        raise Refusal(f"{file}: {error.strerror or error}", Exit.INTERRUPTED) from error
-    click.echo(f"Snapshot saved at {file}")
+        raise Refusal(f"{location}: {error.strerror or error}", Exit.INTERRUPTED) from error
+
+
+async def _save(call: Invocation, store: Store, name: str, encrypt: Cipher | None) -> None:
+    location = store.locate(name)
+    with _refusing(location):
+        async with _output(store, name) as output:
+            if encrypt is None:
+                version = await _receive(call.client, output)
+            else:
+                with tempfile.TemporaryFile() as plaintext:
+                    version = await _receive(call.client, plaintext)
+                    plaintext.seek(0)
+                    await trio.to_thread.run_sync(encrypt, plaintext, output)
+    click.echo(f"Snapshot saved at {location}")
     if version:
         click.echo(f"Server version {escape_line(version)}")
+
+
+@asynccontextmanager
+async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
+    if isinstance(store, Directory):  # the user's own directory, in which the name may be a link or a pipe
+        with output_file(Path(store.locate(name))) as file:
+            yield file
+    else:
+        with store.staging() as file:
+            yield file
+            await trio.to_thread.run_sync(store.put, name, file)
 
 
 async def _receive(client: Client, file: BufferedIOBase) -> str:
