@@ -21,6 +21,15 @@ class Action(IntEnum):
     """Record an `error`, or else that the hashes matched at `revision`."""
     OPEN = 5
     """Become a normal cluster if the store is at `revision`, after skipping `bump` revisions."""
+    DEMOTE = 6
+    """Become a standby and start a session, if the store is at `revision` and `session` is the latest.
+
+    `data` is a `StandbyResponse` with the `source_id` and `checksum` to continue from.
+    """
+    LOAD = 7
+    """Store `data` as chunk number `revision` of a snapshot of the source."""
+    INSTALL = 8
+    """Replace the data with the loaded snapshot, which is at `revision`. `data` is as for DEMOTE."""
 
 
 @message("trioetcdpb.StandbyRequest")
@@ -56,3 +65,7 @@ class StandbyResponse:
     """Only used by 0.3.0: identifies the last set of members that were all found to support standby entries."""
     is_full: bool = boolean(13)
     """The data exceeds the responding member's quota. Not replicated, and only set in response to STATUS."""
+    promoted_auth_revision: int = uint64(14)
+    snapshot_chunks: int = int64(15)
+    is_installing: bool = boolean(16)
+    """INSTALL was applied, and the member must swap in the snapshot before it applies another entry."""

@@ -93,3 +93,10 @@ class StandbyUpdated:
 
     request: StandbyRequest | None = nested(1, lambda: StandbyRequest)
     membership: int = uint64(2)
+
+
+@message("trioetcd.storage.StandbyReset")
+class StandbyReset:
+    """Like `StandbyUpdated`, for the actions that 0.3.0 does not have: DEMOTE, LOAD and INSTALL."""
+
+    request: StandbyRequest | None = nested(1, lambda: StandbyRequest)

@@ -29,7 +29,14 @@ from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
 from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
-from trioetcd.storage.internal_ops import HistoryExpired, LeaseExpired, LeasesRemaining, StandbyUpdated, TokenGranted
+from trioetcd.storage.internal_ops import (
+    HistoryExpired,
+    LeaseExpired,
+    LeasesRemaining,
+    StandbyReset,
+    StandbyUpdated,
+    TokenGranted,
+)
 from trioetcd.storage.leases import NO_LEASE, Leases
 from trioetcd.storage.members import Member, Membership, decode_member_context
 from trioetcd.storage.mvcc.cache import CACHE_BYTES_DEFAULT
@@ -131,6 +138,7 @@ class StateMachine:
             HistoryExpired: self._compact,
             TokenGranted: self._grant_token,
             StandbyUpdated: lambda op: self.standby.update(op, self, self._skip_revisions),
+            StandbyReset: lambda op: self.standby.reset(op, self),
         }  # `_load` adds the handlers of each `Component`
         self.counts: Final = OpCounts()
         self.durations = Durations()  # replaced by a running member's; the state never depends on its clock
@@ -221,6 +229,8 @@ class StateMachine:
             return self.store.index.count_live(op.key, end_of(op.range_end)) if op.range_end else 1
         if type(op) is StandbyUpdated and op.request is not None:
             return op.request.deletions
+        if type(op) is StandbyReset:
+            return self._slice_size.deletions  # ends the batch, because no entry may follow INSTALL in it
         lease = self.leases.find(_lease_ended_by(op))
         return 0 if lease is None else len(lease.keys)
 
@@ -324,6 +334,8 @@ class StateMachine:
             raise AssertionError(
                 f"entry {index} of term {term} cannot be applied after entry {before.index} of term {before.term}"
             )
+        if self.standby.status.is_installing:
+            raise AssertionError(f"entry {index} cannot be applied before the standby has installed its snapshot")
         self.applied = make(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:
@@ -531,7 +543,7 @@ class StateMachine:
 
 
 _MAY_TOUCH_MANY: Final = frozenset(
-    {m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired, StandbyUpdated}
+    {m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest, LeaseExpired, StandbyUpdated, StandbyReset}
 )
 
 

@@ -31,6 +31,7 @@ from trioetcd.storage.internal_ops import (
     LeaseExpired,
     LeasesRemaining,
     MemberAttributes,
+    StandbyReset,
     StandbyUpdated,
     TokenGranted,
 )
@@ -73,6 +74,7 @@ _OPERATIONS: Final[dict[int, type]] = {
     61: AlarmEnded,
     70: LearnerLimitSet,
     71: StandbyUpdated,
+    72: StandbyReset,
 }
 _NUMBERS: Final = {cls: number for number, cls in _OPERATIONS.items()}
 

@@ -55,6 +55,7 @@ META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"
 META_DOWNGRADE: Final = META_PREFIX + b"downgrade"  # the target version; absent unless downgrading
 META_STANDBY: Final = META_PREFIX + b"standby"  # a StandbyResponse in protobuf
 META_STANDBY_CHUNKS: Final = META_PREFIX + b"standby-chunk/"  # followed by an 8-byte chunk number
+META_STANDBY_SNAPSHOT: Final = META_PREFIX + b"standby-snapshot/"  # followed by an 8-byte chunk number
 META_LEARNER_LIMIT: Final = META_PREFIX + b"learner-limit"
 META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the last configuration change
 

@@ -1,30 +1,36 @@
 """The replicated state of a standby: a cluster whose data changes only by replaying another cluster's history.
 
-    activate (offline) --> CLAIM --> STAGE, APPLY, REPORT ... --> OPEN --> a normal cluster, permanently
+    activate (offline) or DEMOTE --> CLAIM --> STAGE, APPLY, REPORT, LOAD, INSTALL ... --> OPEN --> a normal cluster
 
 There is one writer at a time. CLAIM starts a session, and requests of earlier sessions are refused from then on, even
 if they were already in flight. Within a session requests are numbered, so a writer may resend one whose outcome it
-does not know. `trioetcd.standby` contains the writers.
+does not know. `trioetcd.standby` contains the writers. Session numbers never repeat, even after a DEMOTE.
+
+INSTALL only sets `is_installing`. The applier then replaces the engine before it applies another entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.proto_codec import decode, encode
+from trioetcd.api.proto_codec import ProtoError, decode, encode
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
+from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.changes import Diverged, State, apply_changes, decode_changes, revision_of
 from trioetcd.storage.component import Component
 from trioetcd.storage.engine import Reader
-from trioetcd.storage.internal_ops import StandbyUpdated
+from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
+from trioetcd.storage.leases import Leases
+from trioetcd.storage.members import Membership
 from trioetcd.storage.mvcc.records import decode_record
-from trioetcd.storage.schema import META_STANDBY, META_STANDBY_CHUNKS, id_key, prefix_end
+from trioetcd.storage.resync import Pairs, resynced_pairs
+from trioetcd.storage.schema import META_STANDBY, META_STANDBY_CHUNKS, META_STANDBY_SNAPSHOT, id_key, prefix_end
 from trioetcd.storage.writes import PendingWrites
 
 READ_ONLY: Final = (
@@ -36,6 +42,16 @@ SUPERSEDED: Final = (Code.ABORTED, "etcdserver: another process has taken over t
 
 BUMP_MAX: Final = 1 << 40
 _STAGED_BYTES_MAX: Final = 1 << 30
+
+
+class ClusterState(State, Protocol):
+    alarms: Alarms
+    members: Membership
+
+
+def reset_remaining_ttls(leases: Leases) -> None:
+    """Forget lease checkpoints. They are not replicated, so they would make leases expire early after a promotion."""
+    leases.checkpoint([m.LeaseCheckpoint(ID=one.id) for one in leases.all.values() if one.remaining_ttl_seconds])
 
 
 class Standby(Component):
@@ -55,20 +71,38 @@ class Standby(Component):
 
     def update(self, op: StandbyUpdated, state: State, skip_revisions: Callable[[int], None]) -> StandbyResponse:
         status, request = self.status, op.request or StandbyRequest()
-        if not self.active:
-            raise ApiError(*NOT_STANDBY)
+        self._check_session(request)
         if request.action == Action.CLAIM:
             status.session, status.sequence = status.session + 1, 0
-            self._take_chunks()
-        elif request.session != status.session:
-            raise ApiError(*SUPERSEDED)
+            self._discard_staged()
         elif request.action == Action.OPEN:
             self._open(request, state, skip_revisions)
         elif request.sequence > status.sequence:
             self._continue_session(request, state)
         status.membership = op.membership
+        return self._respond(state)
+
+    def reset(self, op: StandbyReset, state: ClusterState) -> StandbyResponse:
+        request = op.request or StandbyRequest()
+        if request.action == Action.DEMOTE and not self.status.is_installing:
+            self._demote(request, state)
+        else:
+            self._check_session(request)
+            if request.sequence > self.status.sequence:
+                self._continue_session(request, state)
+        return self._respond(state)
+
+    def _check_session(self, request: StandbyRequest) -> None:
+        if not self.active:
+            raise ApiError(*NOT_STANDBY)
+        if self.status.is_installing:  # the request shares a log entry with INSTALL
+            raise ApiError(Code.UNAVAILABLE, "etcdserver: the standby is installing a snapshot")
+        if request.action != Action.CLAIM and request.session != self.status.session:
+            raise ApiError(*SUPERSEDED)
+
+    def _respond(self, state: State) -> StandbyResponse:
         self._store()
-        return replace(status, header=m.ResponseHeader(revision=state.store.revision))
+        return replace(self.status, header=m.ResponseHeader(revision=state.store.revision))
 
     def _continue_session(self, request: StandbyRequest, state: State) -> None:
         status = self.status
@@ -81,10 +115,64 @@ class Standby(Component):
             self._chunks.append(request.data)
         elif request.action == Action.APPLY:
             self._apply(self._take_chunks() + request.data, state)
+        elif request.action == Action.LOAD:
+            self._load(request)
+        elif request.action == Action.INSTALL:
+            self._install(request, state)
         else:
             status.error = request.error
             status.verified_revision = max(status.verified_revision, request.revision)
         status.sequence = request.sequence
+
+    def _demote(self, request: StandbyRequest, state: ClusterState) -> None:
+        given = _decode_status(request.data)
+        if request.session != self.status.session:
+            raise ApiError(*SUPERSEDED)
+        if request.revision != state.store.revision:
+            raise ApiError(Code.ABORTED, "etcdserver: the cluster is still receiving writes; stop its clients first")
+        self._discard_staged()
+        for alarm in state.alarms.get(m.AlarmType.CORRUPT):
+            if not state.members.knows(alarm.memberID):  # a fence
+                state.alarms.deactivate(alarm.memberID, alarm.alarm)
+        reset_remaining_ttls(state.leases)
+        self.status = StandbyResponse(
+            active=True, session=request.session + 1, source_id=given.source_id, checksum=given.checksum
+        )
+
+    def _load(self, request: StandbyRequest) -> None:
+        status = self.status
+        if request.revision != status.snapshot_chunks:
+            raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: expected snapshot chunk {status.snapshot_chunks}")
+        self._writes.put(id_key(META_STANDBY_SNAPSHOT, status.snapshot_chunks), request.data)
+        status.snapshot_chunks += 1
+
+    def _install(self, request: StandbyRequest, state: State) -> None:
+        _decode_status(request.data)
+        if request.revision <= state.store.revision:  # watchers and hash checks rely on revisions never going back
+            raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
+        # Stored after the last chunk, because the status changes only if the snapshot turns out to be valid.
+        self._writes.put(id_key(META_STANDBY_SNAPSHOT, self.status.snapshot_chunks), request.data)
+        self.status.is_installing = True
+
+    def resynced_pairs(self, engine: Reader) -> Pairs:
+        """Iterate over the engine that results from INSTALL. Raises `TransferDamage` if the snapshot is invalid."""
+        count = self.status.snapshot_chunks
+        given = _decode_status(engine.get(id_key(META_STANDBY_SNAPSHOT, count)) or b"")
+        status = replace(
+            self.status,
+            source_id=given.source_id,
+            checksum=given.checksum,
+            error="",
+            snapshot_chunks=0,
+            is_installing=False,
+        )
+        return resynced_pairs(engine, chunk_count=count, status=encode(status))
+
+    def abandon_snapshot(self, error: str) -> None:
+        """Keep the current data after an INSTALL whose snapshot is invalid."""
+        self._discard_staged()
+        self.status.error, self.status.is_installing = error, False
+        self._store()
 
     def _apply(self, data: bytes, state: State) -> None:
         status, before = self.status, state.store.revision
@@ -109,10 +197,17 @@ class Standby(Component):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the standby is at revision {state.store.revision}")
         if not 0 <= request.bump <= BUMP_MAX:
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: the revision bump must be between 0 and {BUMP_MAX}")
-        self._take_chunks()
+        self._discard_staged()
         self.status.active, self.status.promoted_revision = False, request.revision
+        self.status.promoted_auth_revision = state.auth.revision
         if request.bump:
             skip_revisions(request.bump)
+
+    def _discard_staged(self) -> None:
+        self._take_chunks()
+        for number in range(self.status.snapshot_chunks + self.status.is_installing):
+            self._writes.delete(id_key(META_STANDBY_SNAPSHOT, number))
+        self.status.snapshot_chunks = 0
 
     def _take_chunks(self) -> bytes:
         chunks, self._chunks = self._chunks, []
@@ -126,3 +221,11 @@ class Standby(Component):
 
     def digest_items(self) -> list[object]:
         return [encode(self.status), len(self._chunks)] if self.active else []
+
+
+def _decode_status(data: bytes) -> StandbyResponse:
+    try:
+        status: StandbyResponse = decode(StandbyResponse, data)
+    except ProtoError as error:
+        raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: invalid standby status: {error}") from error
+    return status

@@ -129,6 +129,7 @@ class Applier:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Apply one batch per event loop iteration until cancelled. An engine error stops the member."""
         task_status.started()
+        await self._finish_resync()
         while True:
             await self._queued.wait()
             self.is_waiting_for_engine = True
@@ -143,6 +144,7 @@ class Applier:
                 await self._apply_entries()
             else:
                 await self._apply_conf_change(head)
+            await self._finish_resync()
             self._publish()
             if self._queue:
                 self._queued.set()
@@ -202,6 +204,12 @@ class Applier:
     async def _install(self, metadata: SnapshotMetadata) -> None:
         await self._snapshotter.install(metadata, self._note_loaded)
         self._queue.popleft()
+
+    async def _finish_resync(self) -> None:
+        """Swap in a standby's staged snapshot. The entry that requested it counts as applied only afterwards."""
+        while self._machine.standby.status.is_installing:
+            await self._snapshotter.install_staged(self._note_loaded)
+            self._wake_compactor()
 
     def _note_loaded(self) -> None:
         self._proposals.note_snapshot()

@@ -117,6 +117,14 @@ class WalWriter:
             self._work.set()
             await self._commit_waiters.park()
 
+    async def wait_durable(self) -> None:
+        """Wait until everything that was added so far is durable, including the commit index and snapshot markers."""
+        batch = self.next_batch()
+        batch.must_sync = True
+        self._work.set()
+        while batch is self.pending or batch is self.writing:
+            await self._commit_waiters.park()
+
     async def persist(self, run_in_thread: RunBlocking) -> WalBatch:
         """Make the pending batch durable and visible to the core, and return it. Raises `DiskFailure`."""
         batch, self.pending = self.next_batch(), None

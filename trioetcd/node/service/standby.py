@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import cast
+from typing import Final, cast
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.node.service.headers import Headers
-from trioetcd.storage.internal_ops import StandbyUpdated
+from trioetcd.storage.internal_ops import StandbyReset, StandbyUpdated
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.standby import NOT_STANDBY
+
+_RESETS: Final = (Action.DEMOTE, Action.LOAD, Action.INSTALL)
 
 
 class StandbyService:
@@ -21,7 +23,7 @@ class StandbyService:
         self._headers = headers
 
     async def control(self, request: StandbyRequest, context: CallContext) -> StandbyResponse:
-        """Serve STATUS with a linearizable read, and propose other actions. Those fail unless this is a standby."""
+        """Serve STATUS with a linearizable read, and propose other actions. All but DEMOTE require a standby."""
         components, machine = self._components, self._components.machine
         if request.action not in list(Action):
             raise ApiError(Code.INVALID_ARGUMENT, f"etcdserver: unknown standby action {request.action}")
@@ -30,11 +32,16 @@ class StandbyService:
             components.authenticator.check_root(context)  # a new member may only now have learned that auth is enabled
         if request.action == Action.STATUS:
             return replace(machine.standby.status, header=self._headers.current(), is_full=self._is_full)
-        if not machine.standby.active:
+        if not machine.standby.active and request.action != Action.DEMOTE:
             raise ApiError(*NOT_STANDBY)
-        # The members' versions are not checked, because a member that is down must not block a promotion. One that is
-        # too old to be part of a standby stops at this entry, which is safer than letting it serve.
-        op = StandbyUpdated(request=request, membership=machine.standby.status.membership)
+        op: StandbyReset | StandbyUpdated
+        if request.action in _RESETS:
+            await components.known_requests.check(StandbyReset)
+            op = StandbyReset(request=request)
+        else:
+            # The members' versions are not checked, because a member that is down must not block a promotion. One that
+            # is too old to be part of a standby stops at this entry, which is safer than letting it serve.
+            op = StandbyUpdated(request=request, membership=machine.standby.status.membership)
         response = cast("StandbyResponse", await components.proposals.submit(RaftRequest(op)))
         self._headers.complete(response.header)
         return response

@@ -101,6 +101,8 @@ class StoppedMember:
         with self.open_state() as machine:
             for entry in entries:
                 if entry.index > machine.applied.index:
+                    if machine.standby.status.is_installing:
+                        raise StartRefused("this standby member stopped during a resync: start it once to finish that")
                     is_request = entry.type is EntryType.NORMAL and entry.data
                     proposal = decode_proposal(entry.data) if is_request else None
                     machine.apply([Committed(entry.index, entry.term, proposal)])
