@@ -35,7 +35,7 @@ class Slot:
 
     def __init__(self) -> None:
         self.scope: Final = trio.CancelScope()
-        self.activity: Callable[[], int | None] = int
+        self.activity: Callable[[], int | None] = lambda: 0
         """Returns None during a request, and otherwise a count that starts at 0 and grows with every request."""
         self.close: Callable[[], None] = self.scope.cancel
         self.seen: int | None = 0
