@@ -1,4 +1,4 @@
-"""A format 1 data directory, created by `write_earlier_data.py` with an earlier release, opens without data loss."""
+"""Data directories that `write_earlier_data.py` created with earlier releases open without data loss."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ import trio
 from trio.testing import MockClock
 
 from tests.storage.damage import member_on
-from tests.storage.write_earlier_data import ARCHIVE, OLD_REVISION, PASSWORD, describe_keys
+from tests.storage.write_earlier_data import ARCHIVES, OLD_REVISION, PASSWORD, describe_keys
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.testing.member import MemoryMember
 
 
-@pytest.fixture
-def written(tmp_path: Path) -> Path:
-    with ZipFile(ARCHIVE) as archive:
+@pytest.fixture(params=ARCHIVES)
+def written(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    with ZipFile(ARCHIVES[request.param]) as archive:
         archive.extractall(tmp_path)
     return tmp_path
 
@@ -37,7 +37,7 @@ async def client_of(member: MemoryMember, name: str) -> AsyncIterator[etcd.Clien
         yield client
 
 
-async def test_data_of_format_1_opens_intact(written: Path, autojump_clock: MockClock) -> None:
+async def test_earlier_data_opens_intact(written: Path, autojump_clock: MockClock) -> None:
     told = json.loads((written / "told.json").read_text())
     assert len(list((written / "data/member/snap").iterdir())) > 1
     assert not (written / "data/member/wal/0000000000000000-0000000000000000.wal").exists(), "the log was cut"

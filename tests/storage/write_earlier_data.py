@@ -1,6 +1,6 @@
-"""Creates `earlier_data.zip`, the data directory for `test_earlier_data.py`, with the release that used format 1.
+"""Creates an archive of a data directory for `test_earlier_data.py`, with an earlier release.
 
-    python -m tests.storage.write_earlier_data
+    python -m tests.storage.write_earlier_data RELEASE
 
 The directory is in the state that `kill -9` leaves: data in tables and in LevelDB's log, a snapshot, released WAL
 segments, and entries after the snapshot. `told.json` in the archive holds the member's responses for that data.
@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_LZMA, ZipFile
 
-ARCHIVE = Path(__file__).with_name("earlier_data.zip")
+ARCHIVES = {release: Path(__file__).with_name(f"earlier_data_{release}.zip") for release in ("0.1.0", "0.3.0")}
 SEGMENT_BYTES = 8192
 SECONDS_UNTIL_PURGE = 60
 PASSWORD = "secret"
@@ -28,26 +28,24 @@ OLD_REVISION = 100  # after the compact revision
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Create the archive. With a directory argument, run as the earlier release and write the data there."""
-    if arguments:
-        write_directory(Path(arguments[0]))
+    """Create a release's archive. With a directory as well, run as that release and write the data there."""
+    release, *directory = arguments
+    if directory:
+        write_directory(Path(*directory))
         return
     from tests.harness.releases import extract_earlier_version
     from tests.harness.servers import REPOSITORY
 
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        tree = extract_earlier_version(folder / "earlier", "0.1.0")
+        tree = extract_earlier_version(folder / "earlier", release)
         environment = {**os.environ, "PYTHONPATH": f"{tree}:{REPOSITORY}"}
-        subprocess.run([sys.executable, "-P", __file__, name], env=environment, cwd=folder, check=True)
-        with ZipFile(ARCHIVE, "w", ZIP_LZMA) as archive:
+        subprocess.run([sys.executable, "-P", __file__, release, name], env=environment, cwd=folder, check=True)
+        with ZipFile(ARCHIVES[release], "w", ZIP_LZMA) as archive:
             for path in sorted(
                 path for part in ("data", "told.json") for path in (folder / part, *(folder / part).rglob("*"))
             ):
-                if path.is_file() and path.name not in (
-                    "LOG",
-                    "lock",
-                ):  # they contain this machine's paths and process ID
+                if path.is_file() and path.name not in ("LOG", "lock"):  # they contain local paths and a process ID
                     archive.write(path, path.relative_to(folder))
 
 

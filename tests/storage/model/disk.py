@@ -1,0 +1,126 @@
+"""A real directory that can lose power at any earlier moment, rebuilt from the journal of `syncs.c`.
+
+After a power loss:
+
+- A file has what was synced and any part of the rest, possibly with a hole. Files are only appended to.
+- A directory has the entries that were synced, and any of the later changes. Those are kept in order only if they
+  include a rename, or if a manifest keeps an unsynced edit, because LevelDB relies on that.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import shutil
+from collections import defaultdict
+from pathlib import Path
+from random import Random
+
+Listing = dict[str, int]  # inodes by name
+_DIRECTORY = -1
+_SECTOR_BYTES = 512
+
+
+class Disk:
+    """The directory `root`, under `folder`. It starts empty."""
+
+    def __init__(self, folder: Path) -> None:
+        self.root, self._vault, self._journal = folder / "root", folder / "vault", folder / "journal"
+        self._library = ctypes.CDLL(None)
+        self._events, self.syncs_to_fail, self.stall_ms = (
+            ctypes.c_long.in_dll(self._library, name) for name in ("events", "syncs_to_fail", "stall_ms")
+        )
+        self.root.mkdir()
+        self.sync_all()
+
+    @property
+    def moment(self) -> int:
+        """The present. A power loss at this moment or later keeps everything that has been synced so far."""
+        return self._events.value
+
+    def close(self) -> None:
+        self._library.stop()
+
+    def sync_all(self) -> None:
+        """Make everything durable, and start counting moments from zero."""
+        self.close()
+        shutil.rmtree(self._vault, ignore_errors=True)
+        self._vault.mkdir()
+        self._library.start(bytes(self.root), bytes(self._vault), bytes(self._journal))
+        self.observe()
+
+    def observe(self) -> int:
+        """Record the present as a moment at which power can be lost, and return it."""
+        moment = self.moment
+        self._library.record(ctypes.c_ulong(0))
+        return moment
+
+    def lose_power(self, moment: int, random: Random) -> None:
+        """Replace `root` with what a power loss at `moment` could leave. All files must be closed."""
+        self.close()
+        image = _Image(self._journal.read_text().splitlines()[: moment + 1], self._vault, random)
+        inode = self.root.stat().st_ino
+        shutil.rmtree(self.root)
+        image.write_directory(inode, self.root)
+        self.sync_all()
+
+
+class _Image:
+    """The states that each file and directory has had since its last sync, oldest first."""
+
+    def __init__(self, events: list[str], vault: Path, random: Random) -> None:
+        self._vault = vault
+        self._random = random
+        self._loss = random.choice(["all", "all", "some", "some", "some", "none"])
+        self._sizes: defaultdict[int, list[int]] = defaultdict(lambda: [0])
+        self._listings: defaultdict[int, list[Listing]] = defaultdict(lambda: [{}])
+        for number, event in enumerate(events):
+            synced, *fields = event.split()
+            sizes: dict[int, int] = {}
+            listings: defaultdict[int, Listing] = defaultdict(dict)
+            for directory, name, inode, size in zip(*[iter(fields)] * 4, strict=True):
+                listings[int(directory)][name] = int(inode)
+                if int(size) == _DIRECTORY:
+                    listings.setdefault(int(inode), {})
+                else:
+                    sizes[int(inode)] = int(size)
+            is_finished = number < len(events) - 1  # the last sync is interrupted
+            for states, found in ((self._sizes, sizes), (self._listings, listings)):
+                for inode, state in found.items():
+                    if number == 0 or (is_finished and inode == int(synced)):
+                        states[inode] = [state]
+                    elif states[inode][-1] != state:
+                        states[inode].append(state)
+
+    def _choose(self, states: list):
+        return {"all": states[0], "none": states[-1]}.get(self._loss, self._random.choice(states))
+
+    def write_directory(self, inode: int, path: Path) -> None:
+        path.mkdir()
+        listings = self._listings[inode]
+        listing = self._choose(listings)
+        names = {(name, one) for state in listings for name, one in state.items()}
+        has_rename = len(names) > len({one for _, one in names})
+        if not has_rename and self._random.random() < 0.5:
+            chosen = {name: self._choose(listings).get(name) for name in sorted(name for name, _ in names)}
+            listing = {name: one for name, one in chosen.items() if one is not None}
+        for name, one in sorted(listing.items()):
+            if one in self._listings:
+                self.write_directory(one, path / name)
+            else:
+                keeps_only_synced = name.startswith("MANIFEST") and listing != listings[-1]
+                (path / name).write_bytes(self._contents(one, keeps_only_synced=keeps_only_synced))
+
+    def _contents(self, inode: int, *, keeps_only_synced: bool) -> bytes:
+        random, sizes = self._random, self._sizes[inode]
+        data = bytearray((self._vault / str(inode)).read_bytes())
+        synced = sizes[0]
+        size = synced if keeps_only_synced else self._choose(sizes)
+        if self._loss == "some" and size > synced:
+            start = random.randrange(synced, size)
+            end = min(size, random.choice([size, start + _SECTOR_BYTES]))
+            damage = random.choice(["none", "torn", "hole"])
+            if damage == "torn":
+                size = start
+            elif damage == "hole":
+                data[start:end] = bytes(end - start)
+        return bytes(data[:size])

@@ -1,0 +1,169 @@
+"""What both scenarios share: random settings, the engine's directory, crashes, and recovery as a member does it."""
+
+from __future__ import annotations
+
+import errno
+import os
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+from unittest.mock import patch
+
+from tests.storage.model.disk import Disk
+from trioetcd.log import null_logger
+from trioetcd.storage.engine import Engine, leveldb
+from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.engine.transfer import TransferDamage
+from trioetcd.storage.filesystem import OsFileSystem
+
+
+class Crash(Exception):
+    """Ends the member's current life with a power loss."""
+
+
+class MountedEngine(OsFileSystem):
+    """A file system on which the active engine's directory cannot be renamed."""
+
+    def rename(self, source: Path, target: Path, /) -> None:
+        if "db" in (source.name, target.name):
+            raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
+        super().rename(source, target)
+
+
+def expect_same(what: str, found: Iterable, expected: Iterable) -> None:
+    found, expected = list(found), list(expected)
+    if found != expected:
+        extra, missing = sorted({*found} - {*expected}), sorted({*expected} - {*found})
+        raise AssertionError(
+            f"{what}: {len(found)} items, expected {len(expected)}; {len(extra)} unexpected, such as "
+            f"{extra[:1]!r:.80}; {len(missing)} missing, such as {missing[:1]!r:.80}"
+        )
+
+
+class Scenario:
+    """A member's storage through several lives. A position counts the changes that the model has made."""
+
+    def __init__(self, random: Random, disk: Disk, patches: ExitStack, steps: Counter[str]) -> None:
+        self.random = random
+        self.disk = disk
+        self.steps = steps
+        self.trace: list[str] = []
+        self.bookkeeping_bytes = random.choice([8 << 10, 32 << 10, 1 << 20])
+        self._patches = patches
+        self.set(
+            leveldb,
+            _TABLE_BYTES=1 << 20,  # LevelDB's minimum
+            WRITE_BUFFER_BYTES=random.choice([64 << 10, 64 << 10, 256 << 10, 4 << 20]),
+            BOOKKEEPING_BYTES=self.bookkeeping_bytes,
+        )
+        if random.random() < 0.2:
+            patches.enter_context(patch.object(Path, "hardlink_to", side_effect=OSError(errno.EPERM, "no hard links")))
+        self.directory = disk.root / "member"
+        filesystem = random.choice([OsFileSystem, OsFileSystem, MountedEngine])()
+        self.folder = LevelEngineFolder(directory=self.directory, filesystem=filesystem, log=null_logger())
+        self.is_created = False
+        self.durable = 0  # the position that must survive a power loss
+        self.snapshot = 0  # the position of the last received snapshot, which the WAL would name
+        self._promises = [(0, False, 0, 0)]  # the moment from which each value of the three above held
+        self._step_moment = 0
+        self._is_sync_failing = False
+
+    def set(self, module: object, **constants: int) -> None:
+        self._patches.enter_context(patch.multiple(module, **constants))
+
+    def choose_weights(self, weights: dict[str, int]) -> None:
+        """Make some steps rare or frequent for this whole run."""
+        self._weights = {name: weight * self.random.choice([0.2, 1, 1, 3]) for name, weight in weights.items()}
+
+    def next_step(self):
+        (name,) = self.random.choices(list(self._weights), list(self._weights.values()))
+        self.note(name)
+        if name != "crash":
+            self._step_moment = self.disk.moment
+        return getattr(self, name)
+
+    def note(self, name: str) -> None:
+        self.trace.append(name)
+        self.steps[name] += 1
+
+    def promise(self, position: int) -> None:
+        """Record that the storage has just reported `position` as durable."""
+        self.durable = max(self.durable, position)
+        self._promises.append((self.disk.moment, self.is_created, self.durable, self.snapshot))
+
+    def maybe_crash(self) -> None:
+        """Often crash during or right after a step that makes promises, before a later sync can hide a broken one."""
+        if self.random.random() < 0.4:
+            raise Crash
+
+    def fail_a_sync(self, within: int) -> None:
+        self._is_sync_failing = True
+        self.disk.syncs_to_fail.value = self.random.randint(1, within)
+
+    def forget_failure(self) -> None:
+        self._is_sync_failing, self.disk.syncs_to_fail.value = False, 0
+
+    @property
+    def has_sync_failed(self) -> bool:
+        return self._is_sync_failing and not self.disk.syncs_to_fail.value
+
+    def choose_crash_moment(self) -> int:
+        """Return the present, or a moment of the last step. Call this before closing any file."""
+        now = self.disk.observe()
+        self.disk.stall_ms.value = 0
+        promised = [moment for moment, *_ in self._promises if self._step_moment <= moment <= now]
+        return self.random.choice([now, self.random.randint(min(self._step_moment, now), now), *promised[-2:]])
+
+    def lose_power(self, moment: int) -> None:
+        self.note("power loss")
+        self.disk.lose_power(moment, self.random)
+        last = bisect_right(self._promises, moment, key=lambda promise: promise[0]) - 1
+        _, self.is_created, self.durable, self.snapshot = self._promises[last]
+        self.forget_moments()
+
+    def forget_moments(self) -> None:
+        self.forget_failure()
+        self._step_moment, self._promises = 0, [(0, self.is_created, self.durable, self.snapshot)]
+
+    def open_engine(self) -> Engine:
+        """Recover like `node/startup/bootstrap.py`."""
+        self._step_moment = self.disk.moment
+        if self.folder.has_received(self.snapshot):
+            self.folder.swap_in(self.snapshot)
+        engine = self.folder.open(create=not self.is_created)
+        self.is_created = True
+        self.promise(0)
+        return engine
+
+    def receive(self, position: int, chunks: Iterable[bytes]) -> None:
+        """Receive a snapshot in random pieces, sometimes after an aborted or a duplicate transfer."""
+        random, stream = self.random, b"".join(chunks)
+        for outcome in [*random.choice([[], [], ["abort"], ["abandon"], ["finish"]]), "finish"]:
+            receiver = self.folder.receive(position)
+            cuts = sorted(random.randrange(len(stream)) for _ in range(3))
+            try:
+                for start, end in zip([0, *cuts], [*cuts, len(stream) if outcome == "finish" else 0], strict=True):
+                    receiver.feed(stream[start:end])
+                if outcome == "abandon":
+                    self.expect_refused(receiver)
+                elif outcome == "finish":
+                    receiver.finish()
+                    self.snapshot = position
+                    self.promise(position)
+            finally:
+                receiver.abort()
+            assert self.folder.has_received(position) == (self.snapshot == position), "has_received is wrong"
+
+    def expect_refused(self, receiver) -> None:
+        try:
+            receiver.finish()
+        except TransferDamage:
+            return
+        raise AssertionError("a truncated snapshot was accepted")
+
+    def expect_only_the_active_engine(self) -> None:
+        names = {path.name for path in self.directory.iterdir()} - {"db.snap-reopen"}
+        assert names == {"db"}, f"engines were left behind: {names}"
