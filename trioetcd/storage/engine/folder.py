@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import errno
 import shutil
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from typing import Final, Protocol
@@ -28,11 +29,11 @@ from trioetcd.log import Logger
 from trioetcd.storage.engine.closed_copy import COPY_NAME, copy_and_open
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
-from trioetcd.storage.engine.leveldb_files import CURRENT, empty_engine, remove_engine
+from trioetcd.storage.engine.leveldb_files import CURRENT, empty_engine, remove_engine, try_link
 from trioetcd.storage.engine.leveldb_log import LevelDamage
 from trioetcd.storage.engine.protocol import Engine
 from trioetcd.storage.engine.transfer import EngineReceiver
-from trioetcd.storage.filesystem import FILE_MODE, FileSystem, OsFileSystem, restrict_mode
+from trioetcd.storage.filesystem import FILE_MODE, DiskFailure, FileSystem, OsFileSystem, restrict_mode
 
 _NOT_RENAMED: Final = frozenset((errno.EXDEV, errno.EBUSY))
 
@@ -94,8 +95,11 @@ class LevelEngineFolder:
         self._receivers = count(1)  # `next` is atomic, and receivers start in threads
 
     def open(self, *, create: bool) -> Engine:
-        """Open the active engine. Raises `EngineDamage` if it is corrupt or missing."""
-        engine = LevelEngine.open(self._current, create=create)
+        """Open the active engine. Raises `EngineDamage` if it is corrupt or missing, or `DiskFailure`."""
+        try:
+            engine = LevelEngine.open(self._current, create=create)
+        except OSError as error:
+            raise DiskFailure(self._current, "opening", error) from error
         for cut in engine.cuts:
             self._log.warning(
                 "truncated a torn write in a database file; the data will be replayed from the WAL",
@@ -122,16 +126,22 @@ class LevelEngineFolder:
         remove_engine(self._directory / COPY_NAME)
 
     def swap_in(self, index: int) -> None:
-        """Install a received engine. Safe to repeat after a crash at any step."""
-        if self.has_received(index):
-            try:
-                self._exchange(self._received(index))
-            except OSError as error:
-                if error.errno not in _NOT_RENAMED:
-                    raise
-                self._refill(self._received(index))
-        shutil.rmtree(self._old, ignore_errors=True)
-        self.discard_passed(index)
+        """Install a received engine. Safe to repeat after a crash at any step, or after it raised `DiskFailure`."""
+        try:
+            if self.has_received(index):
+                self._install(self._received(index))
+            shutil.rmtree(self._old, ignore_errors=True)
+            self.discard_passed(index)
+        except OSError as error:
+            raise DiskFailure(self._current, "installing a snapshot in", error) from error
+
+    def _install(self, received: Path) -> None:
+        try:
+            self._exchange(received)
+        except OSError as error:
+            if error.errno not in _NOT_RENAMED:
+                raise
+            self._refill(received)
 
     def _exchange(self, received: Path) -> None:
         """Install a received engine by renaming directories."""
@@ -176,16 +186,11 @@ def explain_unreadable(directory: Path) -> str:
 
 def _link_or_copy(source: Path, target: Path) -> None:
     """Hard-link a durable file, falling back to a synced copy."""
-    try:
-        target.hardlink_to(source)
-    except OSError:
+    if not try_link(source, target):
         shutil.copyfile(source, target)
         restrict_mode(target, FILE_MODE)
-        file = OsFileSystem().open(target)
-        try:
+        with closing(OsFileSystem().open(target)) as file:
             file.sync()
-        finally:
-            file.close()
 
 
 class _AtomicReceiver:

@@ -108,15 +108,8 @@ class LevelEngine:
         """
         require_leveldb()
         write_buffer_bytes = write_buffer_bytes or WRITE_BUFFER_BYTES
-        is_new = create and prepare_new(path)
-        cuts = [] if is_new else _prepare_existing(path)
-        database = _open_database(path, create=is_new, write_buffer_bytes=write_buffer_bytes)
-        engine = cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
-        restrict_modes(path)
-        fs = OsFileSystem()
-        fs.sync_directory(path)
-        fs.sync_directory(path.parent)
-        return engine
+        database, cuts = _recover(path, create=create, write_buffer_bytes=write_buffer_bytes)
+        return cls(path=path, database=database, write_buffer_bytes=write_buffer_bytes, cuts=cuts)
 
     @property
     def _database(self) -> Any:
@@ -298,11 +291,11 @@ class LevelEngine:
     def _restart_main(self) -> None:
         self._flush()  # waits for a merge, which `close` would do while holding the GIL
         self._database.close()
-        _prepare_existing(self._path)
-        database = _open_database(self._path, create=False, write_buffer_bytes=self._write_buffer_bytes)
+        try:
+            database, _ = _recover(self._path, create=False, write_buffer_bytes=self._write_buffer_bytes)
+        except OSError as error:
+            raise self._fail(error) from error
         self._main = LevelReader(self._path, database)
-        restrict_modes(self._path)
-        OsFileSystem().sync_directory(self._path)
 
     def _discard_copy(self) -> None:
         copy, self._copy = self._copy, None
@@ -352,6 +345,21 @@ def _add_changes(changes: Any, batch: Batch) -> None:
             delete(key)
         else:
             put(key, value)
+
+
+def _recover(path: Path, *, create: bool, write_buffer_bytes: int) -> tuple[Any, list[Cut]]:
+    """Return the open plyvel database, with durable directory entries, and the torn writes that were truncated."""
+    is_new = create and prepare_new(path)
+    cuts = [] if is_new else _prepare_existing(path)
+    database = _open_database(path, create=is_new, write_buffer_bytes=write_buffer_bytes)
+    try:
+        restrict_modes(path)
+        for directory in (path, path.parent):
+            OsFileSystem().sync_directory(directory)
+    except OSError:
+        database.close()
+        raise
+    return database, cuts
 
 
 def _prepare_existing(path: Path) -> list[Cut]:
