@@ -70,7 +70,7 @@ _BLOOM_BITS: Final = 10  # 1 % false positives
 MAX_OPEN_FILES: Final = 1000  # LevelDB maps up to 1,000 tables, and a mapped table needs no file descriptor
 _LAST: Final = b"\xff" * 16
 
-BOOKKEEPING_BYTES: Final = 1 << 20
+BOOKKEEPING_BYTES: Final = 128 << 10
 _DATA_PER_BOOKKEEPING_BYTE: Final = 256
 """The database is reopened when LOG and the manifest exceed `BOOKKEEPING_BYTES` plus this fraction of the data."""
 _OVERDUE_FACTOR: Final = 8
