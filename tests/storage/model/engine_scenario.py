@@ -164,7 +164,7 @@ class EngineScenario(Scenario):
         self.close()
         self.forget_failure()
         batch = self.many_deletions()
-        with closing(plyvel.DB(str(self.directory / "db"), max_file_size=1 << 20)) as database:
+        with closing(plyvel.DB(str(self.directory / "db"), max_file_size=1 << 20, compression=None)) as database:
             snapshot = database.snapshot()
             for key, _ in batch:
                 database.delete(key)
