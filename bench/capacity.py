@@ -13,9 +13,9 @@ from typing import Any
 import trio
 
 from bench.clusters import server_of
-from bench.keys import side_by_side
 from bench.measure import BenchError, disk_bytes, status_bytes
 from bench.options import Options
+from bench.tables import side_by_side
 from tests.harness.calls import call, status, wait_for
 from tests.harness.servers import Server, cluster_of, running
 from trioetcd import client as etcd

@@ -20,10 +20,10 @@ import trio
 from bench import grpc
 from bench.callers import CLIENTS, KEY
 from bench.clusters import cluster
-from bench.lines import table
 from bench.measure import BenchError, percentile, with_servers
 from bench.options import Options
 from bench.readers import READERS, Job
+from bench.tables import table
 from tests.harness.installs import python_etcd3
 from tests.harness.programs import program
 from tests.harness.servers import Server
@@ -35,10 +35,8 @@ CALLS: Final = {"get": "range of one key, linearizable", "put": "put, 256-byte v
 OURS: Final = "trioetcd"
 GO: Final = "Go clientv3"
 GO_CALLS: Final = {
-    "get": grpc.Workload(what=CALLS["get"], command=("range", KEY)),
-    "put": grpc.Workload(
-        what=CALLS["put"], command=("put", f"--key-size={len(KEY)}", "--val-size=256", "--key-space-size=1")
-    ),
+    "get": ("range", KEY),
+    "put": ("put", f"--key-size={len(KEY)}", "--val-size=256", "--key-space-size=1"),
 }
 ITEMS: Final = 30_000
 READS: Final = {
@@ -57,7 +55,7 @@ def measure(options: Options) -> dict[str, Any]:
     for kind in options.kinds:
         names = (*CLIENTS, GO) if has_go() else tuple(CLIENTS)
         samples: dict[str, dict[str, list[dict[str, float]]]] = {call: {name: [] for name in names} for call in CALLS}
-        with cluster(kind, 1, filled=False) as (server, _):
+        with cluster(kind, 1) as (server, _):
             for _ in range(options.rounds):
                 for call in CALLS:
                     for name in names:
@@ -170,9 +168,9 @@ def has_go() -> bool:
 def run_go(server: Server, call: str, seconds: float) -> dict[str, float]:
     """Measure the Go client. The warm-up estimates how many calls fit into `seconds`."""
     workload = GO_CALLS[call]
-    warm = grpc.run(server, workload, clients=CALLERS, connections=1, total=5_000)
+    warm = grpc.run(server, workload, clients=CALLERS, total=5_000)
     total = int(warm.rate * seconds) + 1
-    sample = with_servers([server.pid], lambda: grpc.run(server, workload, clients=CALLERS, connections=1, total=total))
+    sample = with_servers([server.pid], lambda: grpc.run(server, workload, clients=CALLERS, total=total))
     return {
         "rate": sample.rate,
         "p50_ms": sample.p50 / 1e3,

@@ -1,4 +1,4 @@
-"""Starts and populates temporary clusters of etcd or trioetcd."""
+"""Starts temporary clusters of etcd or trioetcd."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
-from bench import generator
-from bench.requests import fill
-from tests.harness.calls import call, wait_leader
+import trustme
+
+from tests.harness.calls import wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
+from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, running
 from tests.harness.tiers import Unavailable
 
 KINDS = ("etcd", "trioetcd")
-USER = "bench"
+QUOTA_FLAG = f"--quota-backend-bytes={8 << 30}"
+"""Most benchmarks never compact, so long runs would exceed the default quota."""
 
 
 @cache
@@ -38,43 +40,37 @@ def etcd_version() -> str:
     return results.stdout.split()[2]
 
 
+def configure(name: str, members: int, folder: Path, extra: Sequence[str] = (QUOTA_FLAG,)) -> list[Server]:
+    """Configure a cluster of "etcd", "trioetcd" or a git revision, without starting it."""
+    servers = cluster_of(server_of(name) if name in KINDS else "trioetcd", folder, count=members, extra=extra)
+    if name not in KINDS:
+        tree = extract_earlier_version(folder / "source", name)
+        for server in servers:
+            server.use_program(earlier_command(tree))
+    return servers
+
+
+def secured_cluster(name: str, members: int, folder: Path) -> tuple[list[Server], Certificates]:
+    """Like `configure`, with mutual TLS."""
+    servers, certificates = configure(name, members, folder), Certificates(folder, key_type=trustme.KeyType.RSA)
+    _secure(servers, certificates)
+    return servers, certificates
+
+
+def _secure(servers: list[Server], certificates: Certificates) -> None:
+    certificates.secure(servers)
+    for server in servers:
+        server.separate_http_port()
+
+
 @contextlib.contextmanager
 def cluster(
-    kind: str,
-    members: int,
-    *,
-    extra: Sequence[str] = (),
-    filled: bool = True,
-    certificates: Certificates | None = None,
-    has_auth: bool = False,
+    kind: str, members: int, *, extra: Sequence[str] = (), certificates: Certificates | None = None
 ) -> Iterator[tuple[Server, list[Server]]]:
-    """Start a cluster and yield its leader and all members. `filled` writes the data of `requests.fill`."""
+    """Start a cluster and yield its leader and all members."""
     with tempfile.TemporaryDirectory(prefix=f"bench-{kind}-") as directory:
-        servers = cluster_of(server_of(kind), Path(directory), count=members, extra=extra)
+        servers = configure(kind, members, Path(directory), extra)
         if certificates is not None:
-            certificates.secure(servers)
-            for server in servers:
-                server.separate_http_port()
+            _secure(servers, certificates)
         with running(*servers):
-            leader = wait_leader(servers)
-            if filled:
-                generator.send_all(leader.address, fill())
-            if has_auth:
-                _enable_auth(leader)
-            yield leader, servers
-
-
-def _enable_auth(server: Server) -> None:
-    """Enable authentication, with a non-root user who can read and write all keys."""
-    everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
-    for name in ("root", USER):
-        call(server, "/v3/auth/user/add", {"name": name, "password": name})
-        call(server, "/v3/auth/role/add", {"name": name})
-        call(server, "/v3/auth/user/grant", {"user": name, "role": name})
-    call(server, "/v3/auth/role/grant", {"name": USER, "perm": everything})
-    call(server, "/v3/auth/enable", {})
-
-
-def log_in(server: Server) -> str:
-    """Return a token for the non-root user."""
-    return str(call(server, "/v3/auth/authenticate", {"name": USER, "password": USER})["token"])
+            yield wait_leader(servers), servers

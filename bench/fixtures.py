@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 from bench.clusters import cluster
-from bench.lines import table
 from bench.options import Options
+from bench.tables import table
 from tests.harness.calls import wait_leader
 from trioetcd.client import blocking
 from trioetcd.testing.server import MemoryServer
@@ -61,7 +61,7 @@ def _threaded(seed: int, lap: Lap) -> None:
 
 
 def _processes(seed: int, lap: Lap) -> None:
-    with cluster("etcd", 3, extra=FAST_ELECTIONS, filled=False) as (leader, servers):
+    with cluster("etcd", 3, extra=FAST_ELECTIONS) as (leader, servers):
         survivors = [server for server in servers if server is not leader]
         endpoints = [f"http://127.0.0.1:{server.client_port}" for server in servers]
         _fail_over(endpoints, leader.kill, lambda: wait_leader(survivors), lap)

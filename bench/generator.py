@@ -1,24 +1,15 @@
-"""A closed-loop HTTP load generator on epoll. It populates servers, and replaces wrk when that is not installed.
-
-Measurements run it as a subprocess (`python -m bench.generator ADDRESS FILE ...`) to separate its CPU time.
-"""
+"""A closed-loop HTTP load generator on epoll."""
 
 from __future__ import annotations
 
-import argparse
-import itertools
-import json
 import re
 import select
 import socket
-import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 
-from bench import wrk
-from bench.measure import BenchError, Measurement, latency_fields, run_own_generator
+from bench.measure import BenchError
 
 LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.IGNORECASE)
 LAST_CHUNK = b"\r\n0\r\n\r\n"
@@ -43,21 +34,18 @@ def response_end(data: bytes) -> int:
 
 @dataclass
 class Client:
-    """One connection. `number` identifies its outstanding request."""
+    """One connection."""
 
     socket: socket.socket
-    number: int = -1
     sent_at: float = 0.0
     data: bytes = b""
 
 
 @dataclass
 class Loop:
-    """Drives all connections. `on_response` receives the number of each successful request."""
+    """Drives all connections."""
 
     requests: Iterator[bytes]
-    on_response: Callable[[int], None] | None = None
-    sent: int = 0
     latencies: list[float] = field(default_factory=list)
 
     def run(self, address: tuple[str, int], connections: int, seconds: float = float("inf")) -> None:
@@ -95,8 +83,7 @@ class Loop:
         request = next(self.requests, None)
         if request is None:
             return False
-        client.number, client.data = self.sent, b""
-        self.sent += 1
+        client.data = b""
         client.sent_at = time.perf_counter()
         client.socket.sendall(request)
         return True
@@ -112,27 +99,7 @@ class Loop:
         self.latencies.append(time.perf_counter() - client.sent_at)
         if not client.data.startswith(b"HTTP/1.1 200"):
             raise BenchError(f"expected status 200, got {client.data[:300]!r}")
-        if self.on_response is not None:
-            self.on_response(client.number)
         return True
-
-
-def run(address: tuple[str, int], requests: Sequence[bytes], *, connections: int, seconds: float) -> Measurement:
-    """Take the same measurement as `wrk.run`."""
-    with tempfile.NamedTemporaryFile(suffix=".requests") as file:
-        wrk.write_requests(requests, Path(file.name))
-        arguments = (f"{address[0]}:{address[1]}", file.name, connections, seconds)
-        return run_own_generator("bench.generator", *arguments, seconds_max=seconds + 60)
-
-
-def read_requests(path: Path) -> Iterator[bytes]:
-    """Read a file written by `wrk.write_requests`."""
-    data, position = path.read_bytes(), 0
-    while position < len(data):
-        line_end = data.index(b"\n", position)
-        size = int(data[position:line_end])
-        yield data[line_end + 1 : line_end + 1 + size]
-        position = line_end + 1 + size
 
 
 def send_all(address: tuple[str, int], requests: Iterable[bytes], *, connections: int = 32) -> float:
@@ -140,21 +107,3 @@ def send_all(address: tuple[str, int], requests: Iterable[bytes], *, connections
     start = time.perf_counter()
     Loop(iter(requests)).run(address, connections)
     return time.perf_counter() - start
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("address")
-    parser.add_argument("file", type=Path)
-    parser.add_argument("connections", type=int)
-    parser.add_argument("seconds", type=float)
-    options = parser.parse_args()
-    host, _, port = options.address.partition(":")
-    loop = Loop(itertools.cycle(list(read_requests(options.file))))
-    loop.run((host, int(port)), options.connections, options.seconds)
-    latencies = latency_fields([latency * 1e6 for latency in loop.latencies])
-    print(json.dumps({"operations": len(loop.latencies), "seconds": options.seconds, **latencies}))
-
-
-if __name__ == "__main__":
-    main()

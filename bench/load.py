@@ -1,116 +1,86 @@
-"""Throughput and latency benchmarks of the JSON API."""
+"""Puts, ranges and transactions through the JSON API of one member, with bodies of varying size.
+
+etcd translates JSON to gRPC in a gateway, so these ratios do not apply to gRPC clients.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, replace
-from functools import partial
+import itertools
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
 from typing import Any
 
-from bench import contention, generator, watch, wrk
-from bench.clusters import cluster, log_in
-from bench.interleaving import Cluster, InterleavedRunner
-from bench.json_workloads import RequestWorkload, Workload, workload_of
-from bench.lines import Line, lines_table
-from bench.measure import Measurement, with_servers
+from bench.clusters import configure
+from bench.generator import Loop, send_all
+from bench.measure import cpu_seconds, percentile, status_bytes, wait_until_idle
 from bench.options import Options
-from tests.harness.servers import Server
+from bench.requests import b64, http_request
+from bench.tables import Figures, Samples, comparisons
+from tests.harness.servers import Server, running
 
-WARM_SECONDS = 1.0
-METHOD = """\
-Rates and latencies are medians over the rounds. In each round, both servers start with empty directories and
-alternate line by line; the waiting server is suspended. The ratio is trioetcd's rate divided by etcd's, or for a
-paced workload, etcd's median latency divided by trioetcd's. `CPU` is the time per operation, summed over all
-members. `generator` is the load generator's highest CPU use; near 100% it may be the bottleneck."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Load:
-    """Groups of workloads. Each group gets a fresh cluster, so that its data does not affect the others."""
-
-    groups: tuple[tuple[str, ...], ...]
-    members: int = 1
-    connections: tuple[int, ...] = ()
-    has_auth: bool = False
-    contention: Callable[[Sequence[int]], AbstractContextManager[None]] = contention.quiet
-    """A context manager that takes the servers' PIDs and is active during each measurement."""
-
-    def measure(self, options: Options) -> dict[str, Any]:
-        runner = Runner(self, options)
-        runner.run()
-        settings = {
-            "members": self.members,
-            "seconds": options.seconds,
-            "rounds": options.rounds,
-            "generator": runner.generator_name,
-        }
-        return {"settings": settings, "lines": [line.to_json() for lines in runner.groups for line in lines]}
-
-    def page(self, results: dict[str, Any]) -> str:
-        return lines_table(Line.from_json(line) for line in results["lines"])
+CONNECTIONS = 64
+KEYS = [f"/services/{'name-' * (number % 9)}{number}".encode() for number in range(1000)]
+REQUESTS = 10_000  # replayed in a loop; enough that CPU caches do not inflate the results
 
 
-ONE = ("put", "range", "range-serializable", "range-100", "mixed", "txn", "delete", "lease-grant", "lease-keep-alive")
-LOADS = {
-    "load": Load(groups=(ONE,)),
-    "three": Load(groups=(("put", "range", "mixed", "txn"),), members=3, connections=(1, 64, 256)),
-    "large": Load(groups=(("put-64k", "range-64k"), ("put-1m", "range-1m"))),
-    "watch": Load(groups=(("watch", "watch-1000", "watch-latency", "watch-10000"),)),
-    "neighbours": Load(groups=(("put", "range"),), connections=(1, 64), contention=contention.busy_neighbours),
-    "quota": Load(groups=(("put", "range"),), connections=(1, 64), contention=contention.quota),
-    "auth": Load(groups=(("put", "range", "txn"),), connections=(1, 64), has_auth=True),
-}
+def _put_body(key: bytes, random: Random) -> dict[str, str]:
+    return {"key": b64(key), "value": b64(random.randbytes(random.randint(16, 2048)))}
 
 
-def measure_members(name: str, options: Options) -> dict[str, Any]:
-    """Run a benchmark from `LOADS`, applying `--members` and `--workloads`."""
-    load = replace(LOADS[name], members=options.members or 1)
-    return (replace(load, groups=(options.workloads,)) if options.workloads else load).measure(options)
+def _put(random: Random) -> bytes:
+    return http_request("/v3/kv/put", _put_body(random.choice(KEYS), random))
 
 
-class Runner(InterleavedRunner):
-    def __init__(self, load: Load, options: Options) -> None:
-        self._load = load
-        self._options = options
-        self._requests: dict[str, list[bytes]] = {}
-        use_wrk = wrk.available() if options.generator == "auto" else options.generator == "wrk"
-        self._send = wrk.run if use_wrk else generator.run
-        self.generator_name = "wrk" if use_wrk else "bundled"
-        super().__init__([list(self._lines(group)) for group in load.groups], self._options)
+def _range(random: Random) -> bytes:
+    return http_request("/v3/kv/range", {"key": b64(random.choice(KEYS))})
 
-    def _lines(self, names: Sequence[str]) -> Iterator[Line]:
-        for name in names:
-            workload = workload_of(name)
-            if isinstance(workload, RequestWorkload):
-                for connections in self._options.connections or self._load.connections or workload.connections:
-                    yield Line(name, workload.what, connections)
-            else:
-                yield Line(name, workload.what, None)
 
-    def cluster(self, kind: str) -> AbstractContextManager[Cluster]:
-        return cluster(kind, self._load.members, has_auth=self._load.has_auth)
+def _txn(random: Random) -> bytes:
+    key = random.choice(KEYS)
+    read = {"request_range": {"key": b64(key)}}
+    exists = {"target": "VERSION", "result": "GREATER", "key": b64(key), "version": "0"}
+    body = {"compare": [exists], "success": [{"request_put": _put_body(key, random)}, read], "failure": [read]}
+    return http_request("/v3/kv/txn", body)
 
-    def measure_line(self, line: Line, leader: Server, servers: Sequence[Server]) -> Measurement:
-        with self._load.contention([server.pid for server in servers]):
-            return self.measure(workload_of(line.workload), leader, servers, line.connections)
 
-    def measure(
-        self, workload: Workload, leader: Server, servers: Sequence[Server], connections: int | None
-    ) -> Measurement:
-        """Warm up, then take one measurement, including the servers' CPU use."""
-        pids = [server.pid for server in servers]
-        warm = min(WARM_SECONDS, self._options.seconds)
-        if not isinstance(workload, RequestWorkload):
-            watch.run(leader.address, workload, seconds=warm, pids=pids)
-            return watch.run(leader.address, workload, seconds=self._options.seconds, pids=pids)
-        if workload.name not in self._requests:
-            self._requests[workload.name] = workload.requests()
-        requests = self._requests[workload.name]
-        if self._load.has_auth:
-            field = b"\r\nAuthorization: %b\r\n" % log_in(leader).encode()
-            requests = [request.replace(b"\r\n", field, 1) for request in requests]
-        generator.send_all(leader.address, workload.prepare(), connections=1)
-        send = partial(self._send, leader.address, requests, connections=connections or 1)
-        send(seconds=warm)
-        return with_servers(pids, partial(send, seconds=self._options.seconds))
+CALLS: dict[str, Callable[[Random], bytes]] = {"put": _put, "range": _range, "txn": _txn}
+
+
+def measure(options: Options) -> dict[str, Any]:
+    random = Random(0)
+    setup = [http_request("/v3/kv/put", _put_body(key, random)) for key in KEYS]
+    requests = {call: [make(random) for _ in range(REQUESTS)] for call, make in CALLS.items()}
+    samples: Samples = {name: {call: [] for call in CALLS} for name in options.kinds}
+    for _ in range(options.rounds):
+        with ExitStack() as stack:
+            servers = {}
+            for name in options.kinds:
+                folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-load-")))
+                (servers[name],) = configure(name, 1, folder)
+                stack.enter_context(running(servers[name]))
+                send_all(servers[name].address, setup)
+            for call, turn in itertools.product(CALLS, range(options.turns)):
+                for name in options.kinds[::-1] if turn % 2 else options.kinds:
+                    samples[name][call].append(_turn(servers[name], requests[call], options.seconds / options.turns))
+    return {"settings": {"seconds": options.seconds, "rounds": options.rounds}, "samples": samples}
+
+
+def _turn(server: Server, requests: Sequence[bytes], seconds: float) -> Figures:
+    loop, cpu_before, began = Loop(itertools.cycle(requests)), cpu_seconds(server.pid), time.perf_counter()
+    loop.run(server.address, CONNECTIONS, seconds)
+    elapsed = time.perf_counter() - began
+    wait_until_idle([server.pid])
+    return {
+        "rate": len(loop.latencies) / elapsed,
+        "p99_ms": percentile(sorted(loop.latencies), 0.99) * 1e3,
+        "cpu_us": (cpu_seconds(server.pid) - cpu_before) / len(loop.latencies) * 1e6,
+        "peak_rss_mb": status_bytes(server.pid, "VmHWM") / 1e6,
+    }
+
+
+def page(result: dict[str, Any]) -> str:
+    return comparisons(result["samples"], {call: (call, str(CONNECTIONS)) for call in CALLS})

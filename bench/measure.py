@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -42,11 +40,6 @@ class Measurement:
         """Operations per second."""
         return self.operations / self.seconds
 
-    @property
-    def server_cpu(self) -> float:
-        """CPU microseconds per operation, summed over all members."""
-        return self.server_cores / self.rate * 1e6 if self.operations else 0.0
-
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
@@ -70,13 +63,6 @@ def percentile(values: Sequence[float], share: float) -> float:
     return values[min(len(values) - 1, int(len(values) * share))] if values else 0.0
 
 
-def latency_fields(microseconds: Sequence[float]) -> dict[str, float]:
-    """Return the latency fields of a `Measurement`."""
-    ordered = sorted(microseconds)
-    shares = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "worst": 1.0}
-    return {name: percentile(ordered, share) for name, share in shares.items()}
-
-
 def cpu_seconds(pid: int) -> float:
     """Return the user plus system time of all threads of a process."""
     return sum(cpu_times(pid))
@@ -96,13 +82,6 @@ def run_generator(command: Sequence[str], *, seconds_max: float) -> tuple[str, f
     if done.returncode:
         raise BenchError(f"{' '.join(command)} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
     return done.stdout, _children_cpu_seconds() - before
-
-
-def run_own_generator(module: str, *arguments: object, seconds_max: float) -> Measurement:
-    """Run a Python module that prints a `Measurement` as JSON, in a subprocess."""
-    output, used = run_generator([sys.executable, "-m", module, *map(str, arguments)], seconds_max=seconds_max)
-    report = json.loads(output)
-    return Measurement(**report, generator_cores=used / report["seconds"])
 
 
 def with_servers(pids: Sequence[int], run: Callable[[], Measurement]) -> Measurement:

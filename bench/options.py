@@ -10,7 +10,6 @@ from pathlib import Path
 
 from bench.clusters import KINDS
 from bench.go_generator import LINES, SCENARIOS, STANDARD_LINES
-from bench.json_workloads import WORKLOADS
 
 EXAMPLES = """examples:
     python -m bench workloads
@@ -18,8 +17,6 @@ EXAMPLES = """examples:
     python -m bench workloads --servers HEAD~1,trioetcd --lines update,list
     python -m bench workloads --servers trioetcd --lines update --rounds 1 --profile
     python -m bench stress --scenarios kill,freeze --faults 10
-    python -m bench keys scale --keys 100000
-    python -m bench load --workloads put,range --connections 1,64 --members 3
 
 An error response or a lost event fails the benchmark.
 """
@@ -41,14 +38,9 @@ class Options:
     objects: int
     fsync_ms: float
     profile: bool
-    connections: tuple[int, ...]
-    workloads: tuple[str, ...]
-    generator: str
-    keys: int
     scale: float
     soak_minutes: float | None
     out: Path
-    results: bool
     json: Path | None
 
 
@@ -57,19 +49,16 @@ def parse_arguments(benchmarks: Sequence[tuple[str, str]], arguments: Sequence[s
     parser = _parser(benchmarks)
     given = vars(parser.parse_args(arguments))
     names = [name for name, _ in benchmarks]
-    given["benchmarks"] = tuple(given["benchmarks"]) or (("load",) if given["workloads"] else tuple(names))
-    known = {"benchmarks": names, "workloads": [workload.name for workload in WORKLOADS], "lines": LINES}
-    known["scenarios"] = SCENARIOS
-    if given["benchmarks"] != ("workloads",):
+    given["benchmarks"] = tuple(given["benchmarks"] or names)
+    known = {"benchmarks": names, "lines": LINES, "scenarios": SCENARIOS}
+    if not {"workloads", "stress", "load"}.issuperset(given["benchmarks"]):
         known["servers"] = KINDS
-        if given["fsync_ms"] or given["profile"]:
-            parser.error("--fsync-ms and --profile apply only to the `workloads` benchmark")
-    elif given["workloads"] or given["connections"]:
-        parser.error("--workloads and --connections do not apply to the `workloads` benchmark; use --lines")
+    if given["benchmarks"] != ("workloads",) and (given["fsync_ms"] or given["profile"]):
+        parser.error("--fsync-ms and --profile apply only to the `workloads` benchmark")
     for option, choices in known.items():
         if unknown := set(given[option]) - set(choices):
             parser.error(f"unknown {option}: {', '.join(sorted(unknown))}; choose from {', '.join(choices)}")
-    for option in ("seconds", "rounds", "turns", "faults", "members", "objects", "keys", "scale", "soak_minutes"):
+    for option in ("seconds", "rounds", "turns", "faults", "members", "objects", "scale", "soak_minutes"):
         if given[option] is not None and not 0 < given[option] < math.inf:
             parser.error(f"--{option.replace('_', '-')} must be positive")
     if not 0 <= given["fsync_ms"] < math.inf:
@@ -90,12 +79,11 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("benchmarks", nargs="*", metavar="BENCHMARK", help="benchmarks to run (default: all)")
-    add("--servers", type=_names, default=KINDS, help="default: etcd,trioetcd; `workloads` also accepts git revisions")
+    add("--servers", type=_names, default=KINDS, help="default: etcd,trioetcd; some also accept git revisions")
     add("--seconds", type=float, default=3.0, help="duration of each measurement (default: 3)")
     add("--rounds", type=int, default=2, help="number of rounds; the order of the servers alternates (default: 2)")
     add("--members", type=int, help="cluster size (default: 3 for `workloads` and `rewrite`, otherwise 1)")
     add("--out", type=Path, default=Path(__file__).parent / "out", metavar="DIR", help="default: bench/out")
-    add("--results", action="store_true", help="also write DIR/report.md, with charts, from all results in DIR")
     add("--json", type=Path, metavar="FILE", help="also write all results of this run to one file")
 
     add = parser.add_argument_group("options for `workloads`").add_argument
@@ -110,18 +98,10 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
     add("--faults", type=int, default=3, help="leader failures per round (default: 3)")
 
     add = parser.add_argument_group("options for the other benchmarks").add_argument
-    add("--workloads", type=_names, default=(), help="for `load`, any of " + ", ".join(w.name for w in WORKLOADS))
-    add("--connections", type=_numbers, default=(), help="connection counts (default: depends on the workload)")
-    add("--generator", choices=("auto", "wrk", "bundled"), default="auto", help="load generator for JSON requests")
-    add("--keys", type=int, default=1_000_000, help="number of keys for `keys` and `waits` (default: 1,000,000)")
-    add("--scale", type=float, default=1.0, help="size factor for stress, scale, catch-up, rewrite and others")
+    add("--scale", type=float, default=1.0, help="size factor for stress, rewrite, capacity and standby")
     add("--soak-minutes", type=float, help="run `rewrite` for this long, with live data at 70%% of the quota")
     return parser
 
 
 def _names(text: str) -> tuple[str, ...]:
     return tuple(text.split(","))
-
-
-def _numbers(text: str) -> tuple[int, ...]:
-    return tuple(int(part) for part in text.split(","))

@@ -16,9 +16,9 @@ from typing import Any
 import trio
 
 from bench.clusters import cluster
-from bench.keys import side_by_side
 from bench.measure import BenchError, cpu_seconds, status_bytes, wait_until_idle, written_bytes
 from bench.options import Options
+from bench.tables import side_by_side
 from tests.harness.calls import status
 from tests.harness.servers import Server
 from trioetcd import client as etcd
@@ -38,7 +38,7 @@ def measure(options: Options) -> dict[str, Any]:
     quota_bytes = int(live_bytes / SOAK_QUOTA_SHARE) if options.soak_minutes else max(4 * live_bytes, 2 << 30)
     found = {}
     for kind in options.kinds:
-        with cluster(kind, members, extra=[f"--quota-backend-bytes={quota_bytes}"], filled=False) as (leader, servers):
+        with cluster(kind, members, extra=[f"--quota-backend-bytes={quota_bytes}"]) as (leader, servers):
             found[kind] = trio.run(_run, leader, servers, keys, 60 * (options.soak_minutes or 0))
         print(f"{kind:8}  {found[kind]}", flush=True)
     settings = {"members": members, "keys": keys, "value bytes": VALUE_BYTES, "quota MiB": quota_bytes // MIB}

@@ -16,12 +16,11 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from bench.clusters import cluster
+from bench.clusters import QUOTA_FLAG, cluster
 from bench.go_generator import GoGenerator
-from bench.lines import table
 from bench.measure import BenchError, Usage, status_bytes
 from bench.options import Options
-from bench.workloads import QUOTA_BYTES
+from bench.tables import table
 from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.programs import program
@@ -33,7 +32,7 @@ DATA_BYTES = 1_000_000_000
 VALUE_BYTES = 4608  # the mean size in the `update` workload
 STEP_SECONDS_MAX = 900
 TRIOETCD = (sys.executable, "-m", "trioetcd")
-QUOTA = (f"--quota-backend-bytes={QUOTA_BYTES}",)
+QUOTA = (QUOTA_FLAG,)
 
 
 def measure(options: Options) -> dict[str, Any]:
@@ -43,7 +42,7 @@ def measure(options: Options) -> dict[str, Any]:
         certificates = Certificates(folder)
         tls = [f"--{name.lower()}={path}" for name, path in certificates.variables.items()]
         rate = round(peak_update_rate(members, certificates, options) / 2)
-        _, source = stack.enter_context(cluster("etcd", members, extra=QUOTA, filled=False, certificates=certificates))
+        _, source = stack.enter_context(cluster("etcd", members, extra=QUOTA, certificates=certificates))
         put = [program("benchmark"), "put", f"--endpoints={urls(source)}", *tls, "--conns=3", "--clients=32"]
         put += [f"--val-size={VALUE_BYTES}", "--key-size=48", f"--key-space-size={keys}"]
         run([*put, "--sequential-keys", f"--total={keys}"])
@@ -83,7 +82,7 @@ def measure(options: Options) -> dict[str, Any]:
 def peak_update_rate(members: int, certificates: Certificates, options: Options) -> float:
     log_path = certificates.ca.with_name("generator.log")
     with (
-        cluster("etcd", members, extra=QUOTA, filled=False, certificates=certificates) as (_, servers),
+        cluster("etcd", members, extra=QUOTA, certificates=certificates) as (_, servers),
         closing(
             GoGenerator(servers, certificates, objects=options.objects, seconds=options.seconds, log_path=log_path)
         ) as generator,

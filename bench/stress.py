@@ -15,11 +15,11 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from bench.clusters import secured_cluster
 from bench.go_generator import LOADS, GoGenerator
-from bench.lines import table
 from bench.measure import status_bytes, wait_until_idle
 from bench.options import Options
-from bench.workloads import secured_cluster
+from bench.tables import Figures, table
 from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.servers import Server, running
@@ -29,8 +29,6 @@ OBJECTS = 6_500  # 30 MB
 FAILOVER_CALLERS = 16
 SETTLE_SECONDS = 0.5
 """How long the bystander runs before and after the stress."""
-
-Figures = dict[str, float]
 
 
 class Outcome(NamedTuple):

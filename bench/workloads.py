@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import itertools
 import re
-import statistics
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -17,31 +16,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import trustme
-
-from bench.clusters import KINDS
+from bench.clusters import secured_cluster
 from bench.go_generator import LINES, GoGenerator
-from bench.lines import table
 from bench.measure import BenchError, Usage, cpu_seconds, status_bytes, wait_until_idle, written_bytes
 from bench.options import Options
 from bench.profiler import hottest, profiling, read_stacks
+from bench.tables import COLUMNS, Figures, Samples, comparisons, number_text
 from tests.harness.calls import wait_leader
-from tests.harness.certificates import Certificates
-from tests.harness.releases import earlier_command, extract_earlier_version
-from tests.harness.servers import Server, cluster_of, running
+from tests.harness.servers import Server, running
 
-QUOTA_BYTES = 8 << 30
-"""The standard lines never compact, so long runs would exceed the default quota."""
-COLUMNS = {"rate": "ops/s", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op", "peak_rss_mb": "peak RSS MB"}
 STEADY_COLUMNS = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "cpu_us": "CPU µs/op"}
 """The `steady` line has a fixed rate, so it has its own table and is not part of the mean."""
 
 GROWTH_LINES = ("update", "get", "list")
 """The workloads that touch all objects and can be repeated on one cluster."""
-
-Figures = dict[str, float]
-Samples = dict[str, dict[str, list[Figures]]]
-"""Each turn's figures, by subject and workload."""
 
 
 class Subject(NamedTuple):
@@ -85,7 +73,7 @@ def _run_round(number: int, subjects: list[Subject], options: Options, samples: 
             except BenchError as error:
                 raise BenchError(f"{line} on {subject.name}: {error}") from error
             samples[subject.name][line].append(figures)
-            progress = ", ".join(f"{name} {_number(value)}" for name, value in figures.items())
+            progress = ", ".join(f"{name} {number_text(value)}" for name, value in figures.items())
             print(f"round {number + 1}  {subject.name:8}  {line:8}  {progress}", flush=True)
 
 
@@ -99,20 +87,6 @@ def _result(samples: Samples, options: Options) -> dict[str, Any]:
         "turns": options.turns,
     }
     return {"settings": settings, "samples": samples}
-
-
-def secured_cluster(name: str, members: int, folder: Path) -> tuple[list[Server], Certificates]:
-    """Configure a cluster of "etcd", "trioetcd" or a git revision with mutual TLS, without starting it."""
-    kind = "newest-etcd" if name == "etcd" else "trioetcd"
-    servers = cluster_of(kind, folder, count=members, extra=[f"--quota-backend-bytes={QUOTA_BYTES}"])
-    certificates = Certificates(folder, key_type=trustme.KeyType.RSA)
-    certificates.secure(servers)
-    tree = None if name in KINDS else extract_earlier_version(folder / "source", name)
-    for server in servers:
-        server.separate_http_port()
-        if tree is not None:
-            server.use_program(earlier_command(tree))
-    return servers, certificates
 
 
 @contextmanager
@@ -180,54 +154,10 @@ def _profile(subject: Subject, line: str, folder: Path) -> Iterator[None]:
 
 
 def page(result: dict[str, Any]) -> str:
-    """Compare the last server with each of the others."""
-    samples: Samples = result["samples"]
-    *baselines, subject = samples
-    if not baselines:
-        columns = COLUMNS | STEADY_COLUMNS
-        rows = [
-            (*_label(line), *(_median(turns, name) for name in columns)) for line, turns in samples[subject].items()
-        ]
-        return table(("workload", "callers", *columns.values()), rows)
-    sections = []
-    closed_loops = [line for line in samples[subject] if line != "steady"]
-    for name in baselines:
-        sections.append(f"{subject} / {name}:")
-        if closed_loops:
-            sections.append(_comparison(samples[subject], samples[name], closed_loops, COLUMNS))
-        if "steady" in samples[subject]:
-            sections.append(_comparison(samples[subject], samples[name], ["steady"], STEADY_COLUMNS))
-    return "\n\n".join(sections)
-
-
-def _comparison(
-    subject: dict[str, list[Figures]], baseline: dict[str, list[Figures]], lines: list[str], columns: dict[str, str]
-) -> str:
-    """Return a table with the median of the paired ratios, and their range for the first column."""
-    header, footer = ["workload", "callers"], ["geometric mean", ""]
-    rows = {line: list(_label(line)) for line in lines}
-    for number, (figure, title) in enumerate(columns.items()):
-        medians = []
-        for line, row in rows.items():
-            pairs = zip(subject[line], baseline[line], strict=True)
-            # A very short turn may use less than one CPU clock tick.
-            ratios = [ours[figure] / theirs[figure] for ours, theirs in pairs if theirs[figure]] or [0.0]
-            medians.append(statistics.median(ratios))
-            spread = "" if number else f" ({min(ratios):.2f} to {max(ratios):.2f})"
-            row.append(f"{_median(subject[line], figure)} / {_median(baseline[line], figure)}")
-            row.append(f"{medians[-1]:.2f}{spread}" if medians[-1] else "-")
-        header += [title, "ratio" if number else "ratio (range)"]
-        footer += ["", f"{statistics.geometric_mean(medians):.2f}" if all(medians) else "-"]
-    return table(header, [*rows.values(), footer] if len(rows) > 1 else [*rows.values()])
-
-
-def _median(turns: list[Figures], figure: str) -> str:
-    return _number(statistics.median(turn[figure] for turn in turns))
-
-
-def _label(line: str) -> tuple[str, str]:
-    return LINES[line].operation, str(LINES[line].callers or "")
-
-
-def _number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    samples = result["samples"]
+    labels = {line: (LINES[line].operation, str(LINES[line].callers or "")) for line in next(iter(samples.values()))}
+    steady = {"steady": labels.pop("steady")} if "steady" in labels else {}
+    tables = [
+        comparisons(samples, rows, columns) for rows, columns in ((labels, COLUMNS), (steady, STEADY_COLUMNS)) if rows
+    ]
+    return "\n\n".join(tables)

@@ -16,8 +16,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def test_the_command_measures_a_member(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "bench", "load", "--workloads=put,lease-keep-alive,watch-latency"]
-    command += ["--connections=4", "--generator=bundled", "--servers=trioetcd", "--rounds=1", "--seconds=0.3"]
+    command = [sys.executable, "-m", "bench", "load", "--servers=trioetcd", "--rounds=1", "--turns=1", "--seconds=0.3"]
     done = subprocess.run(
         [*command, f"--out={tmp_path}"],
         cwd=REPOSITORY,
@@ -28,10 +27,10 @@ def test_the_command_measures_a_member(tmp_path: Path) -> None:
     )
     assert done.returncode == os.EX_OK, done.stdout + done.stderr
     load = json.loads((tmp_path / "load.json").read_text())
-    assert [line["workload"] for line in load["lines"]] == ["put", "lease-keep-alive", "watch-latency"]
-    for line in load["lines"]:
-        (sample,) = line["samples"]["trioetcd"]
-        assert sample["operations"] > 10
-        assert sample["server_cores"] > 0
-        assert 0 < sample["p50"] <= sample["p99"]
+    samples = load["samples"]["trioetcd"]
+    assert [call for call, (turn,) in samples.items() if turn["rate"] > 0 and turn["cpu_us"] > 0] == [
+        "put",
+        "range",
+        "txn",
+    ]
     assert "load took" in done.stdout
