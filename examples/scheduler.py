@@ -49,7 +49,7 @@ async def schedule_job(client: Client, leadership: Leadership, name: str) -> boo
     return response.succeeded
 
 
-async def main(name: str, *endpoints: str) -> None:
+async def main(name: str, endpoints: list[str]) -> None:
     async with connect(endpoints) as client:
         await run_scheduler(client, name)
 
@@ -57,4 +57,4 @@ async def main(name: str, *endpoints: str) -> None:
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: scheduler.py NAME ENDPOINT...")
-    trio.run(main, *sys.argv[1:])
+    trio.run(main, sys.argv[1], sys.argv[2:])

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from copy import copy
 from functools import partial
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 import trio
 
@@ -245,7 +245,7 @@ class ClientBase(Facade[Runner, core.Client]):
         super().__init__(runner, inner)
         self._held = held  # None for a view that does not own the connections
 
-    def __enter__(self) -> Self:
+    def __enter__(self: ClientT) -> ClientT:  # noqa: PYI019 # Jedi resolves `Self` to this base class
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -258,7 +258,7 @@ class ClientBase(Facade[Runner, core.Client]):
         if self._held is not None:
             self.runner.thread.stop()
 
-    def within(self, seconds: float | None) -> Self:
+    def within(self: ClientT, seconds: float | None) -> ClientT:  # noqa: PYI019 # as in `__enter__`
         """Return a view of this client whose calls raise TimeoutError after `seconds`: `client.within(2).get("key")`.
 
         Objects created from the view inherit the timeout, so it also applies to `next(watch)`.

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import ItemsView, Iterator, KeysView, Mapping
 from enum import IntEnum
-from typing import Final, Protocol, TypeVar, overload
+from typing import Any, Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
 
@@ -89,8 +89,17 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     return start, b"" if range_end is None else to_bytes(range_end)
 
 
-class TextMapping(Mapping[bytes, bytes]):
+class TextMapping(Mapping[Any, bytes]):  # with `bytes` keys, mypy would reject `"text" in mapping`
     """A mapping of bytes whose keys may also be given as text."""
+
+    @abstractmethod
+    def __iter__(self) -> Iterator[bytes]: ...
+
+    def keys(self) -> KeysView[bytes]:
+        return KeysView(self)
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        return ItemsView(self)
 
     @abstractmethod
     def __getitem__(self, key: Text) -> bytes: ...
