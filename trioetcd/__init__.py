@@ -1,3 +1,5 @@
 """An etcd-compatible cluster member and its client, as Trio programs."""
 
+__all__ = ["__version__"]
+
 __version__ = "0.4.0"

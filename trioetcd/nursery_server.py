@@ -53,6 +53,8 @@ from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
 
+__all__ = ["run_member"]
+
 GRACE_SECONDS: Final = 5.0
 """How long in-flight requests may continue during shutdown before they are cancelled."""
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import pydoc
+import re
+from collections import defaultdict
 from itertools import takewhile
 from pathlib import Path
 
@@ -69,3 +71,35 @@ async def test_a_listener_accepts_a_stream_by_its_released_keyword() -> None:
     listener, stream = host.listen("second"), await host.dial("first")
     listener.put(stream=stream)
     assert await listener.accept() is stream
+
+
+def released_names() -> dict[str, set[str]]:
+    """Return the top-level names of each module, over all releases."""
+    names = defaultdict(set)
+    for listing in Path(__file__).parent.glob("api-*.txt"):
+        for module, name in re.findall(r"^([\w.]+):(\w+)", listing.read_text(), re.MULTILINE):
+            names[f"trioetcd.{module}"].add(name)
+    return names
+
+
+def documented_modules() -> set[str]:
+    """Return the modules that the reference covers, and those that the manual and the examples import from."""
+    root = Path(__file__).parents[2]
+    pages = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/*.py")]
+    text = "\n".join(page.read_text() for page in pages)
+    referenced = re.findall(r"^::: (\S+)$", text, re.MULTILINE)
+    modules = {name if inspect.ismodule(pkgutil.resolve_name(name)) else name.rpartition(".")[0] for name in referenced}
+    return modules | set(re.findall(r"^from (trioetcd\S*) import", text, re.MULTILINE))
+
+
+def test_every_public_module_declares_its_names() -> None:
+    released = released_names()
+    problems = []
+    for name in sorted({"trioetcd", "trioetcd.testing", *released, *documented_modules()}):
+        module = pkgutil.resolve_name(name)
+        if not hasattr(module, "__all__"):
+            problems.append(f"{name} has no __all__")
+            continue
+        problems += [f"{name}.__all__ omits {one}" for one in released[name] - set(module.__all__)]
+        problems += [f"{name}.__all__ lists the missing {one}" for one in module.__all__ if not hasattr(module, one)]
+    assert not problems, "\n".join(problems)

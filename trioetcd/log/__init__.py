@@ -28,6 +28,8 @@ from trioetcd.log.background import BackgroundWriter
 from trioetcd.log.files import LogFile
 from trioetcd.log.journal import PRIORITIES, Journal
 
+__all__ = ["LogSink", "Logger", "Throttle", "make_logger", "null_logger", "open_file", "open_sink"]
+
 _Processor = Callable[[Any, str, MutableMapping[str, Any]], Any]
 
 

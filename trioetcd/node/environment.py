@@ -23,6 +23,8 @@ from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
+__all__ = ["Dialer", "Environment", "Network"]
+
 RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a blocking function outside the event loop. Cancellation waits until the function has returned."""
 

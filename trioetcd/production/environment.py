@@ -27,6 +27,8 @@ from trioetcd.storage.engine.binding import require_leveldb
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.filesystem import OsFileSystem, UnsyncedFileSystem
 
+__all__ = ["production_environment"]
+
 THREADS_MAX: Final = 32
 """Threads for blocking work other than WAL writes. Some must stay free for logins while the disk is stalled."""
 

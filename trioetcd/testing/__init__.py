@@ -11,3 +11,5 @@ engines         the storage engine on a simulated disk
 watch_recorder  records the events that watchers receive, and the true history
 watch_checks    checks the watch guarantees against those records
 """
+
+__all__: list[str] = []

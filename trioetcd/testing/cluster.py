@@ -32,6 +32,8 @@ from trioetcd.storage.slices import SLICE_SIZE, SliceSize
 from trioetcd.testing.member import MemoryMember, open_client
 from trioetcd.testing.network import MemoryNetwork
 
+__all__ = ["MemoryCluster"]
+
 T = TypeVar("T")
 
 _PEER_PORT, _CLIENT_PORT = 2380, 2379

@@ -19,6 +19,8 @@ from trioetcd.storage.engine.transfer import TransferReader
 from trioetcd.storage.filesystem import FileSystem
 from trioetcd.testing.disk import CrashMode
 
+__all__ = ["MemoryEngineFolder", "StoreReceiver", "StoredEngine"]
+
 _TOKEN_BYTES: Final = 8
 
 

@@ -18,6 +18,20 @@ if TYPE_CHECKING:
     from trioetcd.testing.server import MemoryServer
     from trioetcd.testing.virtual import VirtualEtcd
 
+__all__ = [
+    "etcd",
+    "etcd_cluster",
+    "etcd_seed",
+    "pytest_addoption",
+    "pytest_configure",
+    "pytest_generate_tests",
+    "pytest_itemcollected",
+    "pytest_load_initial_conftests",
+    "pytest_pyfunc_call",
+    "pytest_runtest_makereport",
+    "virtual_etcd",
+]
+
 VIRTUAL_SECONDS_MAX: Final = 600.0
 
 _LOGS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()

@@ -27,6 +27,8 @@ from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 from trioetcd.testing.network import MemoryHost, MemoryListener, MemoryNetwork
 
+__all__ = ["MemoryMember", "PowerLost", "open_client"]
+
 START_OF_TIME: Final = 1_700_000_000.0
 """The Unix time that corresponds to 0 on Trio's clock."""
 

@@ -19,6 +19,8 @@ from typing import Final
 
 import trio
 
+__all__ = ["MemoryHost", "MemoryListener", "MemoryNetwork", "MemoryStream"]
+
 _BUFFER_BYTES: Final = 256 * 1024
 """The buffer size in each direction. A sender blocks while the buffer is full."""
 

@@ -29,6 +29,8 @@ from trioetcd.config import parse_url
 from trioetcd.testing.network import MemoryStream
 from trioetcd.testing.virtual import VirtualEtcd
 
+__all__ = ["MemoryServer"]
+
 T = TypeVar("T")
 
 _HOST: Final = "127.0.0.1"

@@ -10,6 +10,8 @@ import trio
 import trio.testing
 from trio._core import _run
 
+__all__ = ["simulate"]
+
 T = TypeVar("T")
 
 _SCHEDULER: Final = vars(_run)

@@ -27,6 +27,8 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember
 from trioetcd.testing.settings import cluster_options
 
+__all__ = ["VirtualEtcd"]
+
 LOG_LINES_MAX: Final = 1000
 _SETTLE_SECONDS_MAX: Final = 5.0  # under constant load, the event loop may never become idle
 

@@ -13,6 +13,8 @@ from trioetcd.node.service.watch import WatchSession
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
+__all__ = ["WatchRecorder", "revision_of", "true_history", "what_was_told_wrong"]
+
 _HISTORY_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.01
 
