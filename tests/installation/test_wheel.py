@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[2]
 SMOKE = Path(__file__).with_name("smoke.py")
+USAGE = Path(__file__).with_name("typed_usage.py")
 PINNED = ("--constraint", ROOT / "constraints.txt")
 NEWEST_PYTHON = "3.15"
 NEWEST_WITH_LEVELDB = "3.14"
@@ -31,10 +34,10 @@ def test_the_cli(etcd):
 """
 
 
-def run(*command: str | Path, cwd: Path | None = None) -> str:
+def run(*command: str | Path, cwd: Path | None = None, status: int = 0) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST"))}
     done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout
 
 
@@ -56,8 +59,44 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return next(folder.glob("*.whl"))
 
 
-def test_the_documented_tests_and_the_examples_pass_in_a_new_project(wheel: Path, tmp_path: Path) -> None:
-    python = install(tmp_path, wheel, *PINNED, "pytest", "aetcd", "etcd3gw", "fastapi", "uvicorn")
+@pytest.fixture(scope="module")
+def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The interpreter of a new project, with the libraries that the examples use."""
+    return install(
+        tmp_path_factory.mktemp("project"), wheel, *PINNED, "pytest", "aetcd", "etcd3gw", "fastapi", "uvicorn"
+    )
+
+
+def mypy_errors(python: Path, folder: Path) -> dict[tuple[str, int], str]:
+    command = [sys.executable, "-m", "mypy", "--strict", "--output=json", "--python-executable", python, "."]
+    found = [json.loads(line) for line in run(*command, cwd=folder, status=1).splitlines()]
+    return {(one["file"], one["line"]): one["message"] for one in found if one["severity"] == "error"}
+
+
+def pyright_errors(python: Path, folder: Path) -> dict[tuple[str, int], str]:
+    # The package's own launcher would check for updates, and download Node if it is missing.
+    script = distribution("pyright").locate_file("pyright/dist/index.js")
+    output = run(require("node"), script, "--outputjson", "--pythonpath", python, cwd=folder, status=1)
+    found = json.loads(output)["generalDiagnostics"]
+    return {(Path(one["file"]).name, one["range"]["start"]["line"] + 1): one["message"] for one in found}
+
+
+@pytest.mark.parametrize("check", [mypy_errors, pyright_errors], ids=["mypy", "pyright"])
+def test_type_checkers_accept_the_examples_and_report_mistakes(python: Path, tmp_path: Path, check) -> None:
+    pages = "\n".join(page.read_text() for page in (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))))
+    for number, code in enumerate(re.findall(r"^```python(?: embedded)?\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
+        (tmp_path / f"documented_{number}.py").write_text(code)
+    for program in (USAGE, *(ROOT / "examples").glob("*.py")):
+        if not program.name.startswith("test_"):
+            shutil.copy(program, tmp_path)
+    lines = enumerate(USAGE.read_text().splitlines(), 1)
+    mistakes = {(USAGE.name, number) for number, line in lines if line.endswith("# mistake")}
+    errors = check(python, tmp_path)
+    assert {place: text for place, text in errors.items() if place not in mistakes} == {}
+    assert errors.keys() == mistakes
+
+
+def test_the_documented_tests_and_the_examples_pass_in_a_new_project(python: Path, tmp_path: Path) -> None:
     pages = "\n".join((ROOT / page).read_text() for page in ("README.md", "docs/PYTEST.md"))
     for number, code in enumerate(re.findall(r"^```python testing\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
         (tmp_path / f"test_{number}.py").write_text(code)

@@ -1,0 +1,73 @@
+"""Correct uses and typical mistakes. Type checkers must report exactly the lines that end in `# mistake`."""
+
+import asyncio
+from typing import assert_type
+
+from trioetcd import client as core
+from trioetcd.api import messages as m
+from trioetcd.client import aio, blocking, put_op
+from trioetcd.embed import aio as embed_aio
+from trioetcd.embed import blocking as embed_blocking
+
+ENDPOINTS = ["http://127.0.0.1:2379"]
+
+
+async def with_asyncio() -> None:
+    async with aio.connect(ENDPOINTS) as client, embed_aio.embed("data") as embedded:
+        assert_type(embedded, aio.Client)
+        assert_type(await asyncio.create_task(client.put("k", "v")), m.PutResponse)
+        async with client.lease(10) as lease, client.lock("name", timeout=0) as lock:
+            await client.put("k", "v", lease=lease)
+            await client.txn(compare=[lock.guard], success=[put_op("k", "v", lease=lock.lease)])
+        async with client.mirror("k") as mirror, client.watch("k") as watch:
+            assert_type(mirror.get("text"), bytes | None)
+            assert_type(mirror.get("text", b""), bytes)
+            assert_type("text" in mirror, bool)
+            assert_type(dict(mirror), dict[bytes, bytes])
+            assert_type([*mirror.snapshot().items()], list[tuple[bytes, bytes]])
+            async for events in watch.revisions():
+                assert_type(events, list[m.Event])
+
+        async def read(txn: aio.Transaction) -> bytes | None:
+            return await txn.get("k")
+
+        assert_type(await client.transact(read), bytes | None)
+        client.put("k", "v")  # mistake
+        len(client.get("k").kvs)  # mistake
+        await client.put("k", 1)  # mistake
+        await client.get("k", prefx=True)  # mistake
+        await client.watch("k")  # mistake
+        with client.lock("name"):  # mistake
+            pass
+        list(client.scan("k"))  # mistake
+    await aio.connect(ENDPOINTS)  # mistake
+
+
+async def with_trio() -> None:
+    async with core.connect(ENDPOINTS) as client, client.lease(10) as lease, client.mirror("k") as mirror:
+        await client.put("k", "v", lease=lease)
+        assert_type(mirror.get("text"), bytes | None)
+        client.delete("k")  # mistake
+
+
+def with_threads() -> None:
+    with blocking.connect(ENDPOINTS) as client, embed_blocking.embed("data") as embedded:
+        assert_type(embedded.within(2).namespace("app/"), blocking.Client)
+        assert_type(client.transact(lambda txn: txn.get("k")), bytes | None)
+        with client.lease(10) as lease, client.mirror("k") as mirror, client.queue("q").work() as item:
+            client.put("k", item, lease=lease)
+            assert_type(mirror.get("text"), bytes | None)
+            assert_type(lease.lost.wait(1), bool)
+            mirror["k"] = b"v"  # mistake
+        with client.election("e").campaign() as leadership:
+            leadership.proclaim(str(leadership.revision))
+        assert_type(list(client.scan("k")), list[m.KeyValue])
+        client.get_value("k").decode()  # mistake
+        client.lock("name", 10)  # mistake
+    blocking.connect(ENDPOINTS, credentials="root:secret")  # mistake
+
+
+async def with_the_wrong_client(client: blocking.Client) -> None:
+    await client.get("k")  # mistake
+    async with client.lock("name"):  # mistake
+        pass
