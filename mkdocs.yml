@@ -60,6 +60,8 @@ nav:
       - examples/README.md
   - API reference:
       - Modules: docs/API.md
+      - docs/reference/asyncio.md
+      - docs/reference/blocking.md
       - docs/reference/client.md
       - docs/reference/messages.md
       - docs/reference/server.md
