@@ -26,6 +26,7 @@ from trioetcd.testing.member import MemoryMember
 PASSWORD = "password"
 TIMEOUT_SECONDS = 5
 _KV = (m.RangeRequest, *WRITES)
+_GROWING = (m.LeaseGrantRequest, m.LockRequest, m.CampaignRequest, m.ProclaimRequest)
 _TIMED = (*_KV, m.LeaseGrantRequest, m.LeaseKeepAliveRequest)
 
 
@@ -167,7 +168,7 @@ class Clients:
             is_full = self._model.no_space_until > start.time - self._health.bound_seconds
         else:
             is_full = self._model.has_had_alarm or self._world.settings["quota_backend_bytes"] == TIGHT_QUOTA_BYTES
-        grows = puts_of(request) or isinstance(request, m.LeaseGrantRequest | m.LockRequest | m.CampaignRequest)
+        grows = puts_of(request) or isinstance(request, _GROWING)
         assert is_full and grows, f"a request was wrongly refused for lack of space: {request}"  # noqa: PT018
 
     def _check_lease(self, request: Any, start: _Start, response: Any) -> None:

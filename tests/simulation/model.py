@@ -28,6 +28,7 @@ WRITES = (m.PutRequest, m.DeleteRangeRequest, m.TxnRequest, m.LeaseRevokeRequest
 ACCESS_CHANGES = (
     *(m.AuthRoleGrantPermissionRequest, m.AuthRoleRevokePermissionRequest),
     *(m.AuthUserGrantRoleRequest, m.AuthUserRevokeRoleRequest, m.AuthUserChangePasswordRequest),
+    *(m.AuthRoleAddRequest, m.AuthRoleDeleteRequest),
 )
 TARGETS = ("version", "create_revision", "mod_revision", "value", "lease")  # by CompareTarget
 _RESULTS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by CompareResult
@@ -49,6 +50,7 @@ class Access(NamedTuple):
 
     has_role: bool
     grants: dict[tuple[bytes, bytes], int]  # the permission type, by key and range end
+    role_exists: bool = True
 
     def permits(self, op: Any) -> bool:
         """Check the keys that a request names. Keys that it affects through a lease are not included."""
@@ -83,6 +85,7 @@ class Model:
         self.committed_at = [0.0, 0.0]  # by revision
         self._promised_until: dict[int, float] = {}
         self._expired_at: dict[int, float] = {}
+        self._users: set[str] = set()  # besides root and the guest
         self._values: set[bytes] = set()
 
     @property
@@ -110,6 +113,10 @@ class Model:
             self._revoke(op.lease_id)
         elif isinstance(op, ACCESS_CHANGES) and self.auth_revision and user != GUEST:
             self._change_access(op)
+        elif isinstance(op, m.AuthUserAddRequest | m.AuthUserDeleteRequest) and self.auth_revision:
+            users = self._users | {op.name} if isinstance(op, m.AuthUserAddRequest) else self._users - {op.name}
+            self.auth_revision += users != self._users
+            self._users = users
 
     def has_alarm(self, alarm: int) -> bool:
         return any(kind == alarm for kind, _ in self.alarms)
@@ -142,22 +149,26 @@ class Model:
         return [kv for kv in kvs if kv.mod_revision >= compacted or self.states[compacted].get(kv.key) == kv]
 
     def _change_access(self, op: Any) -> None:
-        has_role, grants = self.guest_access[-1]
+        has_role, grants, role_exists = self.guest_access[-1]
         match op:
-            case m.AuthRoleGrantPermissionRequest():
+            case m.AuthRoleGrantPermissionRequest() if role_exists:
                 grants = grants | {(op.perm.key, op.perm.range_end): op.perm.permType}
             case m.AuthRoleRevokePermissionRequest() if (op.key, op.range_end) in grants:
                 grants = {span: kind for span, kind in grants.items() if span != (op.key, op.range_end)}
-            case m.AuthUserGrantRoleRequest() if not has_role:
+            case m.AuthUserGrantRoleRequest() if role_exists and not has_role:
                 has_role = True
             case m.AuthUserRevokeRoleRequest() if has_role:
                 has_role = False
+            case m.AuthRoleDeleteRequest() if role_exists:
+                has_role, grants, role_exists = False, {}, False
+            case m.AuthRoleAddRequest() if not role_exists:
+                role_exists = True
             case m.AuthUserChangePasswordRequest():
                 pass
             case _:
                 self.auth_revision -= 1  # the request has no effect
         self.auth_revision += 1
-        self.guest_access.append(Access(has_role, grants))
+        self.guest_access.append(Access(has_role, grants, role_exists))
 
     def promise(self, lease: int, until: float) -> None:
         """Record that a client may rely on a lease until then."""

@@ -26,7 +26,8 @@ from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.maintenance.space_monitor import SpaceMonitor
+from trioetcd.node.maintenance.space_monitor import DISARM_PERCENT, SpaceMonitor
+from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.startup import bootstrap
 from trioetcd.peer.transport import Transport
@@ -72,6 +73,10 @@ class DurableLog:
         self.snapshot_index = snapshot.index
         if self.terms.get(snapshot.index) != snapshot.term:
             self.terms.clear()
+
+    @property
+    def last_index(self) -> int:
+        return max(self.snapshot_index, next(reversed(self.terms), 0))
 
     def has(self, index: int, term: int) -> bool:
         return index <= self.snapshot_index or self.terms.get(index) == term
@@ -124,6 +129,7 @@ class Monitor:
                 (Proposals, "enqueue", self._on_submitted),
                 (SpaceMonitor, "__init__", self._on_space_monitor),
                 (AutoCompactor, "_compact", self._on_auto_compaction),
+                (Promotion, "_require_ready", self._on_promotion),
                 (KvService, "begin_put", self._on_put),
                 (LeaseExpiry, "_revoke", self._on_expiry),
             ):
@@ -170,8 +176,16 @@ class Monitor:
         self.note("alarm disarmed", monitor._member_id)
         is_manual = self._alarms[machine.applied.index].get((NOSPACE, op.member_id))
         assert op.alarm == NOSPACE and not is_manual, f"an operator's alarm was disarmed: {op}"  # noqa: PT018
+        is_full = 100 * machine.used_bytes >= DISARM_PERCENT * monitor._quota.limit_bytes
+        assert not is_full, f"an alarm was disarmed without free space: {op}"
         is_responsible = op.member_id == monitor._member_id or machine.members.get(op.member_id) is None
         assert is_responsible, f"a member disarmed the alarm of another: {op}"
+
+    def _on_promotion(self, _: None, promotion: Promotion, member_id: int) -> None:
+        core = promotion._raw_node._core
+        if member_id in core.tracker.progress:
+            learner, leader = self._logs[member_id].last_index, core.tracker.progress[core.id].match
+            assert learner >= 0.9 * leader, f"a lagging learner was promoted: at {learner} of {leader}"
 
     def _on_auto_compaction(self, _: object, compactor: AutoCompactor, revision: int) -> None:
         age = trio.current_time() - self._model.committed_at[revision]

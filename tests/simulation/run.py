@@ -220,6 +220,7 @@ class _Simulation:
         """With all faults undone, every member serves requests, leases expire, and watchers catch up."""
         cluster, model = self._cluster, self._model
         await self._health.wait_recovered()
+        elections = self.monitor.reached["new leader"]
         await self._alarms.check_recovery()
         for member in cluster.members:
             await self._clients.call(self._workload.put(KEYS[0]), self._clients.route(member))
@@ -228,6 +229,7 @@ class _Simulation:
         if self._random.random() < 0.25:
             await self._check_timely_expiry()
         await cluster.wait_for(lambda: all(map(Watcher.is_caught_up, watchers)), "watchers", timeout_seconds=15)
+        assert self.monitor.reached["new leader"] == elections, "a healthy cluster changed its leader"
 
     async def _check_timely_expiry(self) -> None:
         """A lease expires on time, although writes and the renewals of another lease continue."""

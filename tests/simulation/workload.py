@@ -198,7 +198,17 @@ class Workload:
             states = self._model.states[won.header.revision :][: 1 if kind is m.LockRequest else None]
             assert lease.ID in map(_lock_owner, states), f"a lock was granted out of turn: {won}"
             await trio.sleep(self._random.random())
+            if kind is m.CampaignRequest:
+                await self._proclaim(won.leader)
             await call(m.UnlockRequest(key=won.key) if kind is m.LockRequest else m.ResignRequest(leader=won.leader))
+
+    async def _proclaim(self, leader: m.LeaderKey) -> None:
+        """Only the current leader can change the value, even if its lease has just expired."""
+        value = b"%d" % next(self._numbers)
+        if done := await self._clients.call(m.ProclaimRequest(leader=leader, value=value)):
+            kv = self._model.states[done.header.revision].get(leader.key, m.KeyValue())
+            actual = kv.value, kv.create_revision, kv.lease
+            assert actual == (value, leader.rev, leader.lease), f"a proclamation went wrong: {leader}: {kv}"
 
     async def _guest_request(self) -> None:
         choice = self._random.choice
@@ -222,15 +232,18 @@ class Workload:
         await self._clients.call(request, self._clients.route()._replace(user=GUEST))
 
     async def _change_access(self) -> None:
-        choice, (has_role, grants) = self._random.choice, self._model.guest_access[-1]
+        choice, (has_role, grants, role_exists) = self._random.choice, self._model.guest_access[-1]
         key, end = choice(_GUEST_SPANS)
         kind = choice([m.PermissionType.READWRITE, *m.PermissionType])
         requests = [m.AuthRoleGrantPermissionRequest(name=GUEST, perm=m.Permission(kind, key, end))] * 3
         requests += [m.AuthRoleRevokePermissionRequest(role=GUEST, key=key, range_end=end) for key, end in grants]
-        requests.append(m.AuthUserRevokeRoleRequest(name=GUEST, role=GUEST))
-        if await self._clients.call(
-            choice(requests) if has_role else m.AuthUserGrantRoleRequest(user=GUEST, role=GUEST)
-        ):
+        requests.append(choice([m.AuthUserRevokeRoleRequest(name=GUEST, role=GUEST), m.AuthRoleDeleteRequest(GUEST)]))
+        if not role_exists:  # its users must not get the new role
+            requests = requests[:1]
+            await self._clients.call(m.AuthRoleAddRequest(name=GUEST))
+        elif not has_role:
+            requests = [m.AuthUserGrantRoleRequest(user=GUEST, role=GUEST)]
+        if await self._clients.call(choice(requests)):
             await self._guest_request()
 
     async def _unauthorized_request(self) -> None:
@@ -242,7 +255,7 @@ class Workload:
             m.MemberRemoveRequest(ID=1),
             m.DefragmentRequest(),
         ]
-        match self._random.randrange(4):
+        match self._random.randrange(5):
             case 0:
                 request = self._random.choice(administration)
                 await clients.expect_refusal(request, ErrorKind.PERMISSION_DENIED, route._replace(user=GUEST))
@@ -255,6 +268,17 @@ class Workload:
                 login = await clients.call(m.AuthenticateRequest(name=GUEST, password=PASSWORD))
                 if login and await clients.call(m.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)):
                     await clients.expect_refusal(read, ErrorKind.INVALID_AUTH_TOKEN, token=login.token)
+            case 4:
+                await self._reuse_user_name()
+
+    async def _reuse_user_name(self) -> None:
+        """A deleted user's token must not work for a new user with the same name."""
+        call, name = self._clients.call, f"user{next(self._numbers)}"
+        add = m.AuthUserAddRequest(name=name, password=PASSWORD)
+        login = await call(add) and await call(m.AuthenticateRequest(name=name, password=PASSWORD))
+        if login and await call(m.AuthUserDeleteRequest(name=name)) and await call(add):
+            read = m.RangeRequest(key=KEYS[0])
+            await self._clients.expect_refusal(read, ErrorKind.INVALID_AUTH_TOKEN, token=login.token)
 
 
 def _lock_owner(keys: Keys) -> int:

@@ -83,9 +83,12 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }
-_CROWDED_LIMITS = {
-    "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
-    "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": 1,
+_OPENING_LIMITS = {  # without these, the first fault would have little effect
+    "crowd": {
+        "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
+        "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": 1,
+    },
+    "stall_engine": {"trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": 500},
 }
 _CORRUPTION_CHECKS = [
     {"corrupt_check_interval_seconds": 2.5},
@@ -101,14 +104,14 @@ def draw_world(seed: int) -> World:
     size, has_learner = choice([*((size, False) for size in (1, 2, 3, 3, 3, 3, 4, 5)), (1, True), (1, True), (3, True)])
     quota_bytes = choice([0, 0, 0, TIGHT_QUOTA_BYTES])
     schedule, limits = _draw_schedule(random, size, has_learner, quota_bytes), _draw_limits(seed)
-    is_crowded = schedule[0].kind == "crowd"
+    opening = schedule[0].kind
     return World(
         seed=seed,
         size=size,
         has_learner=has_learner,
         disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
         network_seconds=choice([0.0, 0.002, 0.02]),
-        catch_up_seconds=0.02 if is_crowded else choice([0.0, 0.0, 0.02]),
+        catch_up_seconds=0.02 if opening == "crowd" else choice([0.0, 0.0, 0.02]),
         socket_bytes=choice([4096, 1 << 18]),
         pause_seconds=choice([0.2, 0.4, 2.0]),
         burst=choice([2, 4, 8]),
@@ -127,7 +130,7 @@ def draw_world(seed: int) -> World:
             "auto_compaction": choice([None] * 7 + [PeriodicCompaction(4.0)]),
             **choice([{}, {}, {}, *_CORRUPTION_CHECKS]),
         },
-        limits=limits | (_CROWDED_LIMITS if is_crowded else {}),
+        limits=limits | _OPENING_LIMITS.get(opening, {}),
         schedule=dict(enumerate(schedule)),
     )
 
@@ -147,6 +150,8 @@ def _draw_schedule(random: Random, size: int, has_learner: bool, quota_bytes: in
     openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
     openings |= {"crowd": 3.0, random.choice(["fail_over", "fail_over", "lose_forwards"]): 4.0}
     opening, at = random.choice(list(openings.items()))
+    if has_learner and random.random() < 0.5:
+        opening, at = ("stall_engine", 0.9) if size == 1 else ("freeze", 3.0)
     if size == 5 and random.random() < 0.5:  # only five members allow a minority with a follower in it
         opening, at = "diverge", 4.0
     schedule = [Fault(0.0, opening, random.choice(["leader", "leader", 0]), at)]
