@@ -56,6 +56,7 @@ class World:
     schedule: dict[int, Fault] = field(repr=False)
 
 
+COMPACTION_STEP = "trioetcd.storage.mvcc.compaction.Compaction.step.__defaults__"
 # Module constants, with the values that a seed may give them.
 LIMITS = {
     "trioetcd.node.consensus.proposals.BATCH_REQUESTS_MAX": [1, 3],
@@ -71,7 +72,7 @@ LIMITS = {
     "trioetcd.storage.machine._FLUSH_STEP_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records
     "trioetcd.storage.mvcc.compaction._DELETIONS_PER_WRITE": [3],
-    "trioetcd.storage.mvcc.compaction._STEP_BYTES": [100],
+    COMPACTION_STEP: [(2,)],
     "trioetcd.storage.mvcc.hash._HASHES_KEPT": [1],
     "trioetcd.storage.mvcc.journal.ENTRIES_MAX": [8],
     "trioetcd.storage.mvcc.range_index._RECENT_MAX": [0, 1],
