@@ -33,6 +33,13 @@ def new_key(path: Path) -> str:
     return str(identity.to_public())
 
 
+def hash_of(snapshot: Path) -> int:
+    engine = MemoryEngine()
+    with open_source(snapshot) as source:
+        engine.write(list(engine_pairs(source.database)))
+    return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.for_revision(0)).hash
+
+
 class Backups:
     def __init__(self, pair: Pair) -> None:
         self.pair = pair
@@ -99,10 +106,7 @@ class Backups:
 
     def restored_hash(self, *flags: str) -> int:
         self.restore(*flags)
-        engine = MemoryEngine()
-        with open_source(self.output) as source:
-            engine.write(list(engine_pairs(source.database)))
-        return run_to_completion(StateMachine.open(engine=engine).store.compaction_hashes.for_revision(0)).hash
+        return hash_of(self.output)
 
     def _run(self, code: int, *arguments: str) -> str:
         result = CliRunner().invoke(backup, [*arguments, *self.read_flags], catch_exceptions=False)

@@ -125,6 +125,7 @@ def test_bad_keys_and_urls_are_rejected_without_printing_a_key(tmp_path: Path) -
         (["verify", str(tmp_path), f"--identity={tmp_path / 'empty'}"], "must contain age private keys"),
         (["verify", str(tmp_path), f"--identity={private}"], "takes a file"),
         (["verify", "gs://bucket"], "the only supported URLs are s3://"),
+        (["verify", "s3:/bucket"], "the only supported URLs are s3://"),
         (["verify", "s3://"], "the only supported URLs are s3://"),
     ):
         result = CliRunner().invoke(backup, arguments, catch_exceptions=False)

@@ -13,7 +13,9 @@ from trio.testing import MockClock
 
 from tests.standby.backups import Backups
 from tests.standby.rig import Pair, machine_of
+from tests.standby.test_replication import limit_bandwidth
 from trioetcd.api import messages as m
+from trioetcd.client import put_op
 from trioetcd.standby import restore
 from trioetcd.standby.source import Source
 
@@ -165,3 +167,13 @@ async def test_changes_are_recorded_while_snapshots_do_not_fit(
         monkeypatch.undo()
         await trio.sleep(10)
         assert archive.status().problem == ""
+
+
+async def test_a_backlog_is_recorded_over_a_slow_link(autojump_clock: MockClock, archive: Backups, pair: Pair) -> None:
+    """The backlog is one revision, which takes more than a minute to arrive."""
+    async with archive.recording():
+        pass
+    await pair.source_client.txn(success=[put_op(f"k{number}", bytes(100_000)) for number in range(12)])
+    limit_bandwidth(pair.source, 20_000)
+    async with archive.recording():
+        await pair.source.wait_for(lambda: archive.status().revision == 3, "the backlog", timeout_seconds=200)

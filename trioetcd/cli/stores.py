@@ -14,7 +14,7 @@ from trioetcd.standby.stores.directory import Directory
 
 
 def is_url(location: str) -> bool:
-    return re.match(r"[A-Za-z][A-Za-z0-9+]*://", location) is not None
+    return re.match(r"s3:|[A-Za-z][A-Za-z0-9+]*://", location) is not None  # a mistyped URL is not a directory
 
 
 def open_store(location: str) -> Store:

@@ -228,6 +228,7 @@ class Backup:
 
     async def _delete_expired(self) -> None:
         oldest_ms = self._runtime.now_ms() - 1000 * self._schedule.retention_seconds
+        self._expire_at = trio.current_time() + _EXPIRE_SECONDS
         try:
             await self._runtime.run_blocking(
                 partial(delete_expired, self._store, oldest_ms=oldest_ms, log=self._runtime.log)
@@ -235,7 +236,7 @@ class Backup:
         except OSError as error:
             self._write_failures += 1
             self._runtime.log.error("failed to delete expired generations", error=str(error))
-        self._expire_at = trio.current_time() + _EXPIRE_SECONDS
+            self._expire_at += self._schedule.snapshot_seconds  # each attempt reads a whole snapshot
 
     def _note_write_error(self, error: OSError) -> None:
         self._write_failures += 1

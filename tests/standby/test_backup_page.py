@@ -1,0 +1,176 @@
+"""Runs the commands in BACKUP.md against real processes."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.harness.installs import conda_program
+from tests.harness.object_storage import client_environment, s3_server
+from tests.harness.programs import program
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import cluster_of, free_ports, running
+from tests.harness.wire import Connection
+from tests.process.page import Page
+from tests.standby.backups import hash_of
+from tests.standby.test_standby_page import create_members, secure, urls
+from trioetcd.api import messages as m
+from trioetcd.cli.replication.backup import backup as backup_commands
+from trioetcd.client import EtcdError, blocking
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[Page]:
+    page = Page("BACKUP.md", tmp_path)
+    page.environment["PATH"] = os.pathsep.join((str(tmp_path / ".venv" / "bin"), os.environ["PATH"]))
+    yield page
+    page.stop_all()
+
+
+def get(port: int, path: str) -> str:
+    try:
+        with Connection(("127.0.0.1", port)) as http:
+            return http.request("GET", path).body.decode()
+    except ConnectionRefusedError:
+        return ""
+
+
+def is_backed_up(port: int, revision: int) -> bool:
+    return '"true"' in get(port, "/health") and f"\ntrioetcd_backup_revision {revision}.0\n" in get(port, "/metrics")
+
+
+def test_drill_restore_from_s3_after_losing_every_host(page: Page) -> None:
+    for name in ("age", "age-keygen"):
+        (page.folder / ".venv/bin" / name).symlink_to(conda_program(name))
+    source = cluster_of("trioetcd", page.folder / "source", count=3, extra=["--bcrypt-cost=4"])
+    restored = cluster_of("trioetcd", page.folder / "new", count=3)
+    certificates = secure(page, [*source, *restored])
+    root = {"tls": certificates.context, "credentials": ("root", "secret")}
+    create_key, record, save = page.blocks("S3 and encryption")
+    restore, create_member = page.blocks("Restoring")
+    with s3_server(page.folder / "s3", certificates) as s3_port:
+        (metrics_port,) = free_ports(1)
+        page.environment = client_environment(f"https://127.0.0.1:{s3_port}", page.environment)
+        page.run(create_key)
+        page.environment.update(
+            SSL_CERT_FILE=str(certificates.ca),
+            SOURCE=urls(source),
+            RECIPIENT=page.run("age-keygen -y backup.key").strip(),
+            METRICS_URL=f"http://127.0.0.1:{metrics_port}",
+            ETCDCTL_USER="root:secret",
+        )
+        with running(*source):
+            with blocking.connect([source[0].client_url], tls=certificates.context) as setup:
+                setup.call(m.AuthUserAddRequest(name="root", password="secret"))
+                setup.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+                setup.call(m.AuthEnableRequest())
+            with blocking.connect([one.client_url for one in source], **root) as client:
+                client.put("early", "v")
+                backup = page.talk(record)
+                page.wait_for(lambda: is_backed_up(metrics_port, 2), "the first snapshot")
+                for number in range(50):
+                    client.put(f"k{number % 20}", str(number), lease=client.lease_grant(900).ID)
+                before = client.get("", prefix=True).kvs
+                page.run(f"{save}trioetcd utl snapshot status backup.snap")
+                deleted = client.delete("", prefix=True).header.revision
+                page.wait_for(lambda: is_backed_up(metrics_port, deleted), "the deletion")
+            for process in (backup, *source):
+                process.kill()
+        report = page.run(*page.blocks("Verifying"))
+        assert "The hash matches the source's" in report
+        (revision,) = re.findall(r"largest deletion: 21 keys at revision (\d+)", report)
+        page.environment["REVISION"] = str(int(revision) - 1)
+        page.run(restore)
+    create_members(page, create_member, restored, "trioetcd")
+    with running(*restored):
+        with blocking.connect([one.client_url for one in restored], **root) as client:
+            assert client.get("", prefix=True).kvs == before
+            assert len(client.leases().leases) == 50
+            assert client.put("k", "v").header.revision > deleted
+        with (
+            blocking.connect([restored[0].client_url], tls=certificates.context) as anonymous,
+            pytest.raises(EtcdError, match="user name is empty"),
+        ):
+            anonymous.get("early")
+
+
+def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> None:
+    source = cluster_of("newest-etcd", page.folder / "source", count=1)
+    (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
+    page.environment["SOURCE"] = urls(source)
+    with running(*source), blocking.connect([urls(source)]) as client:
+        client.put("early", "v")
+        (port,) = free_ports(1)
+        (record,) = page.blocks("Backing up to a directory")
+        backup = page.talk(f"{record.strip()} --listen-metrics-urls http://127.0.0.1:{port}")
+        page.wait_for(lambda: is_backed_up(port, 2), "the first snapshot")
+        for number in range(50):
+            client.put(f"k{number % 20}", "v", lease=client.lease_grant(900).ID)
+        before = client.call(m.HashKVRequest())
+        client.delete("", prefix=True)
+        page.wait_for(lambda: is_backed_up(port, 53), "the deletion")
+        client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, 7, m.AlarmType.CORRUPT))
+        page.wait_for(lambda: "fenced" in get(port, "/health"), "the fence")
+        backup.terminate()
+        assert backup.wait(30) == 0
+    report = page.run("trioetcd backup verify backups --restore")
+    assert "largest deletion: 21 keys at revision 53" in report
+    page.run("trioetcd backup restore backups final.snap --revision 52")
+    create_members(page, page.blocks("Back to etcd", of="MIGRATION.md")[1], source, "etcd")
+    with running(*source), blocking.connect([urls(source)]) as client:
+        after = client.call(m.HashKVRequest())
+        assert (after.hash, after.hash_revision) == (before.hash, 52)
+        assert len(client.leases().leases) == 50
+
+
+def test_a_backup_written_by_0_3_0_is_restored_and_continued(page: Page) -> None:
+    *old_program, _ = earlier_command(extract_earlier_version(page.folder / "old", "0.3.0"))
+    source, (port,) = cluster_of("etcd", page.folder / "source", count=1), free_ports(1)
+    directory, restored, hashes = page.folder / "backups", page.folder / "restored.snap", {}
+
+    def run(command: str, *arguments: str, code: int = 0) -> str:
+        result = CliRunner().invoke(backup_commands, [command, str(directory), *arguments], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result.output
+
+    def check_restores() -> None:
+        for revision, expected in hashes.items():
+            run("restore", str(restored), f"--revision={revision}")
+            assert hash_of(restored) == expected
+            restored.unlink()
+
+    with running(*source), blocking.connect([urls(source)]) as client:
+
+        def write() -> int:
+            revision = client.put("k", str(len(hashes))).header.revision
+            hashes[revision] = client.call(m.HashKVRequest()).hash
+            return revision
+
+        for number in (1, 2):
+            command = [*old_program, "backup", "run", directory, f"--endpoints={urls(source)}"]
+            with subprocess.Popen(command, cwd=page.folder) as old:
+                try:
+                    page.wait_for((directory / f"generation-000001/{number:06}.changes").exists, "a segment")
+                    write()
+                    page.wait_for(lambda: f" to {max(hashes)}, " in run("verify"), "the write")
+                finally:
+                    old.kill()
+        assert '"format":1' in (directory / "generation-000001/manifest.json").read_text()
+        check_restores()
+        assert "no hash of the source" in run("verify", "--restore", code=1)
+        write()
+        page.talk(
+            f"trioetcd backup run backups --endpoints {urls(source)} --listen-metrics-urls http://127.0.0.1:{port}"
+        )
+        last = write()
+        page.wait_for(lambda: is_backed_up(port, last), "the new version to catch up")
+        assert re.match(rf"generation-000001: revisions 1 to {last}, .*\n$", run("verify"))
+        check_restores()
