@@ -18,6 +18,7 @@ from trioetcd.node.startup.restore import restore
 from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promoted, Promotion
 from trioetcd.standby.replication import Follower
+from trioetcd.standby.resync import Rejoined, rejoin
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
@@ -40,7 +41,9 @@ def simulated_runtime(seed: int = 0) -> Runtime:
 
 def root_client(cluster: MemoryCluster, password: str = "secret") -> Any:
     urls = [member.client_url for member in cluster.members]
-    return open_client(cluster.network, urls, Random(0), credentials=("root", password), retry_seconds=5)
+    return open_client(
+        cluster.network, urls, Random(0), credentials=("root", password), retry_seconds=5, transport="grpc"
+    )
 
 
 def machine_of(cluster: MemoryCluster) -> StateMachine:
@@ -135,6 +138,12 @@ class Pair(NamedTuple):
     async def promote(self, **options: Any) -> Promoted:
         return await Promotion(**self._promotion_arguments | options).run()
 
+    async def rejoin(self, *, may_discard: bool = False) -> Rejoined:
+        return await rejoin(may_discard=may_discard, **self.arguments)
+
+    def reversed(self) -> Pair:
+        return Pair(self.standby, self.source, self.standby_client, self.source_client, self.snapshot, self.runtime)
+
     async def force(self, **options: Any) -> Any:
         return await force_promotion(bump=1000, **self._promotion_arguments | options)
 
@@ -175,7 +184,7 @@ async def enable_auth(client: Client) -> None:
 
 
 async def random_write(client: Client, random: Random) -> None:
-    """Change keys under `k/` in one of the ways that produce a revision. The request may fail."""
+    """Change keys under `k/` in one of the ways that produce a revision. Values are empty or unique. It may fail."""
     one, other = (f"k/{number}" for number in random.sample(range(12), 2))
     with suppress(EtcdError):
         match random.randrange(6):
@@ -183,11 +192,11 @@ async def random_write(client: Client, random: Random) -> None:
                 await client.delete(min(one, other), range_end=max(one, other))
             case 1:
                 nested = m.RequestOp(request_txn=m.TxnRequest(success=[delete_op(other)]))
-                await client.txn(success=[put_op(one, "txn"), nested])
+                await client.txn(success=[put_op(one, random.randbytes(8)), nested])
             case 2:
                 lease = (await client.lease_grant(random.choice([2, 5, 500]))).ID
-                await client.txn(success=[put_op(one, "a", lease=lease), put_op(other, "b", lease=lease)])
+                await client.txn(success=[put_op(key, random.randbytes(8), lease=lease) for key in (one, other)])
                 if random.random() < 0.3:
                     await client.lease_revoke(lease)
             case _:
-                await client.put(one, random.randbytes(random.randrange(20)))
+                await client.put(one, random.randbytes(random.choice([0, 8, 20])))

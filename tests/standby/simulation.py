@@ -1,30 +1,44 @@
-"""A standby and its promotion, with faults in both clusters, the replicator and the promotion itself.
+"""Failover to a standby and back, with faults in both clusters and at every step of the commands.
 
-To run other seeds than those in the test suite:
+    python -m tests.standby.simulation --seed 100 --count 20
 
-    python -m tests.standby.simulation 100 200
+`history.py` checks the invariants as requests are applied. This module drives the clusters, and checks what the clients
+and the operators were told.
 """
+# ruff: noqa: T201
 
 from __future__ import annotations
 
+import argparse
+import secrets
 import sys
 import tempfile
+import time
+import traceback
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import trio
 
 from tests.node.faults import Faults, mend
+from tests.standby.history import History
 from tests.standby.rig import Pair, machine_of, open_pair, random_write
-from trioetcd.client import Client, EtcdError
+from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
+from trioetcd.api.standby import Action
+from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
 from trioetcd.standby.fence import unfence
 from trioetcd.standby.promotion import PromotionFailed
+from trioetcd.standby.replicator import FellBehind
 from trioetcd.standby.session import NotStandby
+from trioetcd.storage.changes import Diverged
 from trioetcd.storage.slices import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -33,57 +47,142 @@ from trioetcd.testing.simulation import simulate
 DISK_SECONDS = 0.02
 SETTINGS = {
     "disk_seconds": DISK_SECONDS,
-    "wal_segment_bytes": 20_000,
+    "wal_segment_bytes": 100_000,
     "snapshot_count": 25,
     "snapshot_catchup_entries": 5,
     "slice_size": SliceSize(keys=8, deletions=1),
 }
+DECISIVE = (m.AlarmAction.ACTIVATE, m.AlarmAction.DEACTIVATE, Action.OPEN, Action.DEMOTE, Action.INSTALL)
+Disturb = Callable[[object, Callable[[], Awaitable[Any]]], Awaitable[Any]]
+
+
+class Disturbed:
+    """A client whose requests pass through `disturb`, which also gets a function that sends the request."""
+
+    def __init__(self, client: Client, disturb: Disturb) -> None:
+        self._client, self._disturb = client, disturb
+        self.watch, self.snapshot = client.watch, client.snapshot
+
+    def at(self, endpoint: str) -> Disturbed:
+        return Disturbed(self._client.at(endpoint), self._disturb)
+
+    async def call(self, request: object) -> Any:
+        return await self._disturb(request, partial(self._client.call, request))
 
 
 class Simulation:
-    def __init__(self, pair: Pair, random: Random) -> None:
-        self._pair = pair
-        self._random = random
+    """A subclass can add `tasks`, which run from start to end, and extend `check`.
+
+    `history.clusters[0].model` has the keys of the first source by revision. It is replaced by a failback.
+    """
+
+    fails_back = True
+
+    def __init__(self, pair: Pair, history: History, random: Random) -> None:
+        self.pair = pair
+        self.history = history
+        self.random = random
         self._numbers = count()
-        self._acknowledged: dict[bytes, int] = {}  # revisions by key, from both clusters
-        self._leases: list[int] = []
+        self._acknowledged: dict[bytes, tuple[MemoryCluster, int]] = {}
         self._faults = {cluster: Faults(cluster, random) for cluster in (pair.source, pair.standby)}
-        self.failures: list[str] = []
+        self._records = dict(zip(self._faults, history.clusters, strict=True))
+        self._chaos: trio.Nursery | None = None  # runs the faults; None while the clusters are healthy
+
+    def tasks(self) -> list[Callable[[], Awaitable[None]]]:
+        return [partial(task, cluster) for task in (self._write, self._churn, self._read) for cluster in self._faults]
 
     async def run(self) -> None:
-        pair = self._pair
-        async with background() as clients:
-            for cluster in (pair.source, pair.standby):
-                clients.start_soon(self._write, cluster.client)
-            for task in (self._read_standby, self._churn, self._follow):
-                clients.start_soon(task)
-            async with background() as faults:
-                for cluster in (pair.source, pair.standby):
-                    faults.start_soon(self._inject_faults, cluster)
-                await trio.sleep(self._random.uniform(5, 20))
-                for _ in range(2):
-                    faults.start_soon(self._operate, faults)
-                await trio.sleep(25)
-            for cluster in (pair.source, pair.standby):
-                await mend(cluster, DISK_SECONDS)
-            with trio.fail_after(120):
-                while machine_of(pair.standby).standby.active:
-                    await self._promote()
-            await trio.sleep(2)
-        await pair.standby.wait_converged()
-        self._check()
+        async with background() as nursery:
+            for task in self.tasks():
+                nursery.start_soon(task)
+            await self._fail_over(self.pair)
+            if self.fails_back:
+                await self._fail_over(self.pair.reversed(), must_rejoin=True)
+        await self.check()
 
-    def _check(self) -> None:
-        source, standby = machine_of(self._pair.source), machine_of(self._pair.standby)
-        assert source.alarms.corrupt, "both clusters accept writes"
-        assert source.store.hash_kv() == standby.store.hash_kv(standby.standby.status.promoted_revision)
+    async def check(self) -> None:
+        for cluster in self._faults:
+            await cluster.wait_converged()
+
+    async def _fail_over(self, pair: Pair, *, must_rejoin: bool = False) -> None:
+        """Replicate and try to promote under faults. Then repair the clusters, and finish the job."""
+        is_forced, is_joined = self.random.random() < 0.4, trio.Event()
+        async with background() as nursery:
+            nursery.start_soon(self._follow, pair, is_joined, must_rejoin)
+            async with background() as self._chaos:
+                for cluster in self._faults:
+                    self._chaos.start_soon(self._inject_faults, cluster)
+                await trio.sleep(self.random.uniform(2, 10))
+                for _ in range(2):
+                    self._chaos.start_soon(self._operate, pair, is_joined, is_forced)
+                with trio.move_on_after(20):
+                    await self._records[pair.standby].opened.park()
+                await trio.sleep(2)
+                self._chaos = None
+            for cluster in self._faults:
+                await mend(cluster, DISK_SECONDS)
+            with trio.fail_after(300):
+                await is_joined.wait()
+                while machine_of(pair.standby).standby.active:
+                    await self._promote(pair)
+                    if machine_of(pair.standby).standby.active:
+                        await trio.sleep(12)  # lets the replicator take over and resync
+        await trio.sleep(2)  # for writes in flight
+        await pair.standby.wait_converged()
+        self._check_acknowledged(pair)
+
+    def _check_acknowledged(self, pair: Pair) -> None:
+        promoted, record = machine_of(pair.standby), self._records[pair.standby]
         assert self._acknowledged
-        for key, revision in self._acknowledged.items():
-            assert getattr(standby.store.get(key), "mod_revision", None) == revision, f"{key!r} was lost"
-        assert [one for one in self._leases if getattr(standby.leases.find(one), "ttl_seconds", 0) != 9999] == []
+        for key, (cluster, revision) in [*self._acknowledged.items()]:
+            if record.was_forced and cluster is pair.source and revision > record.promoted_revision:
+                del self._acknowledged[key]
+            else:
+                assert getattr(promoted.store.get(key), "mod_revision", None) == revision, f"a write was lost: {key!r}"
+
+    # -- clients
+
+    def _is_lost(self, cluster: MemoryCluster) -> bool:
+        """Clients leave a cluster that was written off once the other one is promoted."""
+        return self._records[cluster].is_written_off and all(one.is_writable for one in self.history.clusters)
+
+    async def _write(self, cluster: MemoryCluster) -> None:
+        while True:
+            key = b"unique/%d" % next(self._numbers)
+            with suppress(EtcdError), trio.move_on_after(2):
+                if not self._is_lost(cluster):
+                    self._acknowledged[key] = cluster, (await cluster.client.put(key, key)).header.revision
+            await trio.sleep(self.random.uniform(0, 1))
+
+    async def _read(self, cluster: MemoryCluster) -> None:
+        """A cluster that is not writable may refuse reads, but a standby must never serve a stale one."""
+        while True:
+            record = self._records[cluster]
+            was_standby = not (record.is_writable or record.fences)
+            newest = max((revision for _, revision in self._acknowledged.values()), default=0)
+            with suppress(EtcdError), trio.move_on_after(2):
+                revision = (await cluster.client.get("first")).header.revision
+                assert revision >= newest or not was_standby, "a standby served a stale read"
+            await trio.sleep(1)
+
+    async def _churn(self, cluster: MemoryCluster) -> None:
+        while True:
+            with suppress(EtcdError), trio.move_on_after(2):
+                if not self._is_lost(cluster):
+                    await random_write(cluster.client, self.random)
+                    if self.random.random() < 0.04:  # often past the standby, which then needs a resync
+                        await cluster.client.compact(self._records[cluster].model.revision - self.random.randrange(8))
+            await trio.sleep(self.random.uniform(0, 1))
+
+    # -- faults
 
     async def _inject_faults(self, cluster: MemoryCluster) -> None:
-        faults, random = self._faults[cluster], self._random
+        while True:
+            await trio.sleep(self.random.uniform(0, 6))
+            await self._inject_fault(cluster)
+
+    async def _inject_fault(self, cluster: MemoryCluster) -> None:
+        faults, random = self._faults[cluster], self.random
 
         async def cut_off_clients(member: MemoryMember) -> None:
             """Delay either requests or responses, so that callers cannot know their outcome."""
@@ -93,84 +192,149 @@ class Simulation:
             *(faults.kill, faults.kill_all, faults.kill_during_io, faults.stop, faults.fail_sync, faults.fill_disk),
             *(faults.isolate, faults.cut_one_way, faults.stall, cut_off_clients, cut_off_clients),
         )
-        while True:
-            await trio.sleep(random.uniform(0, 4))
-            await random.choice(kinds)(random.choice(cluster.members))
+        await random.choice(kinds)(random.choice(cluster.members))
 
-    async def _write(self, client: Client) -> None:
-        while True:
-            key = b"unique/%d" % next(self._numbers)
-            with suppress(EtcdError), trio.move_on_after(2):
-                if self._random.random() < 0.2:
-                    self._leases.append((await client.lease_grant(9999)).ID)
-                self._acknowledged[key] = (await client.put(key, "v")).header.revision
-            await trio.sleep(self._random.uniform(0, 0.5))
+    def _disturbed(self, pair: Pair, sent: list[object] | None = None) -> Pair:
+        """Return the pair for one command. Any of its requests may meet a fault, and the decisive ones often do."""
 
-    async def _read_standby(self) -> None:
-        while True:
-            newest = max(self._acknowledged.values(), default=0)
-            with suppress(EtcdError), trio.move_on_after(2):
-                assert (await self._pair.standby.client.get("first")).header.revision >= newest, "stale read"
-            await trio.sleep(0.5)
+        async def disturb(cluster: MemoryCluster, request: object, send: Callable[[], Awaitable[Any]]) -> Any:
+            if sent is not None:
+                sent.append(request)
+            is_decisive = any(getattr(request, "action", None) is one for one in DECISIVE)
+            if self._chaos is None or self.random.random() > (0.4 if is_decisive else 0.004):
+                return await send()
+            match self.random.choice(["machine", "late request", "lost response"]):
+                case "machine":
+                    self._chaos.start_soon(self._inject_fault, cluster)
+                    return await send()
+                case "late request":
+                    self._chaos.start_soon(_send_late, send, self.random.choice([0.5, 3, 10]))
+                case _:
+                    await send()
+            raise Unavailable(Code.UNAVAILABLE, "the connection broke")
 
-    async def _churn(self) -> None:
-        pair = self._pair
-        while True:
-            with suppress(EtcdError), trio.move_on_after(2):
-                await random_write(pair.source.client, self._random)
-                if pair.standby.running and self._random.random() < 0.1:
-                    await pair.source.client.compact(machine_of(pair.standby).store.revision)
-            await trio.sleep(self._random.uniform(0, 0.5))
+        return pair._replace(
+            source_client=Disturbed(pair.source_client, partial(disturb, pair.source)),
+            standby_client=Disturbed(pair.standby_client, partial(disturb, pair.standby)),
+        )
 
-    async def _follow(self) -> None:
+    # -- operators
+
+    async def _follow(self, pair: Pair, is_joined: trio.Event, must_rejoin: bool) -> None:
+        while must_rejoin:
+            with suppress(EtcdError), trio.move_on_after(self.random.choice([1, 60, 60])):
+                await self._rejoin(pair)
+                must_rejoin = False
+            await trio.sleep(1)
+        is_joined.set()
         while True:
-            with trio.move_on_after(self._random.uniform(2, 30)):
-                await self._pair.follow()
+            with trio.move_on_after(self.random.uniform(2, 30)):
+                await self._disturbed(pair).follow()
                 return
+            await trio.sleep(self.random.choice([0, 5]))
 
-    async def _operate(self, faults: trio.Nursery) -> None:
-        """Start promotions, interrupt some of them, and lift fences without regard for the other operator."""
-        while True:
-            await trio.sleep(self._random.uniform(0, 5))
-            with trio.move_on_after(self._random.choice([0.5, 1, 2, 60, 60])):
-                await self._promote(partial(self._switch, faults))
-            with suppress(EtcdError, NotStandby):
-                await unfence(**self._pair.arguments)
-
-    async def _switch(self, faults: trio.Nursery) -> None:
-        """Aim a fault at the short window between fencing and opening."""
-        random, standby = self._random, self._pair.standby
-        if random.random() < 0.3:
-            raise PromotionFailed("the switch failed")
-        if random.random() < 0.7:
-            direction = random.choice([1, -1])
-            links = [("client", member.name)[::direction] for member in standby.members]
-            faults.start_soon(self._faults[standby].cut, links, random.choice([1, 6, 30]))
-        await trio.sleep(random.choice([0.01, 2]))
-
-    async def _promote(self, switch: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
+    async def _rejoin(self, pair: Pair) -> None:
+        """Confirmation must be needed exactly if the former source has revisions that were not promoted."""
+        own, promoted = self._records[pair.standby].model, self._records[pair.source].promoted_revision
         try:
-            await self._pair.promote(switch=switch, pause_seconds_max=4)
+            await self._disturbed(pair).rejoin()
+        except Diverged:
+            assert own.revision > promoted, "rejoin asked for confirmation without a reason"
+            self.history.reached["discarded writes"] += 1
+            await self._disturbed(pair).rejoin(may_discard=True)
+        else:
+            is_confirmed = self.history.reached["discarded writes"]
+            assert own.revision == promoted or is_confirmed, "rejoin discarded writes without confirmation"
+
+    async def _operate(self, pair: Pair, is_joined: trio.Event, is_forced: bool) -> None:
+        """Start promotions, interrupt some of them, and lift fences without regard for the other operator."""
+        await is_joined.wait()
+        while True:
+            await trio.sleep(self.random.uniform(0, 5))
+            with trio.move_on_after(self.random.choice([0.5, 1, 2, 60, 60])):
+                await (self._force(pair) if is_forced and self.random.random() < 0.7 else self._promote(pair))
+            with suppress(EtcdError, NotStandby):
+                await unfence(**self._disturbed(pair).arguments)
+
+    async def _force(self, pair: Pair) -> None:
+        """The operator writes the source off if most of it was down, or to promote without the check."""
+        record, down = self._records[pair.source], set()
+
+        async def watch_members() -> None:
+            while True:
+                down.update(member for member in pair.source.members if not member.is_running)
+                record.is_written_off |= 2 * len(down) > len(pair.source.members)
+                await trio.sleep(DISK_SECONDS / 2)
+
+        if not self._records[pair.standby].has_synced:  # a former source may still have its own data
+            return
+        skips_check = self.random.random() < 0.15
+        record.is_written_off |= skips_check
+        async with background() as nursery:
+            nursery.start_soon(watch_members)
+            with suppress(PromotionFailed, EtcdError, NotStandby):
+                await self._disturbed(pair).force(**{"source": None} if skips_check else {})
+
+    async def _promote(self, pair: Pair) -> None:
+        sent: list[Any] = []
+        try:
+            await self._disturbed(pair, sent).promote(switch=self._switch, pause_seconds_max=4)
         except PromotionFailed as error:
-            if not isinstance(error.__cause__, EtcdError | NotStandby | PromotionFailed):
+            if not isinstance(error.__cause__, EtcdError | NotStandby | PromotionFailed | FellBehind):
                 raise
-            self.failures.append(str(error))
-            await trio.sleep(0.1)
+            self.history.reached["failed promotion"] += 1
+            if "fence was lifted" in str(error):
+                self.history.reported_lifted |= {one.memberID for one in sent if isinstance(one, m.AlarmRequest)}
+                self.history.check_fences()
+
+    async def _switch(self) -> None:
+        if self._chaos is not None and self.random.random() < 0.3:
+            raise PromotionFailed("the switch failed")
+        await trio.sleep(self.random.choice([0.01, 2]))
 
 
-def run_seed(seed: int) -> Simulation:
-    async def run(folder: Path) -> Simulation:
+async def _send_late(send: Callable[[], Awaitable[Any]], seconds: float) -> None:
+    await trio.sleep(seconds)
+    with suppress(EtcdError):
+        await send()
+
+
+def run_seed(seed: int, kind: type[Simulation] = Simulation) -> Counter[str]:
+    """Run one simulation, and return how often it reached each notable state."""
+
+    async def run(folder: Path) -> None:
         async with open_pair(folder, 3, seed=seed, **SETTINGS) as pair:
-            simulation = Simulation(pair, Random(seed))
-            await simulation.run()
-        return simulation
+            await kind(pair, history, Random(seed)).run()
+        history.reached["virtual seconds"] = round(trio.current_time())
 
-    with tempfile.TemporaryDirectory() as folder:
-        return simulate(run, Path(folder), seed=seed)
+    history = History()
+    with tempfile.TemporaryDirectory() as folder, history.attached():
+        simulate(run, Path(folder), seed=seed)
+    return history.reached
+
+
+def main(kind: type[Simulation] = Simulation) -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
+    parser.add_argument("--count", type=int, default=10**9, help="stop after this many seeds")
+    parser.add_argument("--seconds", type=float, default=60, help="stop after this much CPU time (default: 60)")
+    arguments, reached = parser.parse_args(), Counter[str]()
+    for seed in range(arguments.seed, arguments.seed + arguments.count):
+        try:
+            reached += run_seed(seed, kind)
+        except Exception as error:  # noqa: BLE001 # reported with its seed
+            cause: BaseException = error
+            while isinstance(cause, ExceptionGroup):
+                cause = cause.exceptions[0]
+            print(f"FAILED seed {seed}: {type(cause).__name__}: {cause}")
+            traceback.print_exception(cause, limit=-8, file=sys.stdout, chain=False)
+            return 1
+        if time.process_time() >= arguments.seconds:
+            break
+    print(f"Seeds {arguments.seed} to {seed} passed in {time.process_time():.0f} CPU-seconds")
+    print(f"Reached: {', '.join(f'{name} {number}' for name, number in reached.most_common())}")
+    return 0
 
 
 if __name__ == "__main__":
-    for number in range(*map(int, sys.argv[1:])):
-        print(f"seed {number}: ", end="", flush=True)  # noqa: T201 # a command
-        outcomes = sorted({failure.rpartition("; ")[2] for failure in run_seed(number).failures})
-        print(f"passed; failed promotions: {outcomes}")  # noqa: T201
+    sys.exit(main())

@@ -180,6 +180,7 @@ async def test_a_fence_that_arrives_after_the_rollback_is_lifted_by_the_replicat
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     async with pair.following():
+        await trio.sleep(1)
         async with trio.open_nursery() as nursery:
             with pytest.raises(PromotionFailed, match="may still take effect"):
                 await pair.promote(source=delaying_fence(pair, nursery, 100), pause_seconds_max=1)

@@ -127,13 +127,6 @@ async def test_a_source_compacted_at_its_last_revision_can_be_followed(
     assert (await pair.promote()).verified_revision == 3 + bump
 
 
-async def test_compaction_past_the_standby_is_reported(autojump_clock: MockClock, pair: Pair) -> None:
-    await pair.source_client.compact((await pair.source_client.put("k", "v")).header.revision)
-    with pytest.raises(Diverged, match="compacted past revision 2"):
-        await pair.follow()
-    assert "compacted past" in (await read_status(pair.standby_client)).error
-
-
 @pytest.mark.parametrize(
     ("token", "values", "message"),
     [

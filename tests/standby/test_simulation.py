@@ -3,7 +3,8 @@ import pytest
 from tests.standby.simulation import run_seed
 
 
-@pytest.mark.parametrize("seed", [2, 3, 10])
+@pytest.mark.parametrize("seed", [0, 1, 2])
 @pytest.mark.slow
-def test_promotion_under_faults_loses_nothing(seed: int) -> None:
-    run_seed(seed)  # checks the fence, the hashes, and every acknowledged write, lease and read
+def test_failover_and_failback_under_faults_lose_nothing(seed: int) -> None:
+    reached = run_seed(seed)  # raises if an invariant is violated
+    assert reached["fenced promotion"] + reached["forced promotion"] == 2

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
+import signal
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +20,7 @@ from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
+from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.process.page import Page
@@ -66,8 +69,14 @@ def create_standby(page: Page, source: list[Server], standby: list[Server]) -> s
     return page.talk(follow)
 
 
-def secure(page: Page, members: list[Server]) -> Certificates:
-    certificates = Certificates(page.folder)
+def enable_auth(client: blocking.Client) -> None:
+    client.call(m.AuthUserAddRequest(name="root", password="secret"))
+    client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
+    client.call(m.AuthEnableRequest())
+
+
+def secure(page: Page, members: list[Server], user: str = "") -> Certificates:
+    certificates = Certificates(page.folder, user=user)
     certificates.secure(members)
     page.environment.update({f"ETCDCTL_{name}": value for name, value in certificates.variables.items()})
     return certificates
@@ -78,8 +87,8 @@ def set_switch(page: Page, script: str) -> None:
     (page.folder / "switch-clients").chmod(0o755)
 
 
-def wait_verified(page: Page) -> None:
-    (status,) = page.blocks("Monitoring")
+def wait_verified(page: Page, standby_variable: str = "STANDBY") -> None:
+    status = page.blocks("Monitoring")[0].replace("STANDBY", standby_variable)
     wait_for(lambda: re.search(r"verified revision: \d", page.run(status)), "a hash check", seconds_max=90, every=0.5)
 
 
@@ -127,9 +136,7 @@ def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str
     promote, unfence = page.blocks("Promoting")
     with running(*source), blocking.connect([urls(source)], tls=tls, credentials=("root", "secret")) as old:
         with blocking.connect([urls(source)], tls=tls) as setup:
-            setup.call(m.AuthUserAddRequest(name="root", password="secret"))
-            setup.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
-            setup.call(m.AuthEnableRequest())
+            enable_auth(setup)
         replicator = create_standby(page, source, standby)
         with running(*standby), blocking.connect([urls(standby)], tls=tls, credentials=("late", "pw")) as new:
             wait_verified(page)
@@ -184,29 +191,83 @@ def test_lag_is_reported_and_a_lost_source_is_replaced(page: Page) -> None:
             assert status == {"state": "promoted", "revision": 1_000_000_002, "promoted_revision": 2}
 
 
-def test_etcd_restores_the_state_before_everything_was_deleted(page: Page) -> None:
-    source = cluster_of("newest-etcd", page.folder / "source", count=1)
-    (page.folder / ".venv/bin/etcdutl").symlink_to(program("etcdutl"))
-    page.environment["SOURCE"] = urls(source)
-    record, verify, restore = page.blocks("Continuous backup")
+def test_kube_apiserver_fails_over_and_back_with_tls_and_auth(page: Page) -> None:
+    first, second = (cluster_of("trioetcd", page.folder / name, count=1) for name in ("first", "second"))
+    certificates, (port,) = secure(page, [*first, *second], user="root"), free_ports(1)
+    start_gateway = f"trioetcd gateway start --listen-addr 127.0.0.1:{port} --retry-delay 200ms --endpoints "
+    api = KubeApiServer([replace(first[0], client_port=port)], certificates, page.folder)
+    gateways = [page.talk(start_gateway + urls(first))]
+
+    def promote(command: str, replicator: subprocess.Popen[str], target: list[Server]) -> None:
+        set_switch(page, f"kill {gateways[-1].pid}")  # the test restarts it, as a service manager would
+        promotion = page.talk(command)
+        gateways[-1].wait(120)
+        gateways.append(page.talk(start_gateway + urls(target)))
+        assert (promotion.wait(120), replicator.wait(60)) == (0, 0)
+        load.wait_for_progress()
+
+    with running(*first):
+        with blocking.connect([urls(first)], tls=certificates.context) as setup:
+            enable_auth(setup)
+        with ThreadPoolExecutor(WRITERS + 1) as pool, api:
+            load = Load(api, pool)
+            load.wait_for_progress()
+            initializations = api.metric(CACHE_INITIALIZATIONS)
+            replicator = create_standby(page, first, second)
+            with running(*second):
+                wait_verified(page)
+                promote(page.blocks("Promoting")[0], replicator, second)
+                rejoin, follow, promote_back = page.blocks("Failing back")
+                assert "is a standby" in page.run(rejoin)
+                replicator = page.talk(follow)
+                wait_verified(page, "SOURCE")
+                promote(promote_back, replicator, first)
+            load.wait_for_progress()
+            load.finish()
+            assert api.metric(CACHE_INITIALIZATIONS) == initializations
+    assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
+
+
+def test_a_standby_of_the_previous_release_continues_and_resyncs(page: Page) -> None:
+    source = cluster_of("etcd", page.folder / "source", count=1)
+    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
+    earlier = earlier_command(extract_earlier_version(page.folder / "earlier", "0.3.0"))
+    launcher, (port,) = page.folder / ".venv/bin/trioetcd", free_ports(1)
+    current = launcher.read_text()
+    launcher.write_text(f'#!/bin/sh\nexec {shlex.join(earlier[:-1])} "$@"\n')
+    standby[0].use_program(earlier)
+    follow = f"{page.blocks('Creating a standby')[2].strip()} --listen-metrics-urls http://127.0.0.1:{port}"
+
+    def wait_copied(key: str) -> None:
+        with blocking.connect([urls(standby)]) as copy:
+            page.wait_for(lambda: bool(copy.get(key, serializable=True).kvs), f"{key} to be copied")
+
     with running(*source), blocking.connect([urls(source)]) as client:
-        client.put("early", "v")
-        backup = page.talk(record)
-        page.wait_for((page.folder / "backups/generation-000001").exists, "the first snapshot")
-        for number in range(50):
-            client.put(f"k{number % 20}", "v", lease=client.lease_grant(900).ID)
-        before = client.call(m.HashKVRequest())
-        client.delete("", prefix=True)
-        page.wait_for(lambda: "largest deletion: 21 keys at revision 53" in page.run(verify), "the deletion")
-        backup.terminate()
-        assert backup.wait(30) == 0
-    page.environment["REVISION"] = "52"
-    page.run(f"{restore}mv restored.snap final.snap")
-    create_members(page, page.blocks("Back to etcd", of="MIGRATION.md")[1], source, "etcd")
-    with running(*source), blocking.connect([urls(source)]) as client:
-        after = client.call(m.HashKVRequest())
-        assert (after.hash, after.hash_revision) == (before.hash, 52)
-        assert len(client.leases().leases) == 50
+        client.put("leased", "v", lease=client.lease_grant(900, lease_id=9).ID)
+        replicator = create_standby(page, source, standby)
+        with running(*standby):
+            client.put("by 0.3.0", "v")
+            wait_copied("by 0.3.0")
+            replicator.kill()
+        launcher.write_text(current)
+        standby[0].use_program(command_of("trioetcd"))
+        client.put("after the upgrade", "v")
+        with running(*standby):
+            replicator = page.talk(follow)
+            wait_copied("after the upgrade")
+            replicator.send_signal(signal.SIGTERM)
+            assert replicator.wait(30) == 0
+            client.delete("by 0.3.0")
+            client.compact(client.put("missed", "v").header.revision, physical=True)
+            page.talk(follow)
+            wait_copied("missed")
+            with Connection(("127.0.0.1", port)) as http:
+                page.wait_for(lambda: b"resyncs_total 1.0" in http.request("GET", "/metrics").body, "the resync")
+                assert http.request("GET", "/health").status == 200
+            set_switch(page, "true")
+            assert "hashes matched at revision 6" in page.run(page.blocks("Promoting")[0])
+        with running(*standby), blocking.connect([urls(standby)]) as promoted:
+            assert promoted.lease_time_to_live(9, keys=True).keys == [b"leased"]
 
 
 async def test_the_dashboard_shows_a_standbys_lag_and_keys(page: Page) -> None:

@@ -11,7 +11,8 @@ from trioetcd.client import Client, EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.standby.fence import lift_fence, own_fences
 from trioetcd.standby.hashes import Inconclusive, verify
-from trioetcd.standby.replicator import Replicator
+from trioetcd.standby.replicator import FellBehind, Replicator
+from trioetcd.standby.resync import DISCARD_ADVICE, resync
 from trioetcd.standby.session import NotStandby, StandbySession, header_of, read_status
 from trioetcd.standby.source import Caller, Runtime, Source, is_permanent
 from trioetcd.storage.changes import Diverged
@@ -40,7 +41,8 @@ class Follower:
         self._last_session = 0
         self._earlier_fences: set[int] | None = None  # those that existed when this process took over
         self._error = ""
-        self.interruptions = 0
+        self.interruptions = self.resyncs = 0
+        self.is_resyncing = False
 
     @property
     def is_active(self) -> bool:
@@ -109,16 +111,40 @@ class Follower:
         return session
 
     async def _follow(self, session: StandbySession) -> None:
-        replicator = await session.replicator(self._source, self._runtime)
         async with background() as nursery:
             nursery.start_soon(session.keep)
+            while True:
+                try:
+                    await self._replicate(session)
+                except FellBehind as error:
+                    await self._resync(session, error)
+
+    async def _replicate(self, session: StandbySession) -> None:
+        replicator = await session.replicator(self._source, self._runtime)
+        async with replicator.running(), background() as nursery:
             nursery.start_soon(self._lift_late_fences, session, replicator.source)
-            async with replicator.running():
-                self._runtime.log.info("following the source", revision=replicator.position.revision)
-                self._error = ""
-                while True:
-                    await trio.sleep_until(self._hash_due)
-                    await self._verify(replicator, session)
+            self._runtime.log.info("following the source", revision=replicator.position.revision)
+            self._error = ""
+            while True:
+                await trio.sleep_until(self._hash_due)
+                await self._verify(replicator, session)
+
+    async def _resync(self, session: StandbySession, cause: FellBehind) -> None:
+        source = Source(self._source, self._runtime, session.status.source_id)
+        await session.confirm()  # completes an interrupted write, so that the status is current
+        earlier = session.status.error.removesuffix(f". {DISCARD_ADVICE}")
+        if earlier and not earlier.startswith((_REJECTED, FellBehind.PREFIX)):
+            raise Diverged(f"{earlier}. {DISCARD_ADVICE}")
+        if not await source.is_compacted(header_of(session.status).revision):
+            return  # that write has caught up
+        self._runtime.log.warning("resyncing from a snapshot", reason=str(cause))
+        self.is_resyncing = True
+        try:
+            await resync(session, source, self._runtime, may_discard=False)
+        finally:
+            self.is_resyncing = False
+        self.resyncs += 1
+        self._hash_due = trio.current_time()
 
     async def _verify(self, replicator: Replicator, session: StandbySession) -> None:
         try:

@@ -9,11 +9,12 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
+from trioetcd.api.proto_codec import encode
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.client import AuthFailed, Client, EtcdError
 from trioetcd.standby.replicator import Replicator
 from trioetcd.standby.snapshots import Position
-from trioetcd.standby.source import Caller, Runtime, Source, call, is_permanent
+from trioetcd.standby.source import SCAN_SECONDS, Caller, Runtime, Source, call, is_permanent
 from trioetcd.storage.changes import Changes, Diverged, encode_changes
 from trioetcd.storage.standby import NOT_STANDBY
 
@@ -75,6 +76,13 @@ class StandbySession:
         """Start a session. Once this returns, no request of an earlier session can take effect."""
         return cls(standby, await _send(standby, StandbyRequest(Action.CLAIM)))
 
+    @classmethod
+    async def demote(cls, cluster: Caller, seen: StandbyResponse, *, source_id: int, checksum: int) -> StandbySession:
+        """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
+        data = encode(StandbyResponse(source_id=source_id, checksum=checksum))
+        request = StandbyRequest(Action.DEMOTE, seen.session, data=data, revision=header_of(seen).revision)
+        return cls(cluster, await _send(cluster, request))
+
     async def replicator(self, source: Client, runtime: Runtime) -> Replicator:
         status, auth = self.status, await call(self.standby, m.AuthStatusRequest())
         position = Position(header_of(status).revision, status.checksum, (auth.authRevision, auth.enabled))
@@ -91,6 +99,20 @@ class StandbySession:
             *(StandbyRequest(Action.STAGE, data=data[start : start + CHUNK_BYTES]) for start in staged),
             StandbyRequest(Action.APPLY, data=data[last:], deletions=deletions),
         )
+
+    async def load(self, data: bytes) -> None:
+        """Add the next part of a snapshot of the source."""
+        for start in range(0, len(data), CHUNK_BYTES):
+            chunk = data[start : start + CHUNK_BYTES]
+            await self._send_next(StandbyRequest(Action.LOAD, data=chunk, revision=self.status.snapshot_chunks))
+
+    async def install(self, position: Position, *, source_id: int) -> None:
+        """Replace the standby's data with the loaded snapshot, and wait until it has done so."""
+        data = encode(StandbyResponse(source_id=source_id, checksum=position.checksum))
+        await self._send_next(StandbyRequest(Action.INSTALL, data=data, revision=position.revision))
+        await self.confirm()
+        if header_of(self.status).revision != position.revision:
+            raise Diverged(self.status.error or "the standby did not install the snapshot")
 
     async def report(self, *, verified_revision: int = 0, error: str = "") -> None:
         await self._send_next(StandbyRequest(Action.REPORT, revision=verified_revision, error=error))
@@ -121,13 +143,15 @@ class StandbySession:
             while self._unconfirmed:
                 request = self._unconfirmed[0]
                 request.session, request.sequence = self.status.session, self.status.sequence + 1
-                self.status = await _send(self.standby, request)
+                # Members apply nothing else while they install a snapshot.
+                seconds = SCAN_SECONDS if self.status.is_installing else _RETRY_SECONDS
+                self.status = await _send(self.standby, request, seconds)
                 self._unconfirmed.popleft()
 
 
-async def _send(standby: Caller, request: StandbyRequest) -> StandbyResponse:
+async def _send(standby: Caller, request: StandbyRequest, retry_seconds: float = _RETRY_SECONDS) -> StandbyResponse:
     """Send a request, and resend it while the standby elects a leader."""
-    deadline, seconds = trio.current_time() + _RETRY_SECONDS, _FIRST_TIMEOUT_SECONDS
+    deadline, seconds = trio.current_time() + retry_seconds, _FIRST_TIMEOUT_SECONDS
     while True:
         try:
             response: StandbyResponse = await call(

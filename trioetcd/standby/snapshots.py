@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from pathlib import Path
 from typing import NamedTuple
+from zlib import crc32
 
 import msgpack
 
@@ -11,11 +13,14 @@ from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
 from trioetcd.storage.auth.records import decode_role, decode_user
 from trioetcd.storage.changes import Auth, Changes, revision_of
+from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.source import open_source
-from trioetcd.storage.etcd_files.state import auth_pairs, main_revision
+from trioetcd.storage.etcd_files.state import REVISION_BYTES, auth_pairs, engine_pairs, main_revision
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX
+from trioetcd.storage.resync import REPLACED
+from trioetcd.storage.schema import AUTH_CONFIG, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX, LEASE_PREFIX
+from trioetcd.storage.standby import reset_remaining_ttls
 
 
 class Position(NamedTuple):
@@ -49,6 +54,54 @@ def read_position(path: Path) -> Position:
         return Position(max([number, *compacted]), checksum, (auth.revision, auth.enabled))
 
 
+class Version(NamedTuple):
+    """Identifies a version of a key. Only `create_revision` is set if the version itself has been compacted."""
+
+    create_revision: int
+    mod_revision: int = 0
+    value_checksum: int = 0
+
+    @classmethod
+    def of(cls, kv: m.KeyValue) -> Version:
+        return cls(kv.create_revision, kv.mod_revision, crc32(kv.value))
+
+
+class Ancestry(NamedTuple):
+    """What a compacted snapshot still shows about an earlier revision."""
+
+    versions: dict[bytes, Version]
+    is_bumped: bool
+    """Whether a restore or a forced promotion skipped revisions after it."""
+
+
+def read_ancestry(path: Path, revision: int) -> Ancestry:
+    versions: dict[bytes, Version] = {}
+    is_bumped = False
+    with open_source(path) as source:
+        for key, record in source.database.items(b"key"):
+            kv, is_later = decode(m.KeyValue, record), main_revision(key) > revision
+            if len(key) > REVISION_BYTES:  # a tombstone
+                if not is_later:
+                    versions.pop(kv.key, None)
+            elif not kv.key:
+                is_bumped = is_later
+            elif not is_later:
+                versions[kv.key] = Version.of(kv)
+            elif kv.create_revision <= revision:
+                versions.setdefault(kv.key, Version(kv.create_revision))
+    return Ancestry(versions, is_bumped)
+
+
+def read_stream(path: Path) -> Generator[bytes, None, None]:
+    """Convert a snapshot to the engine stream of a resync. Leases lose their remaining TTLs, as in `make_standby`."""
+    with open_source(path) as source:
+        yield from write_pairs(
+            (key, msgpack.packb((msgpack.unpackb(value)[0], 0)) if key.startswith(LEASE_PREFIX) else value)
+            for key, value in engine_pairs(source.database)
+            if key.startswith(REPLACED)
+        )
+
+
 def read_auth(path: Path) -> Auth:
     with open_source(path) as source:
         return _auth_of(source.database)
@@ -66,8 +119,7 @@ def drop_unfollowed(machine: StateMachine) -> None:
     """Drop a snapshot's alarms and remaining lease TTLs. They are not replicated, so they would become stale."""
     for alarm in machine.alarms.get():
         machine.alarms.deactivate(alarm.memberID, alarm.alarm)
-    leases = machine.leases
-    leases.checkpoint([m.LeaseCheckpoint(ID=one.id) for one in leases.all.values() if one.remaining_ttl_seconds])
+    reset_remaining_ttls(machine.leases)
 
 
 def make_standby(machine: StateMachine) -> None:

@@ -26,7 +26,7 @@ from trioetcd.cli.replication.switch import run_switch, until_hangup
 from trioetcd.client import Client
 from trioetcd.client.transport.endpoints import parse_endpoints
 from trioetcd.metrics.families import Row
-from trioetcd.standby import fence
+from trioetcd.standby import fence, resync
 from trioetcd.standby.archive import format_time
 from trioetcd.standby.forced_promotion import force_promotion
 from trioetcd.standby.promotion import Promotion
@@ -35,9 +35,11 @@ from trioetcd.standby.session import StandbyClient, header_of, read_status
 from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.standby import BUMP_MAX
 
-_METRICS = (
+METRICS = (
     Row("trioetcd_replicator_active", "1 if this process is the one that updates the standby.", lambda f: f.is_active),
     Row("trioetcd_replicator_lag_seconds", "Time since the standby had every revision.", lambda f: f.lag_seconds),
+    Row("trioetcd_replicator_resyncing", "1 while a snapshot is being copied.", lambda f: f.is_resyncing),
+    Row("trioetcd_replicator_resyncs_total", "Snapshots that replaced the standby's data.", lambda f: f.resyncs),
     Row("trioetcd_replicator_revision", "The standby's latest revision.", lambda f: f.revision),
     Row(
         "trioetcd_replicator_interruptions_total",
@@ -128,7 +130,7 @@ async def follow(call: Invocation, hash_interval: float, **options: Any) -> None
     with explained_failures():
         async with _open_both(call, _source_settings(call, options)) as (source, copy), until_signal(runtime):
             follower = Follower(source=source, standby=copy, hash_seconds=hash_interval, runtime=runtime)
-            async with serving_status(options["metrics_urls"], status=lambda: follower, rows=_METRICS, log=runtime.log):
+            async with serving_status(options["metrics_urls"], status=lambda: follower, rows=METRICS, log=runtime.log):
                 await follower.run()
 
 
@@ -250,3 +252,18 @@ async def unfence(call: Invocation, **options: str) -> None:
         async with _open_both(call, _source_settings(call, options)) as (source, copy):
             count = await fence.unfence(source=source, standby=copy, runtime=real_runtime())
     click.echo("The fence was lifted." if count else "This standby has not fenced the source.")
+
+
+@standby.command()
+@_source_options
+@click.option("--discard-local-data", is_flag=True, help="Discard any data that the source does not have.")
+@unbounded
+async def rejoin(call: Invocation, *, discard_local_data: bool, **options: str) -> None:
+    """Make a former source, or a diverged standby, a standby of the source."""
+    runtime = real_runtime()
+    with explained_failures():
+        async with _open_both(call, _source_settings(call, options)) as (source, copy):
+            done = await resync.rejoin(source=source, standby=copy, may_discard=discard_local_data, runtime=runtime)
+    if done.has_resynced:
+        click.echo("The data was replaced with a snapshot of the source.")
+    click.echo(f"This cluster is a standby at revision {done.revision}. Run `trioetcd standby follow` to update it.")

@@ -1,0 +1,215 @@
+"""A standby recovers from a snapshot, and a former source becomes a standby, without losing data unasked."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.node.faults import power_off_at
+from tests.standby.rig import (
+    Intercepted,
+    Pair,
+    enable_auth,
+    machine_of,
+    open_pair,
+    random_write,
+    start_from,
+    writable,
+)
+from trioetcd.api import messages as m
+from trioetcd.api.standby import Action
+from trioetcd.client import Client, Compacted, EtcdError
+from trioetcd.client.blocks import background
+from trioetcd.standby.session import StandbySession, read_status
+from trioetcd.standby.snapshots import Position
+from trioetcd.storage.changes import Diverged
+from trioetcd.storage.schema import META_STANDBY_SNAPSHOT, prefix_end
+
+
+async def write_and_compact(client: Client, count: int = 2) -> None:
+    for number in range(count):
+        revision = (await client.put("later", str(number))).header.revision
+    await client.compact(revision)
+
+
+def staged_chunks(pair: Pair) -> int:
+    return len([*machine_of(pair.standby).engine.range(META_STANDBY_SNAPSHOT, prefix_end(META_STANDBY_SNAPSHOT))])
+
+
+async def test_a_standby_behind_a_compaction_recovers(autojump_clock: MockClock, tmp_path: Path) -> None:
+    async with open_pair(tmp_path, 3) as pair:
+        client, random = pair.source_client, Random(1)
+        async with pair.following():
+            await enable_auth(client)
+            for _ in range(30):
+                await random_write(client, random)
+        await pair.standby.members[2].kill()
+        async with pair.standby_client.watch("later") as watch:
+            for number in range(3):  # several chunks
+                await client.put(f"large/{number}", bytes(900_000), lease=(await client.lease_grant(900)).ID)
+                await random_write(client, random)
+            await client.call(m.AuthUserAddRequest(name="alice", password="pw"))
+            await write_and_compact(client)
+            async with pair.following():
+                with pytest.raises(Compacted), trio.fail_after(60):
+                    await anext(watch)
+                await client.put("after", "v")
+        await pair.standby.start_all()
+        await pair.standby.wait_converged()
+        assert (staged_chunks(pair), (await read_status(pair.standby_client)).error) == (0, "")
+        await pair.promote()
+
+
+@pytest.mark.slow
+async def test_a_power_loss_at_any_point_of_the_swap_is_survived(autojump_clock: MockClock, pair: Pair) -> None:
+    (member,) = pair.standby.members
+    for operation in range(1, 100):
+        await write_and_compact(pair.source_client)
+
+        async def arm(request: object, operation: int = operation) -> object:
+            if member.is_running and member.before_operation is None:
+                power_off_at(member, operation)
+            return await pair.standby_client.call(request)
+
+        async with background() as nursery:
+            nursery.start_soon(
+                pair._replace(standby_client=Intercepted(pair.standby_client, Action.INSTALL, arm)).follow
+            )
+            revision = machine_of(pair.source).store.revision
+            await pair.standby.wait_for(
+                lambda at=revision: not member.is_running or (member.parts.applier.applied_index and is_done(pair, at)),
+                "the resync",
+            )
+        member.before_operation = None
+        if member.is_running:
+            assert operation > 10
+            return
+        await member.wait_ended()
+        await member.start()
+        async with pair.following():
+            pass
+    raise AssertionError("the resync never finished")
+
+
+def is_done(pair: Pair, revision: int) -> bool:
+    (member,) = pair.standby.members
+    return member.parts.machine.store.revision == revision and not member.parts.snapshotter.is_installing
+
+
+async def test_the_old_data_can_be_promoted_until_the_snapshot_is_complete(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
+    async def promote_first(request: object) -> object:
+        assert staged_chunks(pair)
+        await pair.force(source=None)
+        return await pair.standby_client.call(request)
+
+    await write_and_compact(pair.source_client)
+    await pair._replace(standby_client=Intercepted(pair.standby_client, Action.INSTALL, promote_first)).follow()
+    assert [kv.key for kv in (await pair.standby_client.get("", prefix=True)).kvs] == [b"first"]
+    await trio.sleep(1)
+    assert staged_chunks(pair) == 0
+
+
+async def test_an_invalid_snapshot_changes_nothing(autojump_clock: MockClock, pair: Pair) -> None:
+    session = await StandbySession.claim(pair.standby_client)
+    await session.load(b"not a snapshot")
+    with pytest.raises(Diverged, match="snapshot of the source was invalid"):
+        await session.install(Position(9, 0, (1, False)), source_id=1)
+    await pair.standby.members[0].kill()
+    await pair.standby.start_all()
+    await pair.promote()
+    assert await pair.standby_client.get_value("first") == b"1"
+
+
+@pytest.mark.parametrize("evidence", ["bump", "different key", "seen going back"])
+async def test_a_restored_source_does_not_overwrite_the_standby(
+    autojump_clock: MockClock, pair: Pair, evidence: str
+) -> None:
+    client = pair.source_client
+    async with pair.following():
+        await client.put("only copy", "v")
+    await start_from(pair.source, pair.snapshot, lambda it: it.store.skip_revisions(9) if evidence == "bump" else None)
+    await client.get("first")  # reconnects
+    if evidence == "seen going back":
+        with pytest.raises(Diverged, match="went back"):
+            await pair.follow()
+        await client.delete("first")
+    await write_and_compact(client)
+    with pytest.raises(Diverged, match=r"restored or replaced.*--discard-local-data"):
+        await pair.follow()
+    with pytest.raises(Diverged, match="--discard-local-data"):
+        await pair.rejoin()
+    assert machine_of(pair.standby).store.get(b"only copy")
+    assert (await pair.rejoin(may_discard=True)).has_resynced
+    async with pair.following():
+        await pair.source.client.put("k", "v")
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_failback_after_a_fenced_promotion(autojump_clock: MockClock, pair: Pair, is_compacted: bool) -> None:
+    await enable_auth(pair.source_client)
+    await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(600)).ID)
+    for _ in range(3):
+        await pair.promote()
+        pair = pair.reversed()
+        await pair.source_client.call(m.AuthRoleAddRequest(name=f"r{trio.current_time()}"))
+        await (write_and_compact(pair.source_client) if is_compacted else pair.source_client.put("later", "v"))
+        assert (await pair.rejoin()).has_resynced == is_compacted
+        assert not (await pair.rejoin()).has_resynced
+        assert await writable(pair) == ["source"]
+        async with pair.following():
+            pass
+    assert await pair.source_client.get_value("leased") == b"v"
+
+
+async def test_writes_that_a_forced_promotion_lost_need_confirmation(autojump_clock: MockClock, pair: Pair) -> None:
+    async with pair.following():
+        pass
+    await pair.source_client.put("first", "never copied")
+    await pair.force(source=None)
+    back = pair.reversed()
+    with pytest.raises(Diverged, match="revisions 3 to 3 are data that only this cluster has"):
+        await back.rejoin()
+    assert await pair.source_client.get_value("first") == b"never copied"
+    await back.rejoin(may_discard=True)
+    await back.promote()
+    assert await pair.source_client.get_value("first") == b"1"
+
+
+async def test_a_user_added_behind_the_fence_needs_confirmation(autojump_clock: MockClock, pair: Pair) -> None:
+    await pair.promote()
+    await pair.source_client.call(m.AuthUserAddRequest(name="alice", password="pw"))
+    with pytest.raises(Diverged, match="users or roles changed"):
+        await pair.reversed().rejoin()
+    with pytest.raises(Diverged, match="must be compacted at a revision above 2"):
+        await pair.reversed().rejoin(may_discard=True)
+
+
+async def test_a_write_during_rejoin_is_not_discarded(autojump_clock: MockClock, pair: Pair) -> None:
+    async def write_first(request: object) -> object:
+        await pair.source_client.put("late", "v")
+        return await pair.source_client.call(request)
+
+    async with pair.following():
+        await trio.sleep(1)
+    await pair.force(source=None)
+    back = pair.reversed()._replace(standby_client=Intercepted(pair.source_client, Action.DEMOTE, write_first))
+    with pytest.raises(EtcdError, match="still receiving writes"):
+        await back.rejoin()
+    assert await pair.source_client.get_value("late") == b"v"
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+async def test_swapped_endpoints_do_not_demote_the_live_cluster(
+    autojump_clock: MockClock, pair: Pair, is_promoted: bool
+) -> None:
+    if is_promoted:
+        await pair.promote()
+    with pytest.raises((Diverged, EtcdError), match="is fenced" if is_promoted else "is a standby"):
+        await (pair if is_promoted else pair.reversed()).rejoin(may_discard=True)
+    assert await writable(pair) == ["standby" if is_promoted else "source"]
