@@ -63,6 +63,15 @@ async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):
             assert await anext(items, "ended") == "ended"
 
 
+@pytest.mark.parametrize("stream", STREAMS)
+@for_each_client
+async def test_a_slow_reader_ends_its_loop_even_if_the_client_has_closed_too(flavor, etcd, stream):
+    block, iterate = STREAMS[stream]
+    async with flavor.connect(etcd.endpoints) as client, block(client) as value:
+        items = iterate(value)
+    assert await anext(items, "ended") == "ended"
+
+
 @for_each_client
 async def test_a_closed_watch_drops_the_rest_of_its_batch(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:

@@ -181,10 +181,8 @@ class Items(Stream[Runner, T], Iterator[T]):
             return self._kept.pop()
         self.runner.raise_deferred()
         try:
-            return self._next_nowait()
-        except trio.WouldBlock:
-            pass
-        try:
+            with suppress(trio.WouldBlock):
+                return self._next_nowait()
             return self.runner.run(self._fetch, self._kept.append)
         except StopAsyncIteration:
             raise StopIteration from None
@@ -220,7 +218,7 @@ class MirrorBase(MirrorFacade[Runner]):
 
 class _Changes(Items[int]):
     def __init__(self, mirror: MirrorBase) -> None:
-        super().__init__(mirror.runner, Handle(mirror._inner.changes()))  # noqa: SLF001 # the mirror's own iterator
+        super().__init__(mirror.runner, mirror._derive(core.Mirror.changes))  # noqa: SLF001 # the mirror's own iterator
         self._mirror = mirror
 
     def __next__(self) -> int:

@@ -94,7 +94,8 @@ class Facade(Generic[RunnerT, T]):
         return self._handle.block
 
     def _derive(self, make: Callable[[T], R]) -> Handle[R]:
-        return Handle(make(self._inner), recreate=partial(self._derive, make))
+        handle = self._handle.current(may_recreate=self._survives_fork)
+        return Handle(make(handle.value), recreate=partial(self._derive, make), block=handle.block)
 
 
 def as_it_is(_: BaseRunner, handle: Handle[T]) -> T:
@@ -112,12 +113,15 @@ class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
     def __init__(self, runner: RunnerT, inner: Handle[Any]) -> None:
         super().__init__(runner, inner)
         self._take: Callable[[], T] | None = getattr(inner.value, "next_nowait", None)
+        self._ends_with = None if isinstance(inner.value, core.Snapshot) else inner.block  # a snapshot raises instead
         self._buffer_lock = threading.Lock()
         self._fetches = 0  # while any is running, the buffer belongs to the Trio thread
 
     def _next_nowait(self) -> T:
         self._handle.current(may_recreate=False)
         self.runner.check_blocks()
+        if self._ends_with is not None and self._ends_with.result.has_value:
+            raise StopAsyncIteration  # the block has exited, and the Trio thread may have stopped too
         with self._buffer_lock:
             if self._take is None or self._fetches:
                 raise trio.WouldBlock
