@@ -44,6 +44,7 @@ async def test_a_brief_clock_error_does_not_change_a_restore(
     assert "does not contain" in archive.restore(f"--time={archive.now(60)}", code=1)
 
 
+@pytest.mark.slow
 async def test_a_time_that_occurred_twice_is_refused(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording():
         await archive.write(3)

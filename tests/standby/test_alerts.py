@@ -1,0 +1,82 @@
+"""The shipped Prometheus rules, evaluated by promtool."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from pathlib import Path
+
+import yaml
+
+from tests.harness.installs import promtool
+from tests.harness.servers import REPOSITORY
+from trioetcd.cli.replication import backup, standby
+from trioetcd.metrics.families import STANDBY_GAUGES
+
+RULES = REPOSITORY / "contrib/prometheus/alerts.yaml"
+BACKUP_UP, REPLICATOR_UP = 'up{job="trioetcd-backup"}', 'up{job="trioetcd-replicator"}'
+
+# Each series has one sample per minute, and the rules are checked in minute 120.
+HEALTHY = {
+    BACKUP_UP: "1x120",
+    REPLICATOR_UP: "1x120",
+    "process_start_time_seconds": "0x120",
+    "trioetcd_backup_lag_seconds": "10x120",
+    "trioetcd_backup_source_fenced": "0x120",
+    "trioetcd_backup_snapshot_failed": "0x120",
+    "trioetcd_backup_gaps_total": "0x120",
+    "trioetcd_standby_lag_seconds": "0.2x120",
+    "trioetcd_standby_failed": "0x120",
+    "trioetcd_replicator_resyncs_total": "0x120",
+}
+CASES = [
+    ("", {}),
+    ("", {BACKUP_UP: "1x117 0x2", "trioetcd_backup_source_fenced": "0x119 1"}),  # a restart, and a rolled back fence
+    ("", {"trioetcd_backup_gaps_total": "0x10 1x109", "trioetcd_replicator_resyncs_total": "0x60 1x59"}),
+    ("", {REPLICATOR_UP: "1x60 0x59", "trioetcd_standby_failed": "0x60", "trioetcd_standby_lag_seconds": "0x60"}),
+    ("BackupDown", {BACKUP_UP: "1x110 0x9"}),
+    ("BackupDown", {BACKUP_UP: "1x100"}),
+    ("BackupLagging", {"trioetcd_backup_lag_seconds": "10x110 70+60x9"}),
+    ("BackupLagging", {"trioetcd_backup_lag_seconds": "Inf " * 121}),
+    ("BackupSourceFenced", {"trioetcd_backup_source_fenced": "0x110 1x9"}),
+    ("BackupSnapshotFailing", {"trioetcd_backup_snapshot_failed": "0x80 1x39"}),
+    ("BackupGap", {"trioetcd_backup_gaps_total": "0x110 1x9"}),
+    # A gap that is found at startup is already counted in the first sample.
+    ("BackupGap", {"trioetcd_backup_gaps_total": "_x111 1x9", "process_start_time_seconds": "_x111 6650x9"}),
+    ("ReplicatorDown", {REPLICATOR_UP: "1x110 0x9"}),
+    ("StandbyLagging", {"trioetcd_standby_lag_seconds": "0x110 60+60x9"}),
+    ("StandbyFailed", {"trioetcd_standby_failed": "0x110 1x9"}),
+    ("StandbyResyncsOften", {"trioetcd_replicator_resyncs_total": "0x30 1x29 2x29 3x29"}),
+]
+
+
+def rules() -> list[dict[str, str]]:
+    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+
+
+def test_the_rules_use_only_exported_metrics() -> None:
+    exported = {row.name for row in (*backup.METRICS, *standby.METRICS, *STANDBY_GAUGES)}
+    assert {name for rule in rules() for name in re.findall(r"trioetcd_\w+", rule["expr"])} <= exported
+
+
+def test_each_fault_fires_its_alert_and_no_other(tmp_path: Path) -> None:
+    assert {rule["alert"] for rule in rules()} == {f"Trioetcd{name}" for name, _ in CASES if name}
+    tests = [
+        {
+            "name": f"{name} {changed}",
+            "interval": "1m",
+            "input_series": [{"series": key, "values": text.strip()} for key, text in (HEALTHY | changed).items()],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                    "eval_time": "120m",
+                    "exp_samples": [{"labels": f'{{alertname="Trioetcd{name}"}}', "value": 1}] if name else [],
+                }
+            ],
+        }
+        for name, changed in CASES
+    ]
+    (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": tests}))
+    command = [promtool(), "test", "rules", "cases.yaml"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
