@@ -93,7 +93,9 @@ async def run_member(
             await refuse_corrupt_start(
                 machine=recovered.machine,
                 member_id=recovered.member_id,
-                source=HashFetcher(dialer=environment.dialer, cluster_id=recovered.cluster_id),
+                source=HashFetcher(
+                    dialer=environment.dialer, cluster_id=recovered.cluster_id, timeouts=PeerTimeouts.of(config)
+                ),
                 log=environment.log,
             )
         await _Tree(config, environment, recovered).run(stop, task_status)
@@ -348,7 +350,11 @@ class _Tree:
             recovered=self._recovered,
             components=self._components,
             transport=self._transport,
-            hashes=HashFetcher(dialer=self._environment.dialer, cluster_id=self._recovered.cluster_id),
+            hashes=HashFetcher(
+                dialer=self._environment.dialer,
+                cluster_id=self._recovered.cluster_id,
+                timeouts=self._transport.timeouts,
+            ),
             log=self._log,
         )
         runs += [self._lease_forwarder.run, self._publisher.run, self._descriptors.run]

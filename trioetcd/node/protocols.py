@@ -90,7 +90,9 @@ class HashUnavailable(Exception):
 
 
 class HashSource(Protocol):
-    """Fetches key-value hashes from other members."""
+    """Fetches key-value hashes from other members. `response_seconds` is the time to allow besides the hashing."""
+
+    response_seconds: float
 
     async def fetch(self, urls: Sequence[str], revision: int) -> PeerHash:
         """Return the hash at `revision` from the member at `urls`, or raise `HashUnavailable`. Has no timeout."""

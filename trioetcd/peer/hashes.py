@@ -11,7 +11,9 @@ from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import HashUnavailable, PeerHash
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
 from trioetcd.peer.requests import get
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, PeerTimeouts
 
+_HEADERS: Final = ((b"Content-Type", b"application/json"),)
 _REASON_BYTES_MAX: Final = 200
 
 
@@ -22,7 +24,9 @@ class HashFetcher:
     data may still be listening at some addresses.
     """
 
-    def __init__(self, *, dialer: Dialer, cluster_id: int) -> None:
+    def __init__(self, *, dialer: Dialer, cluster_id: int, timeouts: PeerTimeouts = DEFAULT_TIMEOUTS) -> None:
+        self.response_seconds = timeouts.response_seconds
+        self._connect_seconds = timeouts.io_seconds  # leaves time for another URL
         self._dialer = dialer
         self._cluster_id = cluster_id
 
@@ -41,7 +45,9 @@ class HashFetcher:
 
     async def _fetch(self, url: str, revision: int) -> PeerHash:
         body = json_text.dumps({"revision": revision})
-        response = await get(self._dialer, url, "/members/hashkv", [(b"Content-Type", b"application/json")], body)
+        response = await get(
+            self._dialer, url, "/members/hashkv", _HEADERS, body, connect_seconds=self._connect_seconds
+        )
         if response.headers.get(b"x-etcd-cluster-id") != b"%x" % self._cluster_id:
             raise HashUnavailable("the response is from another cluster")
         if response.status != HTTPStatus.OK:

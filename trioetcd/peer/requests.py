@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import trio
@@ -14,13 +15,20 @@ from trioetcd.peer.errors import PeerFailure
 from trioetcd.peer.headers import host_header
 from trioetcd.peer.transport import Transport
 
-_CONNECT_SECONDS: Final = 10.0
 _CLOSE: Final = (b"Connection", b"close")
 
 
-async def get(dialer: Dialer, url: str, path: str, headers: HeaderList = (), body: bytes = b"") -> Response:
+async def get(
+    dialer: Dialer,
+    url: str,
+    path: str,
+    headers: HeaderList = (),
+    body: bytes = b"",
+    *,
+    connect_seconds: float = math.inf,
+) -> Response:
     """GET `path` from the peer at `url` without using the transport. May raise `NETWORK_ERRORS`."""
-    with trio.fail_after(_CONNECT_SECONDS):
+    with trio.fail_after(connect_seconds):
         connection = ClientConnection(await dialer.dial(url), host=host_header(url))
     begin_step(f"GET {path}")
     try:

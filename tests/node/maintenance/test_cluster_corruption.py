@@ -193,3 +193,12 @@ async def test_a_check_after_a_compaction_is_repeated_until_it_is_complete(autoj
         cluster.heal()
         await cluster.start_all()
         assert await blamed(leader) == {follower.id}
+
+
+async def test_peers_get_more_time_with_a_longer_election_timeout(autojump_clock, monkeypatch):
+    slow_hashing(monkeypatch, peer_handler, 15)
+    settings = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000, "corrupt_check_interval_seconds": 8.0}
+    async with MemoryCluster(3, **settings) as cluster:
+        leader, follower, _ = await leader_first(cluster)
+        rot(follower)
+        assert await blamed(leader) == {follower.id}

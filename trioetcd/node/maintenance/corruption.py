@@ -32,9 +32,8 @@ from trioetcd.storage.requests import RaftRequest
 
 UNKNOWN_MEMBER: Final = 0
 
-PEER_SECONDS: Final = 10.0
 PEER_SLOWDOWN_MAX: Final = 4
-"""After its own hash, a member waits for its peers this many times as long as that hash took, plus `PEER_SECONDS`."""
+"""After its own hash, a member waits for its peers this many times as long as that took, plus a response timeout."""
 
 _LAG_SECONDS: Final = 2.0
 """How long a peer may take to reach the revision. Under steady writes, a follower is always behind the leader."""
@@ -74,7 +73,7 @@ async def collect_hashes(machine: StateMachine, peers: Sequence[Member], source:
         try:
             own = await hash_keys(machine, revision)
             own_seconds = trio.current_time() - started
-            nursery.cancel_scope.deadline = trio.current_time() + PEER_SECONDS + PEER_SLOWDOWN_MAX * own_seconds
+            nursery.cancel_scope.relative_deadline = source.response_seconds + PEER_SLOWDOWN_MAX * own_seconds
         except ApiError as error:  # the nursery would wrap it in an exception group
             own = error
             nursery.cancel_scope.cancel()
