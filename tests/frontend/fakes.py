@@ -15,7 +15,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
-from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.calls import Batched, CallContext, TwoSteps
 from trioetcd.node.service.registry import SERVED
 from trioetcd.node.service.watch import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
@@ -99,18 +99,17 @@ class FakeLease:
 
     def __init__(self) -> None:
         self.keeping: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        self.lease_keep_alive = Batched(self._keep_first_alive)
 
     @contextmanager
     def following(self, context: CallContext, end: Callable[[], None]) -> Iterator[None]:
         yield
 
-    async def lease_keep_alive(
-        self, request: m.LeaseKeepAliveRequest, context: CallContext
-    ) -> m.LeaseKeepAliveResponse:
+    async def _keep_first_alive(self, requests, context):
         await self.keeping()
-        if request.ID < 0:
+        if requests[0].ID < 0:
             raise ApiError.of(ErrorKind.NO_LEADER)
-        return m.LeaseKeepAliveResponse(header=HEADER, ID=request.ID, TTL=5)
+        return [m.LeaseKeepAliveResponse(header=HEADER, ID=requests[0].ID, TTL=5)]
 
 
 class FakeMaintenance:

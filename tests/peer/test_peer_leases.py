@@ -31,9 +31,9 @@ async def post(cluster, path, body, fields=(), method="POST"):
 
 async def test_a_keep_alive_reaches_the_leader(pair, autojump_clock):
     forwarder, _ = pair
-    assert await forwarder.keep_alive(2, 7) == 60
-    assert await forwarder.keep_alive(2, -7) == 9_000_000_000
-    assert await forwarder.keep_alive(2, 8) == 0
+    assert await forwarder.keep_alive(2, [7]) == {7: 60}
+    assert await forwarder.keep_alive(2, [-7]) == {-7: 9_000_000_000}
+    assert await forwarder.keep_alive(2, [8]) == {8: 0}
 
 
 async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
@@ -41,22 +41,29 @@ async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
     told = []
 
     async def ask(lease_id):
-        told.append((lease_id, await forwarder.keep_alive(2, lease_id)))
+        told.extend((await forwarder.keep_alive(2, [lease_id])).items())
 
     async with trio.open_nursery() as nursery:
         for lease_id in (7, -7, 8) * 1000:
             nursery.start_soon(ask, lease_id)
     assert sorted(told) == sorted([(7, 60), (-7, 9_000_000_000), (8, 0)] * 1000)
-    assert sum(two.handler.asked_together) == 3000
-    assert len(two.handler.asked_together) <= 4
+    assert max(two.handler.asked_together) == 3
+    assert len(two.handler.asked_together) <= 2
+
+
+async def test_a_large_batch_is_split_to_fit_the_size_limit(pair, autojump_clock):
+    forwarder, two = pair
+    longest = range(-(2**63), -(2**63) + 7000)
+    assert await forwarder.keep_alive(2, [*longest, -7, 7]) == dict.fromkeys(longest, 0) | two.handler.leases
+    assert len(two.handler.asked_together) == 3
 
 
 async def test_a_cancelled_call_does_not_block_the_next(pair, autojump_clock):
     forwarder, _ = pair
     with trio.move_on_after(0) as scope:
-        await forwarder.keep_alive(2, 7)
+        await forwarder.keep_alive(2, [7])
     assert scope.cancelled_caught
-    assert await forwarder.keep_alive(2, 7) == 60
+    assert await forwarder.keep_alive(2, [7]) == {7: 60}
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[1.5]", b"[true]", b"7"])
@@ -77,7 +84,7 @@ async def test_a_non_leader_rejects_the_call(pair, autojump_clock):
     forwarder, two = pair
     two.handler.leads = False
     with pytest.raises(ForwardFailed, match="status 400: another member leads"):
-        await forwarder.keep_alive(2, 7)
+        await forwarder.keep_alive(2, [7])
     with pytest.raises(ForwardFailed, match="status 400"):
         await forwarder.time_to_live(2, m.LeaseTimeToLiveRequest(ID=7))
 
@@ -85,18 +92,18 @@ async def test_a_non_leader_rejects_the_call(pair, autojump_clock):
 async def test_an_unknown_or_down_peer_fails_the_call(pair, cluster, autojump_clock):
     forwarder, two = pair
     with pytest.raises(ForwardFailed, match="not a known peer"):
-        await forwarder.keep_alive(3, 7)
+        await forwarder.keep_alive(3, [7])
     two.scope.cancel()
     cluster.network.power_off("m2")
     with pytest.raises(ForwardFailed, match="cannot be reached"):
-        await forwarder.keep_alive(2, 7)
+        await forwarder.keep_alive(2, [7])
 
 
 async def test_a_silent_leader_times_out(pair, cluster, autojump_clock):
     forwarder, _ = pair
     cluster.network.partition("m1", "m2")
     with trio.fail_after(20), pytest.raises(ForwardFailed):
-        await forwarder.keep_alive(2, 7)
+        await forwarder.keep_alive(2, [7])
 
 
 async def test_the_lease_endpoints_match_etcd(pair, cluster, autojump_clock):
@@ -137,9 +144,9 @@ async def test_forwarded_calls_reuse_one_connection_until_it_has_been_idle(pair,
     monkeypatch.setattr(ClientConnection, "request", record)
     for idle_seconds, expected in ((0, 1), (1, 1), (40, 2), (0, 2)):
         await trio.sleep(idle_seconds)
-        assert await forwarder.keep_alive(2, 7) == 60
+        assert await forwarder.keep_alive(2, [7]) == {7: 60}
         assert len(connections) == expected
     cluster.network.drop_connections("m1", "m2")
     with pytest.raises(ForwardFailed):
-        await forwarder.keep_alive(2, 7)
-    assert await forwarder.keep_alive(2, 7) == 60
+        await forwarder.keep_alive(2, [7])
+    assert await forwarder.keep_alive(2, [7]) == {7: 60}

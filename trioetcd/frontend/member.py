@@ -27,8 +27,8 @@ class Services(Protocol):
         """Return the function that authorizes and serves an RPC, or None if the RPC is not implemented.
 
         Unary RPCs use an async function that takes the request and context. Server-streaming RPCs use an async
-        generator with the same arguments. `LeaseKeepAlive` treats each request as a unary call. `Watch` takes only the
-        context and returns a context manager for the session.
+        generator with the same arguments. `LeaseKeepAlive` is `Batched`. `Watch` takes only the context and
+        returns a context manager for the session.
         """
         ...
 

@@ -17,7 +17,13 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
-from trioetcd.frontend.stream_calls import OpenCall, StreamingCall, find_call
+from trioetcd.frontend.stream_calls import (
+    BATCHED_PER_ITERATION,
+    OpenCall,
+    StreamingCall,
+    find_call,
+    has_one_response_per_request,
+)
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
@@ -171,11 +177,12 @@ class Pump:
             if self._rpc.client_streaming:  # a single request is read even if the deadline has already passed
                 await trio.lowlevel.checkpoint_if_cancelled()
             requests = 0
+            burst = BATCHED_PER_ITERATION if has_one_response_per_request(self._rpc) else _REQUESTS_PER_ITERATION
             while (request := await self._wire.next_request()) is not None:
                 self._count_started()
                 await self._call.handle(request)
                 requests += 1
-                if not requests % _REQUESTS_PER_ITERATION:
+                if not requests % burst:
                     await trio.lowlevel.checkpoint()
             self._call.finish_requests()
             await self._wire.wait_disconnect()

@@ -3,26 +3,31 @@
 There are three kinds of streaming RPC:
 
     Watch              a session that accepts requests and produces `WatchMessage`s
-    LeaseKeepAlive     one response per request, until the client stops sending
+    LeaseKeepAlive     one response per request, in order, until the client stops sending
     Snapshot, Observe  one request and an async iterator of responses
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, asynccontextmanager
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol
 
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
-from trioetcd.node.calls import CallContext
+from trioetcd.node.calls import Batched, CallContext
+from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import WatchMessage, WatchSession
 
-_REQUESTS_AHEAD_MAX: Final = 16
+_REQUESTS_AHEAD_MAX: Final = 16_384
 """Reading pauses when a keep-alive stream has this many pending requests."""
+
+BATCHED_PER_ITERATION: Final = 256
+"""Keep-alive messages received or sent per stream and event loop iteration. They take a few milliseconds."""
 
 
 class StreamingCall(Protocol):
@@ -45,16 +50,8 @@ class StreamingCall(Protocol):
         ...
 
 
-@runtime_checkable
-class OpensCalls(Protocol):
-    """A service method that creates its own `StreamingCall` objects. The proxy uses this to pipeline keep-alives."""
-
-    def open_call(self, context: CallContext) -> AbstractAsyncContextManager[StreamingCall]: ...
-
-
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
 _Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
-ResponseMethod = Callable[[Any, CallContext], Awaitable[object]]
 _ServerStreamingMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
@@ -63,11 +60,9 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
     method: Any = services.method(rpc)
     if method is None:
         return None
-    if isinstance(method, OpensCalls):
-        return method.open_call
     if rpc.name == "Watch":
         return _watch_opener(method)
-    opener = _request_response_opener(method) if rpc.client_streaming else _server_streaming_opener(method)
+    opener = _batched_opener(method) if rpc.client_streaming else _server_streaming_opener(method)
     return _require_leader_opener(opener, services.lease.following)
 
 
@@ -153,10 +148,10 @@ class _WatchCall:
         return message
 
 
-def _request_response_opener(method: ResponseMethod) -> OpenCall:
+def _batched_opener(method: Batched) -> OpenCall:
     @asynccontextmanager
     async def open_call(context: CallContext) -> AsyncIterator[StreamingCall]:
-        yield _RequestResponseCall(method, context)
+        yield _BatchedCall(method, context)
 
     return open_call
 
@@ -168,24 +163,45 @@ class _TaskCall:
         return
 
 
-class _RequestResponseCall(_TaskCall):
-    def __init__(self, method: ResponseMethod, context: CallContext) -> None:
+class _BatchedCall(_TaskCall):
+    """Serves all queued requests together, because Go's client renews every lease on one stream.
+
+    A checkpoint per message would limit the stream to one message per event loop iteration, which is too slow on a busy
+    member.
+    """
+
+    def __init__(self, method: Batched, context: CallContext) -> None:
         self._method = method
         self._context = context
-        self._sender, self._receiver = trio.open_memory_channel[Any](_REQUESTS_AHEAD_MAX)
+        self._requests: list[object] = []
+        self._responses: deque[object] = deque()
+        self._is_finished = False
+        self._queued = Signal()
+        self._served = Signal()
 
     async def handle(self, request: Any) -> None:
-        await self._sender.send(request)
+        while len(self._requests) >= _REQUESTS_AHEAD_MAX:
+            await self._served.wait()
+        self._requests.append(request)
+        self._queued.set()
 
     def finish_requests(self) -> None:
-        self._sender.close()
+        self._is_finished = True
+        self._queued.set()
 
     async def next_response(self) -> object | None:
-        try:
-            request = await self._receiver.receive()
-        except trio.EndOfChannel:
-            return None
-        return await self._method(request, self._context)
+        if not len(self._responses) % BATCHED_PER_ITERATION:
+            await trio.lowlevel.checkpoint()
+        while not self._responses:
+            if self._requests:
+                self._responses += await self._method.serve(self._requests.copy(), self._context)
+                del self._requests[: len(self._responses)]
+                self._served.set()
+            elif self._is_finished:
+                return None
+            else:
+                await self._queued.wait()
+        return self._responses.popleft()
 
 
 def _server_streaming_opener(method: _ServerStreamingMethod) -> OpenCall:

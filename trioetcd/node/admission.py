@@ -9,7 +9,7 @@ health checks, peers, locks and elections, call the services directly.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, Final
 
@@ -20,7 +20,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.auth.rules import RULES, Rule
-from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock, peer_urls_of
+from trioetcd.node.calls import Batched, CallContext, TwoSteps, WouldBlock, peer_urls_of
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.parking import Waiter
@@ -30,7 +30,10 @@ Method = Callable[..., Any]
 
 Unary RPCs are coroutine functions and server-streaming RPCs are async generator functions, both taking a request and a
 context. `Watch` takes only a context and returns an async context manager for the session.
+`LeaseKeepAlive` is `Batched`.
 """
+
+_CHECKS_PER_ITERATION: Final = 500
 
 _CHECKED_FIRST: Final[dict[str, Callable[[Any], object]]] = {"/etcdserverpb.Cluster/MemberAdd": peer_urls_of}
 """Request validation that runs before authorization. All other errors are revealed only to authorized callers."""
@@ -67,7 +70,9 @@ class Admission:
         rule = RULES.get(rpc.grpc_path)
         if rpc.name == "Watch":
             return self._session(rule, method)
-        if rpc.server_streaming and not rpc.client_streaming:
+        if isinstance(method, Batched):
+            return self._batched(rule, method)
+        if rpc.server_streaming:
             return self._stream(rule, method)
         return self._unary(rpc, rule, method)
 
@@ -114,6 +119,27 @@ class Admission:
             return response
 
         return admitted
+
+    def _batched(self, rule: Rule | None, method: Batched) -> Batched:
+        async def admitted(requests: Sequence[object], context: CallContext) -> Sequence[object]:
+            await self._check_member(requests[0], context)
+            await self._check_caller(rule, requests[0], context)
+            if self._authenticator.is_on():
+                requests = requests[: await self._count_permitted(rule, requests, context)]
+            return await method.serve(requests, context)
+
+        return Batched(admitted)
+
+    async def _count_permitted(self, rule: Rule | None, requests: Sequence[object], context: CallContext) -> int:
+        """Return the index of the first denied request. `requests[0]` has been checked already."""
+        for index in range(1, len(requests)):
+            if not index % _CHECKS_PER_ITERATION:
+                await trio.lowlevel.checkpoint()
+            try:
+                self._check_rule(rule, requests[index], context)
+            except ApiError:  # raised again when this request is the first of its batch
+                return index
+        return len(requests)
 
     def _stream(self, rule: Rule | None, method: Method) -> Method:
         async def admitted(request: object, context: CallContext) -> AsyncGenerator[object, None]:

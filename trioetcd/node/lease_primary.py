@@ -8,7 +8,10 @@ next leader.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from typing import Final
+
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -25,6 +28,9 @@ from trioetcd.storage.standby import READ_ONLY
 RETRY_ONE: Final = -1
 """A placeholder TTL in a batch result: this renewal has to wait and must be retried individually."""
 
+_CLEAR_SECONDS: Final = 1.0
+_CLEARED_MAX: Final = 2000  # about 25 KB in the log
+
 
 class LeasePrimary:
     """Serves lease requests on the leader, for both local clients and peers."""
@@ -37,26 +43,40 @@ class LeasePrimary:
         self._reads = reads
         self._proposals = proposals
 
-    async def keep_alive(self, lease_id: int) -> int:
-        """Renew a lease and return its TTL in seconds, or 0 if it does not exist.
+    async def keep_alive(self, lease_ids: Sequence[int]) -> dict[int, int]:
+        """Renew leases and return their TTLs in seconds by ID, with 0 for a lease that does not exist.
 
-        If the lease has expired, wait for its revocation. May raise `NotPrimary`, or `ApiError` if the lease's
-        checkpoint cannot be cleared.
+        If a lease has expired, wait for its revocation. May raise `NotPrimary`, or `ApiError` if a checkpoint cannot be
+        cleared.
         """
         term = await self._confirmed_term()
+        ttls = dict.fromkeys(lease_ids, RETRY_ONE)
+        while expired := await self._renew_unexpired(ttls, term):
+            await self._lessor.wait_gone(expired[-1])
+        return ttls
+
+    async def keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
+        """Renew a follower's batch, and return `RETRY_ONE` for leases that would delay the follower's other clients.
+
+        Those are the expired leases, and the checkpointed ones if the log is stalled. May raise `NotPrimary`.
+        """
+        term = await self._confirmed_term()
+        ttls = dict.fromkeys(lease_ids, RETRY_ONE)
+        with trio.move_on_after(_CLEAR_SECONDS), suppress(ApiError):  # the individual retry reports the error
+            await self._renew_unexpired(ttls, term)
+        return [ttls[lease_id] for lease_id in lease_ids]
+
+    async def _renew_unexpired(self, ttls: dict[int, int], term: int) -> list[Lease]:
+        """Replace each `RETRY_ONE` in `ttls` with the result of a renewal. Skip the expired leases and return them."""
         lessor = self._lessor
-        while True:
-            if lessor.term != term:
-                raise NotPrimary("leadership was lost during the request")
-            lease = lessor.find(lease_id)
-            if lease is None:
-                return 0
-            if lessor.is_expired(lease):
-                await lessor.wait_gone(lease)
-            elif lessor.is_checkpointed(lease):
-                await self._clear(lease, term)
-            else:
-                return lessor.renew(lease)
+        while lessor.term == term:
+            ttls.update({lease_id: self._renew_now(lease_id) for lease_id, ttl in ttls.items() if ttl == RETRY_ONE})
+            blocked = [self._machine.leases.all[lease_id] for lease_id, ttl in ttls.items() if ttl == RETRY_ONE]
+            checkpointed = [lease for lease in blocked if not lessor.is_expired(lease)]
+            if not checkpointed:
+                return blocked
+            await self._clear(checkpointed[:_CLEARED_MAX], term)
+        raise NotPrimary("leadership was lost during the request")
 
     async def refuse_on_standby(self) -> None:
         """Raise `ApiError` on a standby, which has no lease timers."""
@@ -66,16 +86,11 @@ class LeasePrimary:
                 raise ApiError(*READ_ONLY)
 
     def keep_alive_now(self, lease_id: int) -> int | None:
-        """Like `keep_alive`, but return None if it would block or this member is not the leader."""
+        """Renew one lease like `keep_alive`, but return None if that would block or this member is not the leader."""
         if self._lessor.term is None or not self._reads.may_read_now():
             return None
         ttl = self._renew_now(lease_id)
         return None if ttl == RETRY_ONE else ttl
-
-    async def keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
-        """Renew leases and return their TTLs, with `RETRY_ONE` for any that would block. May raise `NotPrimary`."""
-        await self._confirmed_term()
-        return [self._renew_now(lease_id) for lease_id in lease_ids]
 
     def _renew_now(self, lease_id: int) -> int:
         lessor = self._lessor
@@ -116,15 +131,17 @@ class LeasePrimary:
             raise NotPrimary("leadership was lost during the request")
         return term
 
-    async def _clear(self, lease: Lease, term: int) -> None:
-        """Clear a lease's checkpoint through Raft, so that the next leader does not expire the lease early.
+    async def _clear(self, leases: Sequence[Lease], term: int) -> None:
+        """Clear checkpoints through Raft, so that the next leader does not expire the leases early.
 
         Proposals are ordered, so this follows all earlier checkpoints. No new checkpoint is taken in the meantime.
         """
-        cleared = m.LeaseCheckpoint(ID=lease.id, remaining_TTL=0)
-        with self._lessor.clearing(lease):
+        cleared = [m.LeaseCheckpoint(ID=lease.id, remaining_TTL=0) for lease in leases]
+        with ExitStack() as stack:
+            for lease in leases:
+                stack.enter_context(self._lessor.clearing(lease))
             try:
-                await self._proposals.submit(RaftRequest(LeasesRemaining(term=term, checkpoints=[cleared])))
+                await self._proposals.submit(RaftRequest(LeasesRemaining(term=term, checkpoints=cleared)))
             except ApiError as error:
                 if error == ApiError.of(ErrorKind.NOT_LEADER):
                     raise NotPrimary("leadership was lost during the request") from error

@@ -96,7 +96,7 @@ class PeerHandler:
         return await self._downgrades.is_enabled()
 
     async def lease_keep_alive(self, lease_id: int) -> int:
-        return await self._lease_primary.keep_alive(lease_id)
+        return (await self._lease_primary.keep_alive([lease_id]))[lease_id]
 
     async def lease_keep_alive_many(self, lease_ids: Sequence[int]) -> list[int]:
         return await self._lease_primary.keep_alive_many(lease_ids)

@@ -60,8 +60,8 @@ class ForwardFailed(Exception):
 class LeaseForwarder(Protocol):
     """Forwards lease requests to the leader. Every method may raise `ForwardFailed`."""
 
-    async def keep_alive(self, member_id: int, lease_id: int) -> int:
-        """Renew a lease and return its TTL in seconds, or 0 if it does not exist."""
+    async def keep_alive(self, member_id: int, lease_ids: Sequence[int]) -> dict[int, int]:
+        """Renew leases and return their TTLs in seconds by ID, with 0 for a lease that does not exist."""
         ...
 
     async def time_to_live(self, member_id: int, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:

@@ -6,15 +6,15 @@
     /leases/batch     JSON array of IDs      JSON array of TTLs: 0 if not found, -1 to retry at /leases
 
 All use POST. The first two use etcd's protobuf messages. A member that cannot confirm its leadership responds with 400.
-Keep-alives that arrive while a request is in flight are batched into the next one, because one HTTP request per
-keep-alive would be too expensive in a large cluster.
+Keep-alives that arrive while a batch is in flight share the next one, because one HTTP request per stream would be too
+expensive in a large cluster.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar, cast
 
 import trio
 
@@ -44,8 +44,7 @@ PROTOBUF: Final = (b"Content-Type", b"application/protobuf")
 
 JSON: Final = (b"Content-Type", b"application/json")
 
-_BATCH_MAX: Final = 1000  # IDs have at most 20 digits, so a batch stays well below BODY_BYTES_MAX
-_BATCH_SECONDS: Final = 2.0  # short, because a stalled batch blocks later keep-alives
+_REQUEST_IDS_MAX: Final = 3000  # an ID has at most 20 characters, so a request fits into BODY_BYTES_MAX
 _NOT_FOUND: Final = "lease not found"
 
 
@@ -119,7 +118,7 @@ class LeaseForwarder:
     def __init__(self, *, transport: Transport) -> None:
         self._transport = transport
         self._nursery: trio.Nursery | None = None
-        self._waiting: dict[int, list[tuple[int, Parked]]] = {}  # leader ID -> (lease ID, waiter) pairs
+        self._waiting: dict[int, list[tuple[Sequence[int], Parked]]] = {}  # leader ID -> (lease IDs, waiter)
         self._sending: set[int] = set()  # leaders with a batch in flight
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -128,17 +127,25 @@ class LeaseForwarder:
             task_status.started()
             await trio.sleep_forever()
 
-    async def keep_alive(self, member_id: int, lease_id: int) -> int:
-        """Renew a lease and return its TTL in seconds, or 0 if it does not exist."""
+    async def keep_alive(self, member_id: int, lease_ids: Sequence[int]) -> dict[int, int]:
+        """Renew leases and return their TTLs in seconds by ID, with 0 for a lease that does not exist."""
+        ttls = dict.fromkeys(lease_ids, RETRY_ONE)
+        while pending := _blocked(ttls):
+            batch = await self._join_batch(member_id, pending)
+            ttls.update((lease_id, batch[lease_id]) for lease_id in pending)
+            if blocked := _blocked(ttls):  # while one of them waits, most of the others are unblocked too
+                ttls[blocked[-1]] = await self._keep_alive_single(member_id, blocked[-1])
+        return ttls
+
+    async def _join_batch(self, member_id: int, lease_ids: Sequence[int]) -> dict[int, int]:
+        """Add leases to the next batch, and return the TTLs of the whole batch."""
         assert self._nursery is not None, "the forwarder is not running"
         parked = Parked()
-        self._waiting.setdefault(member_id, []).append((lease_id, parked))
+        self._waiting.setdefault(member_id, []).append((lease_ids, parked))
         if member_id not in self._sending:
             self._sending.add(member_id)
             self._nursery.start_soon(self._send_queued, member_id)
-        ttl = await parked.wait()
-        assert isinstance(ttl, int)
-        return await self._keep_alive_single(member_id, lease_id) if ttl == RETRY_ONE else ttl
+        return cast("dict[int, int]", await parked.wait())
 
     async def _keep_alive_single(self, member_id: int, lease_id: int) -> int:
         body = await self._post(member_id, KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(ID=lease_id))
@@ -148,24 +155,35 @@ class LeaseForwarder:
         """Send the keep-alives queued for this leader in batches until the queue is empty."""
         try:
             while waiting := self._waiting.pop(member_id, None):
-                for start in range(0, len(waiting), _BATCH_MAX):
-                    await self._send_batch(member_id, waiting[start : start + _BATCH_MAX])
+                await self._send_batch(member_id, [one for one in waiting if one[1].is_waiting])
         finally:
             self._sending.discard(member_id)
 
-    async def _send_batch(self, member_id: int, batch: Sequence[tuple[int, Parked]]) -> None:
-        try:
-            body = json_text.dumps([lease_id for lease_id, _ in batch])
-            response = await forward(
-                self._transport, member_id, BATCH_PATH, [JSON], body, silence_seconds=_BATCH_SECONDS
-            )
-            ttls = _batch_ttls(response, len(batch))
-        except ForwardFailed as failure:
-            for _, parked in batch:
-                parked.fail(ForwardFailed(str(failure)))
-            return
-        for (_, parked), ttl in zip(batch, ttls, strict=True):
-            parked.wake(ttl)
+    async def _send_batch(self, member_id: int, waiting: Sequence[tuple[Sequence[int], Parked]]) -> None:
+        """Send a batch, in concurrent requests if it is large, and deliver the result to its waiters."""
+        lease_ids = list(dict.fromkeys(lease_id for some, _ in waiting for lease_id in some))
+        ttls: dict[int, int] = {}
+        failures: list[ForwardFailed] = []
+        silence_seconds = self._transport.timeouts.dial_seconds  # short, because a stalled batch blocks the next one
+
+        async def send(part: Sequence[int]) -> None:
+            body = json_text.dumps(part)
+            try:
+                response = await forward(
+                    self._transport, member_id, BATCH_PATH, [JSON], body, silence_seconds=silence_seconds
+                )
+                ttls.update(zip(part, _batch_ttls(response, len(part)), strict=True))
+            except ForwardFailed as failure:
+                failures.append(failure)
+
+        async with trio.open_nursery() as nursery:
+            for start in range(0, len(lease_ids), _REQUEST_IDS_MAX):
+                nursery.start_soon(send, lease_ids[start : start + _REQUEST_IDS_MAX])
+        for _, parked in waiting:
+            if failures:
+                parked.fail(ForwardFailed(str(failures[0])))
+            else:
+                parked.wake(ttls)
 
     async def time_to_live(self, member_id: int, request: m.LeaseTimeToLiveRequest) -> m.LeaseTimeToLiveResponse:
         """Return a lease's remaining time. The TTL is -1 if the lease does not exist."""
@@ -183,6 +201,10 @@ class LeaseForwarder:
         if response.status == HTTPStatus.NOT_FOUND and response.body.strip() == _NOT_FOUND.encode():
             return None
         return _body_of(response)
+
+
+def _blocked(ttls: dict[int, int]) -> list[int]:
+    return [lease_id for lease_id, ttl in ttls.items() if ttl == RETRY_ONE]
 
 
 def _decoded(cls: type[T], body: bytes) -> T:

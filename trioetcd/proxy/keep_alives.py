@@ -6,34 +6,35 @@ renewal. A response therefore always proves that the lease existed, and the clie
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Any, Final
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
 
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.api.errors import ApiError
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.calls import CallContext
-from trioetcd.proxy.upstream import RPC_BY_NAME, Upstream
+from trioetcd.proxy.upstream import RPC_BY_NAME, STREAM_ERRORS, Upstream
 
-_IN_FLIGHT_MAX: Final = 1024
-"""The proxy stops reading a stream that has this many unanswered requests."""
+_LEASES_PER_STREAM: Final = 64
+"""etcd, and trioetcd before 0.4.0, serve a stream's renewals one at a time, so a large batch uses several streams."""
 
-_Key = tuple[int, CallContext]
+_RPC: Final = RPC_BY_NAME["LeaseKeepAlive"]
+_DENIED: Final = ApiError.of(ErrorKind.PERMISSION_DENIED)
 
 
 class _Renewal:
     result: m.LeaseKeepAliveResponse | ApiError
 
-    def __init__(self) -> None:
+    def __init__(self, request: m.LeaseKeepAliveRequest) -> None:
+        self.request = request
         self.done = trio.Event()
 
-    async def wait(self) -> m.LeaseKeepAliveResponse:
-        await self.done.wait()
-        if isinstance(self.result, ApiError):
-            raise ApiError(self.result.code, self.result.message)
-        return self.result
+    def finish(self, result: m.LeaseKeepAliveResponse | ApiError) -> None:
+        self.result = result
+        self.done.set()
 
 
 class KeepAlives:
@@ -42,51 +43,62 @@ class KeepAlives:
     def __init__(self, *, upstream: Upstream, nursery: trio.Nursery) -> None:
         self._upstream = upstream
         self._nursery = nursery
-        self._unsent: dict[_Key, _Renewal] = {}
-        self._running: set[_Key] = set()
+        self._unsent: dict[tuple[int, CallContext], _Renewal] = {}
+        self._running: set[tuple[int, CallContext]] = set()
 
-    async def __call__(self, request: m.LeaseKeepAliveRequest, context: CallContext) -> m.LeaseKeepAliveResponse:
-        """Renew one lease. Raises `ApiError`."""
-        return await self._start(request.ID, context).wait()
+    async def serve(
+        self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext
+    ) -> list[m.LeaseKeepAliveResponse]:
+        """Renew leases, as `Batched.serve` specifies."""
+        responses: list[m.LeaseKeepAliveResponse] = []
+        for renewal in self._start(requests, CallContext(context.token, context.require_leader)):
+            if not renewal.done.is_set():
+                await renewal.done.wait()
+            if isinstance(renewal.result, ApiError):
+                if responses:
+                    break
+                raise ApiError(renewal.result.code, renewal.result.message)
+            responses.append(renewal.result)
+        return responses
 
-    @asynccontextmanager
-    async def open_call(self, context: CallContext) -> AsyncIterator[_KeepAliveCall]:
-        """Open a stream that forwards its requests concurrently and responds in order."""
-        yield _KeepAliveCall(lambda lease_id: self._start(lease_id, context))
+    def _start(self, requests: Sequence[m.LeaseKeepAliveRequest], context: CallContext) -> list[_Renewal]:
+        renewals, idle = [], []
+        for request in requests:
+            key = request.ID, context
+            if key not in self._unsent:
+                self._unsent[key] = _Renewal(request)
+            renewals.append(self._unsent[key])
+            if key not in self._running:
+                self._running.add(key)
+                idle.append(key)
+        for start in range(0, len(idle), _LEASES_PER_STREAM):
+            self._nursery.start_soon(self._renew, idle[start : start + _LEASES_PER_STREAM], context)
+        return renewals
 
-    def _start(self, lease_id: int, context: CallContext) -> _Renewal:
-        key = lease_id, CallContext(context.token, context.require_leader)
-        if key not in self._running:
-            self._running.add(key)
-            self._nursery.start_soon(self._renew, key)
-        return self._unsent.setdefault(key, _Renewal())
+    async def _renew(self, keys: Sequence[tuple[int, CallContext]], context: CallContext) -> None:
+        """Send the renewals of these leases until none is waiting."""
+        while pending := deque(self._unsent.pop(key) for key in keys if key in self._unsent):
+            while pending:
+                if len(pending) > 1:
+                    with suppress(*STREAM_ERRORS):  # the call below fails over to another member, or reports the error
+                        await self._send_all(pending, context)
+                if pending:
+                    await self._send_first(pending, context)
+        self._running.difference_update(keys)
 
-    async def _renew(self, key: _Key) -> None:
-        lease_id, context = key
-        request = m.LeaseKeepAliveRequest(ID=lease_id)
-        while (renewal := self._unsent.pop(key, None)) is not None:
-            try:
-                renewal.result = await self._upstream.call(RPC_BY_NAME["LeaseKeepAlive"], request, context)
-            except ApiError as error:
-                renewal.result = error
-            renewal.done.set()
-        self._running.remove(key)
+    async def _send_all(self, pending: deque[_Renewal], context: CallContext) -> None:
+        async with self._upstream.open_stream(_RPC, pending[0].request, context) as stream:
+            for renewal in list(pending)[1:]:
+                stream.send(renewal.request)
+            while pending and (response := await stream.receive()) is not None:
+                self._upstream.observe(response.header)
+                pending.popleft().finish(response)
 
-
-class _KeepAliveCall:
-    def __init__(self, start: Callable[[int], _Renewal]) -> None:
-        self._start = start
-        self._sender, self._receiver = trio.open_memory_channel[_Renewal](_IN_FLIGHT_MAX)
-
-    def allow_inline(self, _: Callable[[Any], bool]) -> None:
-        """Do nothing: every response is sent by the stream's task."""
-
-    async def handle(self, request: m.LeaseKeepAliveRequest) -> None:
-        await self._sender.send(self._start(request.ID))
-
-    def finish_requests(self) -> None:
-        self._sender.close()
-
-    async def next_response(self) -> m.LeaseKeepAliveResponse | None:
-        renewal = await anext(self._receiver, None)
-        return None if renewal is None else await renewal.wait()
+    async def _send_first(self, pending: deque[_Renewal], context: CallContext) -> None:
+        first = pending.popleft()
+        try:
+            first.finish(await self._upstream.call(_RPC, first.request, context))
+        except ApiError as error:
+            first.finish(error)
+            while pending and error != _DENIED:  # a denial concerns only one lease
+                pending.popleft().finish(error)

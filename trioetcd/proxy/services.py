@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.services import Rpc
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.frontend.errors import message_bytes_max
-from trioetcd.node.calls import CallContext, TwoSteps
+from trioetcd.node.calls import Batched, CallContext, TwoSteps
 from trioetcd.proxy.keep_alives import KeepAlives
 from trioetcd.proxy.ranges import RangeCache
 from trioetcd.proxy.registry import Registry
@@ -56,7 +56,7 @@ class ProxyServices:
         self.cache = RangeCache(trio.current_time)
         self._methods: dict[str, Callable[..., Any]] = {
             "Watch": self.watches.open,
-            "LeaseKeepAlive": KeepAlives(upstream=upstream, nursery=nursery),
+            "LeaseKeepAlive": Batched(KeepAlives(upstream=upstream, nursery=nursery).serve),
             "Range": self.range,
             "RangeStream": self._range_stream,
         }

@@ -77,6 +77,10 @@ class Upstream:
         channel = _forwarding(self._channel.at(url), RPC_BY_NAME["Watch"], context)
         return cast("AbstractAsyncContextManager[OpenMessages]", channel.stream(m.WatchRequest()))
 
+    def open_stream(self, rpc: Rpc, first: object, context: CallContext) -> AbstractAsyncContextManager[OpenMessages]:
+        """Open a bidirectional stream to the first reachable member. The caller handles `STREAM_ERRORS`."""
+        return cast("AbstractAsyncContextManager[OpenMessages]", _forwarding(self._channel, rpc, context).stream(first))
+
     def _caller(self, rpc: Rpc, context: CallContext) -> Caller:
         channel = _forwarding(self._channel, rpc, context)
         return Namespace(channel, self._prefix) if self._prefix else channel

@@ -20,7 +20,6 @@ from trioetcd.storage.requests import RaftRequest
 # These values match etcd's (server/lease/lessor.go, server/etcdserver/server.go).
 POLL_SECONDS: Final = 0.5
 _REVOCATIONS_PER_POLL: Final = int(REVOKE_RATE * POLL_SECONDS)
-_CONCURRENT_REVOCATIONS: Final = 16
 _CHECKPOINTS_PER_POLL: Final = 500
 
 _NAMED_IN_LOG_MAX: Final = 4
@@ -58,10 +57,9 @@ class LeaseExpiry:
 
     async def _revoke_expired(self, term: int) -> None:
         due = self._lessor.take_expired(_REVOCATIONS_PER_POLL)
-        for start in range(0, len(due), _CONCURRENT_REVOCATIONS):
-            async with trio.open_nursery() as nursery:
-                for lease in due[start : start + _CONCURRENT_REVOCATIONS]:
-                    nursery.start_soon(self._revoke, lease, term)
+        async with trio.open_nursery() as nursery:  # they share one round trip; etcd sends 16 at a time
+            for lease in due:
+                nursery.start_soon(self._revoke, lease, term)
         if due:
             self._log.info("leases expired", count=len(due), leases=_names(due))
 

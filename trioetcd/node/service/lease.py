@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import Final
@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
-from trioetcd.node.calls import CallContext, WouldBlock
+from trioetcd.node.calls import Batched, CallContext, WouldBlock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
@@ -60,6 +60,7 @@ class LeaseService:
         self._primary = primary
         self._forwarder = forwarder
         self._leaderless = leaderless
+        self.lease_keep_alive: Final = Batched(self._keep_alive)
 
     async def lease_grant(self, request: m.LeaseGrantRequest, context: CallContext) -> m.LeaseGrantResponse:
         """Grant a lease. ID 0 selects a random ID, and a TTL below the minimum is raised to the minimum."""
@@ -88,20 +89,21 @@ class LeaseService:
         self._headers.complete(response.header)
         return response
 
-    async def lease_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext) -> m.LeaseKeepAliveResponse:
-        """Renew a lease and return its TTL, which is 0 if the lease does not exist.
+    async def _keep_alive(
+        self, requests: Sequence[m.LeaseKeepAliveRequest], _: CallContext
+    ) -> list[m.LeaseKeepAliveResponse]:
+        """Renew leases and return their TTLs, with 0 for a lease that does not exist.
 
         A positive TTL guarantees that the lease existed after the request arrived, at the header's revision or later.
         """
         header = self._headers.current()
-        ttl = self._primary.keep_alive_now(request.ID)
-        if ttl is None:
-            await self._primary.refuse_on_standby()
-            ttl = await self._leader_calls.call(
-                lambda: self._primary.keep_alive(request.ID),
-                lambda leader: self._forwarder.keep_alive(leader, request.ID),
-            )
-        return m.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl)
+        lease_ids = [request.ID for request in requests]
+        await self._primary.refuse_on_standby()
+        ttls = await self._leader_calls.call(
+            lambda: self._primary.keep_alive(lease_ids),
+            lambda leader: self._forwarder.keep_alive(leader, lease_ids),
+        )
+        return [m.LeaseKeepAliveResponse(header, lease_id, ttls[lease_id]) for lease_id in lease_ids]
 
     def begin_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext, waiter: Waiter) -> bool:
         """Renew the lease inline, or raise `WouldBlock` if that requires waiting."""
