@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, Final
 
 import click
+import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
@@ -65,16 +66,41 @@ async def export(call: Invocation, file: Path, prefix: str) -> None:
 
 
 async def _export(client: Client, prefix: bytes, write: Callable[[bytes], object], count: _Count) -> None:
-    leases = {0}
+    written = {0}  # lease IDs
+    pairs: list[m.KeyValue] = []
+
+    async def flush() -> None:
+        ttls = await _granted_ttls(client, {pair.lease for pair in pairs} - written)
+        for pair in pairs:
+            if pair.lease not in written:
+                if pair.lease not in ttls:
+                    continue  # the lease has expired, and its keys are being deleted
+                written.add(pair.lease)
+                write(f"{lease_line(pair.lease, ttls[pair.lease])}\n".encode())
+            write(f"{key_line(pair)}\n".encode())
+            count.add(1)
+        pairs.clear()
+
     async for pair in client.scan(prefix, prefix=True):
-        if pair.lease not in leases:
-            lease = await client.lease_time_to_live(pair.lease)
-            if lease.TTL < 0:
-                continue  # the lease has expired, and its keys are being deleted
-            leases.add(pair.lease)
-            write(f"{lease_line(pair.lease, lease.grantedTTL)}\n".encode())
-        write(f"{key_line(pair)}\n".encode())
-        count.add(1)
+        pairs.append(pair)
+        if len(pairs) == _OPS_MAX:
+            await flush()
+    await flush()
+
+
+async def _granted_ttls(client: Client, lease_ids: Iterable[int]) -> dict[int, int]:
+    """Look up leases concurrently, and return the TTLs of those that still exist."""
+    ttls = {}
+
+    async def look_up(lease_id: int) -> None:
+        lease = await client.lease_time_to_live(lease_id)
+        if lease.TTL >= 0:
+            ttls[lease_id] = lease.grantedTTL
+
+    async with trio.open_nursery() as nursery:
+        for lease_id in lease_ids:
+            nursery.start_soon(look_up, lease_id)
+    return ttls
 
 
 @command("import")
@@ -93,21 +119,27 @@ async def import_(call: Invocation, file: Path) -> None:
                 pass
         lines = _numbered(file.open(encoding="utf-8-sig"))
     count = _Count("imported")
-    batch: dict[bytes, m.RequestOp] = {}
-    size = 0
     try:
-        for line in lines:
-            if isinstance(line, LeaseLine):
-                await _grant(call.client, line)
-                continue
-            if line.key in batch or len(batch) == _OPS_MAX or size + len(line.value) > _BATCH_BYTES_MAX:
-                await _write(call.client, batch, count)
-                size = 0
-            batch[line.key] = put_op(line.key, line.value, lease=line.lease)
-            size += len(line.key) + len(line.value)
-        await _write(call.client, batch, count)
+        await _import(call.client, lines, count)
     finally:
         count.end()
+
+
+async def _import(client: Client, lines: Iterable[LeaseLine | KeyLine], count: _Count) -> None:
+    leases: dict[int, LeaseLine] = {}
+    batch: dict[bytes, m.RequestOp] = {}
+    size = 0
+    for line in lines:
+        is_full = max(len(leases), len(batch)) == _OPS_MAX
+        if is_full or (isinstance(line, KeyLine) and (line.key in batch or size + len(line.value) > _BATCH_BYTES_MAX)):
+            await _write(client, leases, batch, count)
+            size = 0
+        if isinstance(line, LeaseLine):
+            leases.setdefault(line.id, line)
+        else:
+            batch[line.key] = put_op(line.key, line.value, lease=line.lease)
+            size += len(line.key) + len(line.value)
+    await _write(client, leases, batch, count)
 
 
 def _numbered(text: IO[str]) -> Iterator[LeaseLine | KeyLine]:
@@ -131,7 +163,12 @@ async def _grant(client: Client, line: LeaseLine) -> None:
             raise
 
 
-async def _write(client: Client, batch: dict[bytes, m.RequestOp], count: _Count) -> None:
+async def _write(client: Client, leases: dict[int, LeaseLine], batch: dict[bytes, m.RequestOp], count: _Count) -> None:
+    """Grant the leases concurrently, then write the keys. Both collections are emptied."""
+    async with trio.open_nursery() as nursery:
+        for lease in leases.values():
+            nursery.start_soon(_grant, client, lease)
+    leases.clear()
     if batch:
         await client.txn(success=list(batch.values()))
         count.add(len(batch))
