@@ -1,0 +1,178 @@
+"""A continuous backup of the source during a simulated failover, with faults in its store, process and clock.
+
+    python -m tests.standby.backup_simulation --seed 100 --count 20
+
+Every point that the backup restores must equal the model, and no time that it reports may be optimistic.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import sys
+from collections.abc import Awaitable, Callable
+from io import BufferedIOBase
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import trio
+from tests.standby.history import History, keys_of
+
+from tests.standby.backups import new_key
+from tests.standby.rig import Pair
+from tests.standby.simulation import Simulation, main
+from trioetcd.client.blocks import background
+from trioetcd.standby.archive import Archive, BackupError, Generation
+from trioetcd.standby.backup import Backup
+from trioetcd.standby.recording import Schedule
+from trioetcd.standby.restore import Point, Target, choose, inspect, restore
+from trioetcd.standby.stores.directory import Directory
+from trioetcd.standby.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.standby.verification import verify
+from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.testing.member import START_OF_TIME
+
+
+class FaultyDirectory(Directory):
+    """Fails writes before, during or after their effect. After `is_killed` is set, nothing reaches the disk."""
+
+    def __init__(self, path: Path, random: Random) -> None:
+        super().__init__(path)
+        self._random = random
+        self.is_killed = False
+
+    def create(self, name: str, data: bytes) -> None:
+        self._attempt(lambda: Directory.create(self, name, data))
+
+    def append(self, name: str, offset: int, data: bytes) -> None:
+        def tear() -> None:
+            Directory.append(self, name, offset, data[: self._random.randrange(len(data) + 1)])
+
+        self._attempt(lambda: Directory.append(self, name, offset, data), tear)
+
+    def put(self, name: str, staged: BufferedIOBase) -> None:
+        self._attempt(lambda: Directory.put(self, name, staged), rate=0.4)
+
+    def delete_folder(self, folder: str) -> None:
+        def delete_some() -> None:
+            for name in sorted(self.list(folder)):
+                if self._random.random() < 0.5:
+                    self.delete(f"{folder}/{name}")
+
+        self._attempt(lambda: Directory.delete_folder(self, folder), delete_some, rate=0.4)
+
+    def _attempt(self, write: Callable[[], None], part: Callable[[], None] = lambda: None, rate: float = 0.04) -> None:
+        if not self.is_killed:
+            if self._random.random() > rate:
+                write()
+                return
+            self._random.choice([write, part])()
+        raise OSError(errno.EIO, "a simulated fault")
+
+
+class BackupSimulation(Simulation):
+    fails_back = False
+
+    def __init__(self, pair: Pair, history: History, random: Random) -> None:
+        super().__init__(pair, history, random)
+        self._path, key = pair.snapshot.with_name("backup"), pair.snapshot.with_name("key")
+        self._encrypt = random.choice([None, None, encrypt_to([new_key(key)])])
+        self._archive = Archive(Directory(self._path), decrypt_with([key]))
+        self._schedule = Schedule(
+            snapshot_seconds=random.choice([6, 20]),
+            retention_seconds=random.choice([15, 1e6, 1e6]),
+            upload_seconds=random.choice([0, 0, 2]),
+            hash_seconds=5,
+            segment_bytes=2000,
+        )
+        self._model = history.clusters[0].model
+        self._clock_error_seconds = 0
+        self._reported_revision = 0
+        self._promoted_at = math.inf
+
+    def tasks(self) -> list[Callable[[], Awaitable[None]]]:
+        return [*super().tasks(), self._back_up, self._disturb_clock]
+
+    async def _back_up(self) -> None:
+        pair, random = self.pair, self.random
+
+        async def run_slowly(work: Callable[[], Any]) -> Any:
+            await trio.sleep(random.choice([0, 0, 0.01, 0.2]))
+            return work()
+
+        runtime = pair.runtime._replace(
+            wall_seconds=lambda: pair.runtime.wall_seconds() + self._clock_error_seconds, run_blocking=run_slowly
+        )
+        while True:
+            self._clock_error_seconds = 0  # a process cannot detect an error that is present at its start
+            store, source = FaultyDirectory(self._path, random), self._disturbed(pair).source_client
+            job = Backup(source=source, store=store, schedule=self._schedule, runtime=runtime, encrypt=self._encrypt)
+            async with background() as nursery:
+                nursery.start_soon(job.run)
+                for _ in range(random.randrange(5, 150)):
+                    await trio.sleep(0.2)
+                    self._check_status(job)
+                store.is_killed = random.random() < 0.7
+            self._check_files()
+            await trio.sleep(random.choice([0, 2]))
+
+    async def _disturb_clock(self) -> None:
+        while True:
+            await trio.sleep(self.random.uniform(0, 15))
+            self._clock_error_seconds = self.random.choice([-3600, -5, 5, 3600])
+            await trio.sleep(self.random.uniform(0, 3))
+            self._clock_error_seconds = 0
+
+    def _check_status(self, job: Backup) -> None:
+        standby, status = self.history.clusters[1], job.status()
+        if standby.promoted_revision and not standby.was_forced:
+            self._promoted_at = min(self._promoted_at, trio.current_time())
+        self._check_complete(status.revision, trio.current_time() - status.lag_seconds)
+        self._reported_revision = max(self._reported_revision, status.revision)
+
+    def _check_complete(self, revision: int, until: float) -> None:
+        if revision < self._model.revision:
+            committed_at = self._model.committed_at[revision + 1]
+            assert until <= committed_at + 0.002, f"a time is optimistic: revision {revision + 1} is missing"
+        assert until <= self._promoted_at, "a time is optimistic: the standby had been promoted"
+
+    def _check_files(self) -> None:
+        """A crash leaves no damage, and loses nothing that was reported as stored."""
+        if not self._reported_revision:
+            return
+        assert verify(self._archive, lambda _: None).problems == [], "the backup is damaged"
+        latest = choose(self._archive, Target())
+        assert latest.revision >= self._reported_revision, "a revision that was reported as stored is lost"
+        self._check_point(latest, hash_at=inspect(latest.generation).last_hash)
+
+    async def check(self) -> None:
+        await super().check()
+        self._check_files()
+        archive, reached = self._archive, self.history.reached
+        for number in archive.numbers():
+            if archive.is_expiring(number) or not (generation := Generation(archive, number)).is_complete:
+                continue
+            for revision in range(generation.manifest.position.revision, inspect(generation).last.revision + 1):
+                assert self._check_point(choose(archive, Target(revision), number=number)) == revision
+                reached["restored revision"] += 1
+        for seconds in range(int(trio.current_time())):
+            try:
+                point = choose(archive, Target(time_ms=1000 * (int(START_OF_TIME) + seconds)))
+            except BackupError:  # in a gap, or outside the retention period
+                continue
+            revision = self._check_point(point)
+            assert self._model.committed_at[revision] <= seconds, f"a restore includes later writes: at {seconds} s"
+            reached["restored time"] += 1
+
+    def _check_point(self, point: Point, hash_at: Point | None = None) -> int:
+        machine, synced_ms = restore(point, MemoryEngine(), hash_at=hash_at)
+        revision = machine.store.revision
+        assert revision == point.revision
+        assert keys_of(machine) == self._model.states[revision], f"a restore differs from the model: at {revision}"
+        self._check_complete(revision, synced_ms / 1000 - START_OF_TIME)
+        return revision
+
+
+if __name__ == "__main__":
+    sys.exit(main(BackupSimulation))
