@@ -17,6 +17,7 @@ from tests.harness.servers import Server, free_ports
 from tests.harness.tiers import Unavailable, require
 
 _POLL_SECONDS = 0.02
+_CHUNKS_IN_TRANSIT = 1000
 _DISK_BYTES = 512 << 20  # several WAL segments
 
 
@@ -25,11 +26,13 @@ class Relays:
 
     `cuts` contains (sender, receiver) pairs of member names. Their data is held until the pair is removed, while the
     other direction keeps working. A packet filter cannot do that, because it would drop TCP's acknowledgements too.
+    All data is delayed by `delay_seconds` in each direction.
     """
 
-    def __init__(self, servers: list[Server]) -> None:
+    def __init__(self, servers: list[Server], *, delay_seconds: float = 0.0) -> None:
         self.cuts: set[tuple[str, str]] = set()
         self._servers = servers
+        self._delay_seconds = delay_seconds
         self._ports = dict(zip((server.name for server in servers), free_ports(len(servers)), strict=True))
         for server in servers:
             old, new = f":{server.peer_port}", f":{self._ports[server.name]}"
@@ -77,12 +80,24 @@ class Relays:
     async def _copy(
         self, source: trio.SocketStream, target: trio.SocketStream, link: tuple[str, str], both: trio.CancelScope
     ) -> None:
-        with suppress(trio.BrokenResourceError):
-            async for data in source:
-                while link in self.cuts:  # noqa: ASYNC110 # another thread changes the cuts
-                    await trio.sleep(_POLL_SECONDS)
-                await target.send_all(data)
-        both.cancel()
+        sender, in_transit = trio.open_memory_channel[tuple[float, bytes]](
+            _CHUNKS_IN_TRANSIT if self._delay_seconds else 0
+        )
+
+        async def receive() -> None:
+            with sender, suppress(trio.BrokenResourceError):
+                async for data in source:
+                    await sender.send((trio.current_time() + self._delay_seconds, data))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            with suppress(trio.BrokenResourceError):
+                async for due, data in in_transit:
+                    await trio.sleep_until(due)
+                    while link in self.cuts:  # noqa: ASYNC110 # another thread changes the cuts
+                        await trio.sleep(_POLL_SECONDS)
+                    await target.send_all(data)
+            both.cancel()
 
     def _owner(self, port: int) -> str:
         """Return the name of the member that connected from a port. All members have the same address."""
