@@ -238,8 +238,24 @@ async def test_slow_reads_yield_to_other_tasks(nursery: trio.Nursery, mock_clock
     await rig.start()
     for _ in range(40):
         rig.reads.join(Reader())  # type: ignore[arg-type] # a fake
+    await wait_all_tasks_blocked()
     while sum(served) < 40:
-        await wait_all_tasks_blocked()
         served.append(0)
-        rig.reads.confirm([ReadState(0, rig.core.asked[-1])])
+        await rig.answer(0)
     assert served == [8] * 5
+
+
+@pytest.mark.parametrize("read_index", [0, 5], ids=["already applied", "applied later"])
+async def test_reads_are_served_by_their_own_task_in_the_next_iteration(nursery: trio.Nursery, read_index: int) -> None:
+    rig = Rig(nursery)
+    served_by: list[str] = []
+    reader = SimpleNamespace(is_waiting=True, wake=lambda _: served_by.append(trio.lowlevel.current_task().name))
+    await rig.start()
+    rig.reads.join(reader)
+    await wait_all_tasks_blocked()
+    rig.reads.confirm([ReadState(read_index, rig.core.asked[-1])])
+    rig.applied.move(read_index)
+    assert served_by == [], "a read ran inside the Raft round or the applier"
+    await trio.lowlevel.checkpoint()
+    await trio.lowlevel.checkpoint()  # the order of tasks within an iteration is random
+    assert [name.rpartition("reads.")[2] for name in served_by] == ["LinearizableReads.run"]

@@ -74,6 +74,7 @@ class _Round:
     reads: _Reads
     request_ids: set[bytes] = field(default_factory=set)  # empty once the round is confirmed
     requested_at: float = 0.0
+    is_applied: bool = False  # the round is confirmed, and its index is applied
 
 
 class LinearizableReads:
@@ -137,11 +138,16 @@ class LinearizableReads:
             self._due.set()
 
     async def run(self, flush: Callable[[], None]) -> None:
-        """Start rounds until cancelled. Reads have their own task so that they never wait for an fsync."""
+        """Start rounds and serve their reads until cancelled, so that reads and Raft never wait for each other."""
         while True:
             await self._due.wait()
+            if self._round is not None and self._round.is_applied:
+                self._serve(self._round.reads)
+                self._round = None
+            if self._round is not None:
+                continue
             await gather(self._waiting)
-            if self._waiting and self._round is None:
+            if self._waiting:
                 self._round, self._waiting = _Round(self._waiting), deque()
                 self._rounds += 1
                 self._request(self._round)
@@ -154,7 +160,7 @@ class LinearizableReads:
         self._core.read_index(request_id)
 
     def confirm(self, read_states: Sequence[ReadState]) -> None:
-        """Handle ReadIndex replies: serve the round's reads once the index is applied."""
+        """Handle ReadIndex replies: wake `run` once the round's index is applied."""
         for index, request_id in read_states:
             current = self._round
             if current is None or request_id not in current.request_ids:
@@ -162,14 +168,16 @@ class LinearizableReads:
                 continue
             current.request_ids.clear()
             if self._applied.applied_index >= index:
-                self._serve(current)
+                self._note_applied(current)
             else:
-                self._applied.when_applied(index, partial(self._serve, current))
+                self._applied.when_applied(index, partial(self._note_applied, current))
 
-    def _serve(self, confirmed: _Round) -> None:
-        if confirmed is not self._round:
-            return  # it timed out
-        reads, started = confirmed.reads, self._now()
+    def _note_applied(self, confirmed: _Round) -> None:
+        confirmed.is_applied = True
+        self._due.set()
+
+    def _serve(self, reads: _Reads) -> None:
+        started = self._now()
         while reads:
             waiter, arrived_at = reads.popleft()
             if started - arrived_at > self._slow_seconds and waiter.is_waiting:
@@ -178,12 +186,6 @@ class LinearizableReads:
             if len(reads) % _READS_PER_CLOCK_CHECK == 0 and self._now() > started + _SLICE_SECONDS:
                 self._waiting.extendleft(reversed(reads))  # the next round serves these first
                 break
-        self._end_round()
-
-    def _end_round(self) -> None:
-        self._round = None
-        if self._waiting:
-            self._due.set()
 
     def note_leader(self) -> None:
         """Send an unanswered request to the new leader. Its reply is valid for reads that began earlier."""
@@ -199,7 +201,8 @@ class LinearizableReads:
         self._expire(current.reads, now)
         if not current.reads:
             self._failed += 1
-            self._end_round()
+            self._round = None
+            self._due.set()
         elif current.request_ids and now >= current.requested_at + RETRY_SECONDS:
             self._request(current)
 
