@@ -1,4 +1,4 @@
-"""Constructs and connects a member's components. `nursery_server` runs them."""
+"""The Raft loop and the components around it. `assembly.py` connects them to peers and clients."""
 
 from __future__ import annotations
 

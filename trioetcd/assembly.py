@@ -1,0 +1,257 @@
+"""Constructs a member and connects its layers. Nothing here runs: `nursery_server` starts the tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from trioetcd.config import MemberConfig
+from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
+from trioetcd.frontend.clients import ClientFrontEnd
+from trioetcd.metrics import Durations, Metrics
+from trioetcd.net.sockets import BusyPoll, EpollReader
+from trioetcd.node.background.auto_compaction import AutoCompactor
+from trioetcd.node.background.file_descriptors import DescriptorMonitor
+from trioetcd.node.background.lease_expiry import LeaseExpiry
+from trioetcd.node.background.publish import Publisher
+from trioetcd.node.background.purge import Purge
+from trioetcd.node.background.removed_files import RemovedFiles
+from trioetcd.node.background.versions import VersionMonitor
+from trioetcd.node.background.watches import ProgressNotifier, WatchResync
+from trioetcd.node.components import Components
+from trioetcd.node.environment import Environment
+from trioetcd.node.maintenance.corruption import CorruptionCheck
+from trioetcd.node.maintenance.space_monitor import SpaceMonitor
+from trioetcd.node.monitoring.member_view import MemberView
+from trioetcd.node.monitoring.metrics import MemberMetricsSource
+from trioetcd.node.monitoring.observers import Observers
+from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
+from trioetcd.node.peer_handler import PeerHandler
+from trioetcd.node.service.registry import make_services
+from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.node.startup.preflight import Listeners
+from trioetcd.node.v2.services import V2Services
+from trioetcd.peer.hashes import HashFetcher
+from trioetcd.peer.headers import PeerIdentity
+from trioetcd.peer.leases import LeaseForwarder
+from trioetcd.peer.listener import PeerListener
+from trioetcd.peer.metrics import follower_stats, peer_metrics
+from trioetcd.peer.overviews import OverviewFetcher
+from trioetcd.peer.promotion import PromotionForwarder
+from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.peer.transport import Transport
+
+Run = Callable[..., Awaitable[None]]
+"""A component's `run` method, suitable for `nursery.start`."""
+
+
+def make_hash_fetcher(config: MemberConfig, environment: Environment, recovered: Recovered) -> HashFetcher:
+    return HashFetcher(dialer=environment.dialer, cluster_id=recovered.cluster_id, timeouts=PeerTimeouts.of(config))
+
+
+class Assembly:
+    """All parts of one member, constructed from the transport up to the client front end."""
+
+    def __init__(self, config: MemberConfig, environment: Environment, recovered: Recovered) -> None:
+        self._config = config
+        self._environment = environment
+        self._recovered = recovered
+        self._peer_handler = PeerHandler(machine=recovered.machine, log=environment.log)
+        self.reader = EpollReader.create(
+            busy_poll=BusyPoll(
+                stopwatch=environment.stopwatch,
+                is_enabled=config.busy_poll,
+                is_processor_scarce=environment.is_processor_scarce,
+            ),
+            stopwatch=environment.stopwatch,
+        )
+        self.transport = self._make_transport()
+        self._lease_forwarder = LeaseForwarder(transport=self.transport)
+        durations = Durations(environment.stopwatch)
+        self.components = components = Components(
+            config=config,
+            environment=environment,
+            recovered=recovered,
+            transport=self.transport,
+            durations=durations,
+        )
+        services = make_services(
+            config=config,
+            recovered=recovered,
+            components=components,
+            random=environment.random,
+            wall_clock=environment.wall_seconds,
+            lease_forwarder=self._lease_forwarder,
+            log=environment.log,
+            promotion_forwarder=PromotionForwarder(transport=self.transport),
+        )
+        self._v2 = V2Services(
+            config=config,
+            components=components,
+            services=services,
+            followers=partial(follower_stats, self.transport),
+            cluster_id=recovered.cluster_id,
+            wall_seconds=environment.wall_seconds,
+            log=environment.log,
+        )
+        self._peer_handler.attach(
+            driver=components.driver,
+            gone_leader=components.gone_leader,
+            snapshotter=components.snapshotter,
+            membership=components.membership,
+            downgrades=components.downgrades,
+            lease_primary=components.lease_primary,
+            promotion=components.promotion,
+        )
+        self.publisher = Publisher(
+            proposals=components.proposals,
+            machine=recovered.machine,
+            wait_applied=components.applier.wait_applied,
+            member_id=recovered.member_id,
+            name=config.name,
+            client_urls=[str(url) for url in config.advertise_client_urls],
+            election_timeout_seconds=config.election_timeout_ms / 1000,
+            log=environment.log,
+        )
+        self._descriptors = DescriptorMonitor(log=environment.log)
+        self.metrics_source = self._make_metrics_source()
+        metrics = Metrics(source=self.metrics_source, durations=durations)
+        self._observers = Observers(config=config, environment=environment, components=components, metrics=metrics)
+        self._overview = MemberOverview(components=components, metrics_source=self.metrics_source, metrics=metrics)
+        self.view = MemberView(
+            components=components, services=services, metrics=metrics, metrics_source=self.metrics_source
+        )
+        self.front_end = ClientFrontEnd(
+            config=config,
+            environment=environment,
+            member=self.view,
+            v2=self._v2,
+            cluster=ClusterOverview(
+                components=components,
+                own=self._overview.get,
+                source=OverviewFetcher(dialer=environment.dialer),
+                cluster_id=recovered.cluster_id,
+            ),
+            audit=self._observers.audit,
+            reader=self.reader,
+        )
+
+    def _make_transport(self) -> Transport:
+        return Transport(
+            local=PeerIdentity(
+                member_id=self._recovered.member_id,
+                cluster_id=self._recovered.cluster_id,
+                version=SERVER_VERSION,
+                min_cluster_version=MIN_CLUSTER_VERSION,
+                peer_urls=self._own_peer_urls(),
+            ),
+            handler=self._peer_handler,
+            dialer=self._environment.dialer,
+            timeouts=PeerTimeouts.of(self._config),
+            wall_clock=self._environment.wall_seconds,
+            log=self._environment.log,
+        )
+
+    def _own_peer_urls(self) -> tuple[str, ...]:
+        """Return this member's registered peer URLs, or the configured URLs if it is not registered yet."""
+        own = self._recovered.machine.members.get(self._recovered.member_id)
+        return tuple(map(str, self._config.initial_advertise_peer_urls)) if own is None else own.peer_urls
+
+    def _make_metrics_source(self) -> MemberMetricsSource:
+        return MemberMetricsSource(
+            config=self._config,
+            recovered=self._recovered,
+            components=self.components,
+            peers=partial(peer_metrics, self.transport),
+            wall_seconds=self._environment.wall_seconds,
+            descriptors=self._descriptors,
+        )
+
+    def make_peer_listener(self, listeners: Listeners) -> PeerListener:
+        return PeerListener(
+            listeners=listeners,
+            transport=self.transport,
+            handler=self._peer_handler,
+            wall_clock=self._environment.wall_seconds,
+            log=self._environment.log,
+            overview=self._overview.get,
+            contains_defects=self._environment.contains_defects,
+        )
+
+    def make_background_tasks(self) -> list[Run]:
+        """Return the background tasks in startup order. Add a new monitor here."""
+        config, environment, recovered, components = self._config, self._environment, self._recovered, self.components
+        machine, leadership, proposals = components.machine, components.leadership, components.proposals
+        run_blocking, log = environment.run_blocking, environment.log
+        progress_seconds = config.watch_progress_notify_interval_seconds
+        runs: list[Run] = [
+            components.task_times.run,
+            components.gone_leader.run,
+            components.compactor.run,
+            components.defragmenter.run,
+            components.leaderless.run,
+            components.quota.run,
+            WatchResync(machine=machine).run,
+            ProgressNotifier(
+                machine=machine,
+                compactor=components.compactor,
+                interval_seconds=progress_seconds,
+                random=environment.random,
+            ).run,
+            VersionMonitor(
+                machine=machine, transport=self.transport, leadership=leadership, proposals=proposals, log=log
+            ).run,
+            LeaseExpiry(lessor=components.lessor, leadership=leadership, proposals=proposals, log=log).run,
+            Purge(
+                wal=recovered.wal,
+                snapshots=recovered.snapshot_files,
+                max_wals=config.max_wals,
+                max_snapshots=config.max_snapshots,
+                run_blocking=run_blocking,
+                log=log,
+            ).run,
+            RemovedFiles(machine=machine, write_behind=components.write_behind, run_blocking=run_blocking).run,
+        ]
+        if config.quota_bytes is not None:
+            runs.append(
+                SpaceMonitor(
+                    machine=machine,
+                    member_id=recovered.member_id,
+                    proposals=proposals,
+                    quota=components.quota,
+                    ends_alarm=config.quota_alarm_auto_disarm,
+                    check_known=components.known_requests.check,
+                    log=log,
+                ).run
+            )
+        if config.auto_compaction is not None:
+            what = config.auto_compaction
+            runs.append(
+                AutoCompactor(what=what, machine=machine, leadership=leadership, proposals=proposals, log=log).run
+            )
+        intervals = {False: config.corrupt_check_interval_seconds, True: config.compact_hash_check_interval_seconds}
+        runs.extend(
+            CorruptionCheck(
+                machine=machine,
+                leadership=leadership,
+                reads=components.reads,
+                proposals=proposals,
+                source=make_hash_fetcher(config, environment, recovered),
+                interval_seconds=interval_seconds,
+                results=components.corruption_checks,
+                log=log,
+                after_compactions=after_compactions,
+            ).run
+            for after_compactions, interval_seconds in intervals.items()
+            if interval_seconds is not None
+        )
+        runs += [self._lease_forwarder.run, self.publisher.run, self._descriptors.run]
+        runs += [self._v2.keys.run, self._v2.expiry.run]
+        tracer = self._observers.tracer
+        if tracer is not None and config.tracing is not None:
+            from trioetcd.node.monitoring.collector import Collector  # noqa: PLC0415 # tracing is optional
+
+            runs.append(
+                Collector(tracer=tracer, address=config.tracing.address, dialer=environment.dialer, log=log).run
+            )
+        return runs

@@ -1,0 +1,46 @@
+"""Checks that a member can read its keys and open its listeners, before it creates any files."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import trio
+
+from trioetcd.config import MemberConfig, Url
+from trioetcd.node.auth.tokens import make_tokens
+from trioetcd.node.environment import Environment, Network
+
+Listeners = Sequence[trio.abc.Listener[trio.abc.Stream]]
+
+
+async def check_environment(config: MemberConfig, environment: Environment) -> None:
+    """Fail early if a key is unreadable or an address is in use.
+
+    No files have been created yet, so the next attempt still counts as a first start. The listeners are closed again
+    because other starting members would otherwise connect and wait for a response.
+    """
+    make_tokens(
+        config,
+        replayed_index=0,
+        secrets=environment.secrets,
+        clock=trio.current_time,
+        wall_seconds=environment.wall_seconds,
+        read_file=environment.read_file,
+    )
+    async with (
+        listening(environment.peer_network or environment.network, config.listen_peer_urls),
+        listening(environment.network, config.listen_client_urls + config.listen_client_http_urls),
+        listening(environment.network, config.listen_metrics_urls),
+    ):
+        pass
+
+
+@asynccontextmanager
+async def listening(network: Network, urls: Sequence[Url]) -> AsyncIterator[Listeners]:
+    """Open listeners and make sure that they are closed on exit."""
+    async with AsyncExitStack() as stack:
+        listeners = await network.listen(urls) if urls else ()
+        for listener in listeners:
+            stack.push_async_callback(listener.aclose)
+        yield listeners
