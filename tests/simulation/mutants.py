@@ -22,6 +22,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TESTS = {
     "simulation": ("tests.simulation", "--no-reduce"),
     "standby": ("tests.standby.simulation", "--no-reduce"),
+    "backup": ("tests.standby.backup_simulation",),
     "storage": ("tests.storage.model",),
 }
 """The module and options of each randomized test. All take `--seed`, `--count` and `--seconds`."""

@@ -211,4 +211,14 @@ BUGS = [
     ),
     Bug("stalled-leader-stays", "handover", "self._driver.transfer_leadership(member_id)", "pass"),
     Bug("lost-proposals-never-expire", "proposals", "self._expire_in_flight(now - self._timeout_seconds)", "pass"),
+    # Continuous backup
+    Bug("backup-follows-fenced-source", "recording", "await self._check_fence() or ", "", test="backup"),
+    Bug(
+        "backup-drops-failed-write",
+        "recording",
+        "data, progress = self._batch",
+        "(data, progress), self._batch = self._batch, None",
+        test="backup",
+    ),
+    Bug("backup-trusts-clock-jump", "clock", "now - self._step[1] < _SETTLE_SECONDS", "False", test="backup"),
 ]
