@@ -21,7 +21,7 @@ from tests.simulation.planted_bugs import BUGS, Bug
 ROOT = Path(__file__).resolve().parents[2]
 TESTS = {
     "simulation": ("tests.simulation", "--no-reduce"),
-    "standby": ("tests.standby.simulation", "--no-reduce"),
+    "standby": ("tests.standby.simulation",),
     "backup": ("tests.standby.backup_simulation",),
     "storage": ("tests.storage.model",),
 }

@@ -221,4 +221,21 @@ BUGS = [
         test="backup",
     ),
     Bug("backup-trusts-clock-jump", "clock", "now - self._step[1] < _SETTLE_SECONDS", "False", test="backup"),
+    # Standby
+    Bug("fence-lifted-while-open-is-in-flight", "promotion", "if self._may_open:", "if False:", "standby"),
+    Bug("late-fence-reported-as-lifted", "fence", "or not is_in_flight", "or True", "standby"),
+    Bug(
+        "synced-time-read-after-catch-up",
+        "replicator",
+        "synced_ms=now_ms",
+        "synced_ms=self._runtime.now_ms()",
+        "standby",
+    ),
+    Bug(
+        "any-error-means-source-is-down",
+        "forced_promotion",
+        "(_is_refused(error), str(error))",
+        "(True, '')",
+        "standby",
+    ),
 ]

@@ -81,7 +81,7 @@ STANDBY_GAUGES: Final = (
         "Last revision at which the hashes matched.",
         lambda s: s.verified_revision,
     ),
-    Row("trioetcd_standby_failed", "1 if replication stopped because the histories diverged.", lambda s: bool(s.error)),
+    Row("trioetcd_standby_failed", "1 if the replicator has exited with an error.", lambda s: bool(s.error)),
 )
 
 STORE_GAUGES: Final = (
