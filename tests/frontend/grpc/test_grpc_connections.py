@@ -145,7 +145,7 @@ async def test_reading_pauses_for_a_client_that_does_not_read(tcp: bool) -> None
 
 
 async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trioetcd.frontend.grpc.session.UNREAD_BYTES_MAX", 50_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client(takes_data=False)
@@ -168,8 +168,8 @@ async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: 
 
 
 async def test_requests_of_a_client_that_reads_nothing_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trioetcd.frontend.grpc.session.UNREAD_BYTES_MAX", 50_000)
-    monkeypatch.setattr("trioetcd.frontend.grpc.session._POSTPONED_BYTES_MAX", 200_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure._POSTPONED_BYTES_MAX", 200_000)
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client(takes_data=False)
@@ -203,7 +203,7 @@ class StoredKvs:
 
 
 async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trioetcd.frontend.grpc.session.UNREAD_BYTES_MAX", 50_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure.UNREAD_BYTES_MAX", 50_000)
     member, kvs = FakeMember(), StoredKvs()
 
     async def find(request: m.RangeRequest, context: object) -> m.RangeResponse:
@@ -345,7 +345,7 @@ async def test_idle_connections_are_left_alone(
 async def test_large_responses_do_not_starve_other_clients(
     tcp: bool, monkeypatch: pytest.MonkeyPatch, waits: bool
 ) -> None:
-    monkeypatch.setattr("trioetcd.frontend.grpc.session._OUTGOING_BYTES_MAX", 100_000)
+    monkeypatch.setattr("trioetcd.frontend.grpc.backpressure._OUTGOING_BYTES_MAX", 100_000)
     member = FakeMember()
     served: list[int] = []  # the number of ranges served before each run of another task
     waiting: list[Any] = []

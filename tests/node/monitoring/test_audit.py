@@ -20,7 +20,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyRequest
 from trioetcd.client.transport.methods import METHODS
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.unary import _InlineCall
 from trioetcd.net.http2 import ErrorCode, frames
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
@@ -96,10 +96,11 @@ async def test_an_applied_transaction_whose_response_fails_is_recorded_in_full(
 async def test_a_write_that_is_canceled_before_its_large_response_is_recorded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start_task = GrpcSession.start_task
+    respond_later = _InlineCall.respond_later
 
-    def cancel_before_the_task_runs(session: GrpcSession, *arguments: Any, **options: Any) -> None:
-        start_task(session, *arguments, **options)
+    def cancel_before_the_task_runs(call: _InlineCall, *arguments: Any) -> None:
+        respond_later(call, *arguments)
+        session = call._session
         for stream_id in list(session.connection.streams):
             session.data_received(frames.rst_stream(stream_id, ErrorCode.CANCEL))
 
@@ -109,7 +110,7 @@ async def test_a_write_that_is_canceled_before_its_large_response_is_recorded(
             await server.call_as_root(puts([b"a%d-%d" % (number, key) for key in range(128)]))
         token, revision = await log_in(member, "root", "rpw"), member.parts.machine.store.revision
         member.audit.clear()
-        monkeypatch.setattr(GrpcSession, "start_task", cancel_before_the_task_runs)
+        monkeypatch.setattr(_InlineCall, "respond_later", cancel_before_the_task_runs)
         async with raw_client(await server.dial()) as client:
             with trio.move_on_after(1):  # the server considers the call canceled and never responds
                 await client.call(m.DeleteRangeRequest(b"a", b"b", prev_kv=True), token)

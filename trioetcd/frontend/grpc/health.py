@@ -10,9 +10,9 @@ from trioetcd.api.proto_codec import ProtoError, decode, encode
 from trioetcd.api.schema import enum, enumeration, message, nested, string
 from trioetcd.frontend.grpc.framing import frame_message
 from trioetcd.frontend.grpc.message_method import MessageMethod
-from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
+from trioetcd.frontend.grpc.session import GrpcSession
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
-from trioetcd.net.http2 import Stream
+from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.node.calls import CallContext
 
 CHECK: Final = "/grpc.health.v1.Health/Check"

@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from itertools import islice
+from abc import abstractmethod
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
-from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
+from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import internal
-from trioetcd.net.http2 import Stream
+from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.net.http2.connection import STREAM_WINDOW
 from trioetcd.node.calls import CallContext
 
 _PARTIAL_BYTES_MAX: Final = 256 << 20
 """Limit on the incomplete requests of one connection: a full stream window each for about 1,000 concurrent requests."""
-_UPLOADS_MAX: Final = 16
-"""The number of large requests per connection that receive flow-control credit at a time. Clients interleave their
-streams, so without this limit all requests would be buffered almost entirely before the first one completed."""
 
 
-class MessageMethod(ABC):
-    """A `Method` that passes the complete request message to `serve`."""
+class MessageMethod(Method):
+    """Passes the complete request message to `serve`."""
 
     def __init__(self, message_bytes_max: int) -> None:
         self.message_bytes_max = message_bytes_max
@@ -65,7 +61,7 @@ class _PartialRequest(StreamOwner):
             if count > 1 or (count and reader.held_bytes) or (ended and not count):
                 raise internal(f"a unary call requires exactly one request message, got {2 if count else 0}")
             self._hold(reader.held_bytes + sum(len(message.data) for message in self._messages))
-            if session.partial_bytes > _PARTIAL_BYTES_MAX:
+            if session.uploads.held_bytes > _PARTIAL_BYTES_MAX:
                 raise ApiError(Code.RESOURCE_EXHAUSTED, f"incomplete requests exceed {_PARTIAL_BYTES_MAX} bytes")
             message = reader.unpack(self._messages[0]) if ended else None
         except ApiError as error:
@@ -73,10 +69,7 @@ class _PartialRequest(StreamOwner):
             session.refuse(stream, error)
             return
         if message is None:
-            if self._held_bytes >= STREAM_WINDOW // 2:
-                session.uploads[stream] = None
-            is_queued = stream in session.uploads and stream not in islice(session.uploads, _UPLOADS_MAX)
-            session.connection.take(stream, pause=is_queued)
+            session.uploads.request_more(stream, is_large=self._held_bytes >= STREAM_WINDOW // 2)
             return
         self.abandon()
         session.connection.take(stream)
@@ -86,12 +79,8 @@ class _PartialRequest(StreamOwner):
         """Release the buffered data and resume queued uploads."""
         self._stream.owner = None
         self._hold(0)
-        uploads = self._session.uploads
-        if self._stream in uploads:
-            del uploads[self._stream]
-            for stream in islice(uploads, _UPLOADS_MAX):
-                self._session.connection.take(stream)
+        self._session.uploads.remove(self._stream)
 
     def _hold(self, size: int) -> None:
-        self._session.partial_bytes += size - self._held_bytes
+        self._session.uploads.held_bytes += size - self._held_bytes
         self._held_bytes = size

@@ -12,7 +12,7 @@ from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.health import CHECK, LIST, WATCH, HealthListMethod, HealthMethod
 from trioetcd.frontend.grpc.metadata import TIMEOUT, client_version_of, context_of, is_expired, parse_timeout
 from trioetcd.frontend.grpc.plain_requests import PlainRequests
-from trioetcd.frontend.grpc.session import GrpcSession, Method, Route
+from trioetcd.frontend.grpc.session import GrpcRoute, GrpcSession, Method
 from trioetcd.frontend.grpc.status import internal
 from trioetcd.frontend.grpc.streaming import StreamMethod
 from trioetcd.frontend.grpc.unary import UnaryMethod
@@ -25,7 +25,7 @@ _VERSIONS_MAX: Final = 8
 """The number of client versions for which method objects are cached."""
 
 
-class Refusal:
+class Refusal(Method):
     """Rejects every request with the same error."""
 
     def __init__(self, error: ApiError, *, http_status: int = 200) -> None:
@@ -48,23 +48,23 @@ class Methods:
         self._rows = {path.encode(): lru_cache(_VERSIONS_MAX)(make) for path, make in rows.items()}
         self._services = {path.rpartition("/")[0].removeprefix("/") for path in rows}
 
-    def find(self, head: RequestHeaders) -> Route:
+    def find(self, head: RequestHeaders) -> GrpcRoute:
         """Return the route for requests with these headers."""
         if not _is_grpc(head.first(b"content-type") or b""):
-            return Route(PlainRequests())
+            return GrpcRoute(PlainRequests())
         if head.method != b"POST":
             text = f'Received a HEADERS frame with :method "{head.method.decode("latin-1")}" which should be POST'
-            return Route(Refusal(internal(text), http_status=405))
+            return GrpcRoute(Refusal(internal(text), http_status=405))
         make_method = self._rows.get(head.path)
         try:
             if is_expired(parse_timeout(head.first(TIMEOUT))):  # present unless the header cache cut it out
                 raise deadline_exceeded()
             if make_method is None:
-                return Route(self._unknown(head.path))
+                return GrpcRoute(self._unknown(head.path))
             method = make_method(client_version_of(head))
         except ApiError as error:
-            return Route(Refusal(error))
-        return Route(method, context_of(head))
+            return GrpcRoute(Refusal(error))
+        return GrpcRoute(method, context_of(head))
 
     def _unknown(self, path: bytes) -> Refusal:
         name = path.decode("latin-1")

@@ -13,7 +13,8 @@ from typing import Final
 import trio
 
 from trioetcd.frontend.connection import Session
-from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, StreamOwner
+from trioetcd.frontend.grpc.call_tasks import TaskCall
+from trioetcd.frontend.grpc.session import GrpcSession, MakeSession, Method
 from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, encode_block
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.sockets.pipe import open_pipe
@@ -28,8 +29,8 @@ _HOP_BY_HOP: Final = frozenset({b"connection", b"keep-alive", b"transfer-encodin
 _NOT_FORWARDED: Final = frozenset({b"host", b"te", b"content-length", b"expect"})
 
 
-class PlainRequests:
-    """The `Method` for all non-gRPC requests."""
+class PlainRequests(Method):
+    """Serves all non-gRPC requests."""
 
     def begin(self, session: GrpcSession, stream: Stream, _: CallContext) -> None:
         """Start a task that serves the request."""
@@ -39,7 +40,7 @@ class PlainRequests:
             return
         call = _PlainCall(session, stream, session.make_http1)
         stream.owner = call
-        session.start_task(call.run)
+        session.tasks.start(call.run)
 
 
 def _fits_http1(head: RequestHeaders) -> bool:
@@ -56,37 +57,30 @@ def _host_of(head: RequestHeaders) -> bytes:
     return head.first(b":authority") or (head.first(b"host") or b"").strip(b" \t")
 
 
-class _PlainCall(StreamOwner):
+class _PlainCall(TaskCall):
     """Forwards one request to an HTTP/1.1 session and relays the response."""
 
     def __init__(self, session: GrpcSession, stream: Stream, make_http1: MakeSession) -> None:
+        super().__init__()
         self._session = session
         self._stream = stream
         self._make_http1 = make_http1
         self._http1: Session | None = None
-        self._scope = trio.CancelScope()
         self._pieces = [stream.body] if stream.body else []  # buffered request body
         self._has_ended = stream.ended
         self._received = Signal()
-        self._drained = Signal()
 
     def data_received(self, data: bytes, *, ended: bool) -> None:
         self._pieces.append(data)
         self._has_ended = ended
         self._received.set()
 
-    def drained(self) -> None:
-        self._drained.set()
-
-    def abandon(self) -> None:
-        self._scope.cancel()
-
     def stop(self) -> None:
         if self._http1 is not None:
             self._http1.finish()
 
     async def run(self) -> None:
-        with self._scope:
+        with self.scope:
             near, far = open_pipe()
             async with near, trio.open_nursery() as nursery:
                 self._http1 = self._make_http1(far)
@@ -137,8 +131,7 @@ class _PlainCall(StreamOwner):
         while data := await exchange.receive_some():
             session.connection.send(stream, data)
             session.flush()
-            while stream.unsent_bytes:
-                await self._drained.wait()
+            await self.wait_drained(stream)
             await session.wait_sent()
         session.connection.end(stream, NO_TRAILERS)
         session.flush()

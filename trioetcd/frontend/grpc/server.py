@@ -54,7 +54,8 @@ class GrpcServer:
         sessions = self._sessions
         while True:
             await trio.sleep(_TICK_SECONDS)
-            sessions.is_memory_short = sum(one.unread_bytes for one in sessions.busy) > ALL_UNREAD_BYTES_MAX
+            unread_bytes = sum(one.backpressure.unread_bytes for one in sessions.busy)
+            sessions.is_memory_short = unread_bytes > ALL_UNREAD_BYTES_MAX
             for number, session in enumerate(sessions.due(trio.current_time()), start=1):
                 if session in sessions:  # it may have closed during a checkpoint
                     session.tick(trio.current_time())

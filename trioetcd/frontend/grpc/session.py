@@ -5,24 +5,24 @@ produces the result sends the response. Other calls run in the connection's nurs
 continuously, so resets and disconnects are detected immediately. Reading pauses while the client is not reading our
 output, or while too many canceled calls are still running.
 
-A graceful shutdown starts with GOAWAY. Once the client acknowledges it, or after a timeout, new calls are refused and
-pending calls run to completion.
+`lifecycle.py` has the connection's states, `backpressure.py` its memory limits, and `call_tasks.py` its tasks.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Awaitable, Callable
-from functools import cached_property, partial
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import Final, Protocol
 
 import trio
 
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.errors import deadline_exceeded
+from trioetcd.frontend.grpc.backpressure import Backpressure, Uploads
+from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.keepalive import Keepalive, PingGuard, SilenceWatch
+from trioetcd.frontend.grpc.lifecycle import TRANSITIONS, State, Trigger
 from trioetcd.frontend.grpc.metadata import is_expired, timeout_seconds
 from trioetcd.frontend.grpc.output import make_output
 from trioetcd.frontend.grpc.status import trailers_only
@@ -37,9 +37,10 @@ from trioetcd.net.http2 import (
     RequestHeaders,
     ServerConnection,
     Stream,
+    StreamOwner,
     StreamReset,
 )
-from trioetcd.net.sockets import InlineCalls, InlineStream, pace, wait_paced
+from trioetcd.net.sockets import InlineCalls, InlineReceiver, InlineStream, pace, wait_paced
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.errors import is_fatal
 
@@ -54,45 +55,12 @@ _GOAWAY_SECONDS: Final = 1.0
 Unresponsive clients delay shutdown by at least this long.
 """
 _PING: Final = b"are you?"
-UNREAD_BYTES_MAX: Final = 256 << 20
-"""The per-connection limit on output blocked by flow control. Above it, new requests and large responses wait."""
-_POSTPONED_BYTES_MAX: Final = 64 << 20
-"""The limit on memory used by postponed requests. Further requests are rejected."""
-_POSTPONED_BYTES: Final = 1_000
-"""The approximate memory use of a postponed request, excluding its body."""
-_OUTGOING_BYTES_MAX: Final = 1 << 20
-"""New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
-connections.
-"""
 _CANCELED_TASKS_MAX: Final = 256
 """Reading pauses while a connection has this many more tasks than open streams. This bounds the work that a client can
 leave behind by resetting streams, without limiting how often it cancels calls."""
+_DRAINING: Final = State.DRAINING
 
 MakeSession = Callable[[trio.abc.Stream], Session]
-
-
-class StreamOwner:
-    """Base class of calls in progress. `Stream.owner` receives the events of its stream."""
-
-    __slots__ = ()
-
-    has_deadline = False
-    """True if `tick` must be called."""
-
-    def data_received(self, data: bytes, *, ended: bool) -> None:
-        """Handle more of the request body."""
-
-    def drained(self) -> None:
-        """Resume sending, because all buffered data has been sent."""
-
-    def tick(self, now: float) -> None:
-        """Check the deadline. Called a few times per second."""
-
-    def abandon(self) -> None:
-        """Cancel the call because the client reset the stream or disconnected."""
-
-    def stop(self) -> None:
-        """Finish a long-lived call because the member is shutting down."""
 
 
 class Sessions:
@@ -101,8 +69,7 @@ class Sessions:
     def __init__(self) -> None:
         self.busy: Final[set[GrpcSession]] = set()  # checked on every tick
         self.idle: Final[dict[GrpcSession, float]] = {}  # time of the next keepalive ping, roughly ascending
-        self.is_memory_short = False
-        """True while all clients together have too much unread output. Only clients with none are served then."""
+        self.is_memory_short = False  # see `SharedMemory`
 
     def __contains__(self, session: GrpcSession) -> bool:
         return session in self.busy or session in self.idle
@@ -111,47 +78,15 @@ class Sessions:
         return [*self.busy, *takewhile(lambda session: self.idle[session] <= now, self.idle)]
 
 
-class _Postponed(StreamOwner):
-    """A request that waits until the connection's output has drained."""
-
-    __slots__ = ("_bytes", "_session", "_stream")
-
-    def __init__(self, session: GrpcSession, stream: Stream) -> None:
-        self._session = session
-        self._stream = stream
-        self._bytes = 0
-        self._hold(_POSTPONED_BYTES + len(stream.body))
-
-    def _hold(self, size: int) -> None:
-        self._session.postponed_bytes += size - self._bytes
-        self._bytes = size
-
-    def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # `Stream.ended` records it
-        self._stream.body += data
-        self._hold(self._bytes + len(data))
-
-    def abandon(self) -> None:
-        """Release the body. The entry stays queued until `begin` discards it."""
-        self._stream.body = b""
-        self._hold(_POSTPONED_BYTES)
-
-    def begin(self) -> None:
-        """Serve the request, unless it has been canceled."""
-        self._hold(0)
-        if not self._stream.is_closed:
-            self._stream.owner = None
-            self._session.begin(self._stream)
-
-
 class Method(Protocol):
-    """Serves the requests of one path."""
+    """Serves the requests of one path. The etcd API uses `UnaryMethod` and `StreamMethod`."""
 
-    def begin(self, session: GrpcSession, stream: Stream, context: CallContext) -> None:
+    def begin(self, session: GrpcSession, stream: Stream, context: CallContext, /) -> None:
         """Send a response, or set `stream.owner` to respond later."""
         ...
 
 
-class Route:
+class GrpcRoute:
     """The method and call context for a set of request headers, cached with those headers."""
 
     __slots__ = ("context", "method")
@@ -161,7 +96,7 @@ class Route:
         self.context = context
 
 
-class GrpcSession:
+class GrpcSession(Session, InlineReceiver):
     """Serves one HTTP/2 connection."""
 
     def __init__(
@@ -169,7 +104,7 @@ class GrpcSession:
         *,
         stream: trio.abc.Stream,
         caller: CallContext,
-        find_route: Callable[[RequestHeaders], Route],
+        find_route: Callable[[RequestHeaders], GrpcRoute],
         heads: HeaderBlockCache,
         keepalive: Keepalive,
         streams_max: int,
@@ -178,36 +113,26 @@ class GrpcSession:
     ) -> None:
         """While running, the session registers itself in `sessions`, whose owner calls `tick`."""
         self.connection = ServerConnection(heads=heads, clock=trio.current_time, streams_max=streams_max)
-        self.partial_bytes = 0  # buffered for incomplete requests
-        self.uploads: dict[Stream, None] = {}  # incomplete requests that need flow-control credit, oldest first
-        self.postponed_bytes = 0
         self.make_http1 = make_http1
         self._stream = stream
+        self._output = make_output(self.connection, stream)
         self._inline_stream = stream if isinstance(stream, InlineStream) and stream.is_shared else None
         self.inline_calls = InlineCalls() if self._inline_stream is None else self._inline_stream.calls
+        self.tasks = CallTasks()
+        self.backpressure = Backpressure(self.connection, self._output, self.tasks, sessions)
+        self.uploads = Uploads(self.connection)
         self._find_route = find_route
         self._caller = caller
         self._sessions = sessions
-        self._is_watched = False  # registered in `Sessions.busy`
-        self.unsent_bytes = 0  # large responses that are encoded but not yet queued on the connection
-        self._output = make_output(self.connection, stream)
         self._pings = PingGuard(keepalive)
         self._silence = SilenceWatch(keepalive, trio.current_time())
-        self._opened = trio.current_time()
-        self._postponed: deque[Callable[[], None]] = deque()
-        self._is_catching_up = False  # a task is serving postponed requests
-        self._capacity: trio.Event | None = None  # present while a large response is waiting
+        self._state = State.SERVING
+        self._deadline = trio.current_time() + _PREFACE_SECONDS  # later, for acknowledging GOAWAY
+        self._error: Exception | None = None
+        self._receiving = trio.CancelScope()
         self._received = 0  # number of reads
         self._has_eof = False
-        self._is_serving = False  # defers flushing so that responses are batched
-        self._receiving = trio.CancelScope()
-        self._calls: trio.Nursery | None = None
-        self._tasks = 0  # running, or scheduled to start
-        self._task_ended: trio.Event | None = None  # present while reading is paused
-        self._error: Exception | None = None
-        self._ends_at: float | None = None  # deadline for acknowledging GOAWAY
-        self._is_last = False  # new calls are refused
-        self._is_over = False  # no more tasks are started
+        self._is_dispatching = False  # defers flushing, so that the responses to one read share a write
 
     @property
     def is_busy(self) -> bool:
@@ -221,38 +146,24 @@ class GrpcSession:
         return (
             connection.is_open
             and not connection.has_pings
-            and not self.unread_bytes
-            and not self._postponed
-            and self._ends_at is None
+            and not self.backpressure.unread_bytes
+            and not self.backpressure.postponed
+            and self._state is State.SERVING
             and not self._silence.is_pinged
-            and not any(
-                stream.owner is not None and stream.owner.has_deadline for stream in connection.streams.values()
-            )
+            and not any(owner.has_deadline for owner in self._owners())
         )
-
-    @property
-    def unread_bytes(self) -> int:
-        """The size of the responses waiting for the client to read them."""
-        return self.connection.unsent_bytes + self.unsent_bytes
-
-    @property
-    def _has_capacity(self) -> bool:
-        """True if the output limits allow another response."""
-        if self.connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
-            return False
-        unread = self.unread_bytes
-        return not unread or (unread <= UNREAD_BYTES_MAX and not self._sessions.is_memory_short)
 
     async def run(self) -> None:
         """Serve until a disconnect, a protocol error or a graceful shutdown, then close the connection."""
-        self.note_busy()
+        self._sessions.busy.add(self)
         try:
-            async with trio.open_nursery() as self._calls:
+            async with trio.open_nursery() as nursery:
+                self.tasks.nursery = nursery
                 try:
                     await self._serve()
                 finally:
-                    self._is_over = True
-                self._calls.cancel_scope.cancel()
+                    self.tasks.nursery = None
+                nursery.cancel_scope.cancel()
         finally:
             self._sessions.busy.discard(self)
             self._sessions.idle.pop(self, None)
@@ -264,10 +175,11 @@ class GrpcSession:
                 raise self._error
 
     async def _serve(self) -> None:
-        self.start_task(self._output.run)
+        self.tasks.start(self._output.run)
         self._output.flush_soon()
         with self._receiving:
             await self._receive()
+        self._advance(Trigger.CLOSE)
         has_calls = self.is_busy
         self._abandon_all()
         with trio.move_on_after(_CLOSE_SECONDS):
@@ -276,19 +188,34 @@ class GrpcSession:
         if has_calls:
             await wait_paced()  # the calls are canceled a few at a time
 
-    def finish(self) -> None:
-        """Start a graceful shutdown."""
-        if self._ends_at is None:
-            self._ends_at = trio.current_time() + _GOAWAY_SECONDS
+    def _advance(self, trigger: Trigger) -> None:
+        """Enter the next state, if `trigger` applies to the current one."""
+        state = TRANSITIONS[self._state].get(trigger)
+        if state is None:
+            return
+        self._state = state
+        if state is State.ANNOUNCED:
+            self._deadline = trio.current_time() + _GOAWAY_SECONDS
             self.note_busy()
             self.connection.announce_end()
-            for stream in list(self.connection.streams.values()):
-                if stream.owner is not None:
-                    stream.owner.stop()
+            for owner in self._owners():
+                owner.stop()
             self.flush()
+        elif state is State.DRAINING:
+            self.connection.refuse_more()
+            self.flush()
+        else:
+            self._receiving.cancel()
+
+    def _owners(self) -> Iterator[StreamOwner]:
+        return (stream.owner for stream in list(self.connection.streams.values()) if stream.owner is not None)
+
+    def finish(self) -> None:
+        """Start a graceful shutdown."""
+        self._advance(Trigger.SHUTDOWN)
 
     def activity(self) -> int | None:
-        return None if self.is_busy or self.unread_bytes or self.is_blocked else self._received
+        return None if self.is_busy or self.backpressure.unread_bytes or self.is_blocked else self._received
 
     def close_idle(self) -> None:
         """Close after a GOAWAY, which tells the client that it can retry any call that is already on its way."""
@@ -297,7 +224,7 @@ class GrpcSession:
 
     def close(self) -> None:
         """Stop reading, and close the connection after flushing its output."""
-        self._receiving.cancel()
+        self._advance(Trigger.CLOSE)
 
     def abort(self, error: Exception) -> None:
         """Close the connection and raise `error` from `run`. Used by calls that fail in another task."""
@@ -307,69 +234,40 @@ class GrpcSession:
     def tick(self, now: float) -> None:
         """Check deadlines and send keepalive pings. Called several times per second."""
         self.connection.ack_pings()
-        self._notify_capacity()
-        if self._postponed:
-            self._serve_postponed_soon()
+        self.backpressure.resume()
         if self._silence.should_ping(now, self._received):
             self.connection.ping(_PING)
             self.note_busy()  # keep ticking to enforce the ping timeout
-        has_begun = self.connection.is_open or now - self._opened < _PREFACE_SECONDS
-        if self._silence.is_gone(now) or not has_begun:
+        is_overdue = now >= self._deadline
+        if self._silence.is_gone(now) or (is_overdue and self._state is State.SERVING and not self.connection.is_open):
             pace(self.close)  # thousands of connections may time out together
-        if self._ends_at is not None and now >= self._ends_at:
-            self._refuse_more()
-        for stream in list(self.connection.streams.values()):
-            if stream.owner is not None:
-                stream.owner.tick(now)
+        if is_overdue:
+            self._advance(Trigger.GOAWAY_ACKED)
+        for owner in self._owners():
+            owner.tick(now)
         if self.connection.output:
             self.flush()
-        if self._is_watched and self.is_idle:
-            self._is_watched = False
+        if self in self._sessions.busy and self.is_idle:
             self._sessions.busy.discard(self)
             self._sessions.idle[self] = self._silence.ping_at
 
     def note_busy(self) -> None:
         """Request regular `tick` calls until the session is idle again."""
-        if not self._is_watched:
-            self._is_watched = True
+        if self in self._sessions.idle:  # a closed session is in neither group
+            del self._sessions.idle[self]
             self._sessions.busy.add(self)
-            self._sessions.idle.pop(self, None)
 
     # -- used by methods
 
-    def start_task(self, function: Callable[[], Awaitable[None]], *, paced: bool = False) -> None:
-        """Start a task that is canceled when the connection closes. `paced` tasks are started a few at a time."""
-        self._tasks += 1
-        if paced:
-            pace(partial(self._spawn, function))
-        else:
-            self._spawn(function)
-
-    def _spawn(self, function: Callable[[], Awaitable[None]]) -> None:
-        assert self._calls is not None
-        if not self._is_over:
-            self._calls.start_soon(self._run_task, function, name=function)
-
-    async def _run_task(self, function: Callable[[], Awaitable[None]]) -> None:
-        await function()
-        self._tasks -= 1
-        if self._task_ended is not None:
-            self._task_ended.set()
-            self._task_ended = None
-
-    @property
-    def _has_backlog(self) -> bool:
-        return self._tasks - len(self.connection.streams) > _CANCELED_TASKS_MAX
-
     def flush(self) -> None:
         """Schedule a flush. All output produced in this event loop iteration shares one write."""
-        if self._is_serving:
+        if self._is_dispatching:
             return
         if self.connection.streams:
             self._output.flush_next_iteration()
         else:
             self._output.flush_soon()
-            if self._is_last:
+            if self._state is _DRAINING:
                 self.close()
 
     @property
@@ -381,26 +279,6 @@ class GrpcSession:
         """Wait until the output is no longer blocked."""
         if self._output.is_blocked:
             await self._output.wait_sent()
-
-    @cached_property
-    def large_responses(self) -> trio.Lock:
-        """Held while encoding a large response, so that concurrent responses cannot exceed the output limit."""
-        return trio.Lock()
-
-    async def wait_capacity(self) -> None:
-        """Wait until the output limits allow another large response. The caller must hold `large_responses`."""
-        while not self._has_capacity:
-            self._capacity = trio.Event()
-            await self._capacity.wait()
-        await self.wait_sent()
-
-    def postpones(self, serve: Callable[[], None]) -> bool:
-        """If too much output is queued, schedule `serve` for later and return True."""
-        if self.connection.outgoing_bytes <= _OUTGOING_BYTES_MAX:
-            return False
-        self._postponed.append(serve)
-        self._serve_postponed_soon()
-        return True
 
     def refuse(self, stream: Stream, error: ApiError, http_status: int = 200) -> None:
         """Reject a call with a trailers-only response."""
@@ -419,9 +297,8 @@ class GrpcSession:
             except trio.BrokenResourceError:
                 return
             await self.wait_sent()
-            while self._has_backlog:
-                self._task_ended = trio.Event()
-                await self._task_ended.wait()
+            while self.tasks.count - len(self.connection.streams) > _CANCELED_TASKS_MAX:
+                await self.tasks.ended.wait()
 
     def data_received(self, data: bytes) -> bool:
         """Process `data`, which is empty at EOF. Return True to pause reading."""
@@ -429,65 +306,39 @@ class GrpcSession:
             self._has_eof = True
             return True
         self._received += 1
-        if not self._is_watched:
+        if self in self._sessions.idle:
             self.note_busy()
-        connection = self.connection
-        self._is_serving = True
+        connection, backpressure = self.connection, self.backpressure
+        self._is_dispatching = True
         for event in connection.receive(data):
             if type(event) is Stream:
                 if event.is_closed:  # reset by a later frame of the same read
                     continue
-                if (connection.unsent_bytes or connection.outgoing_bytes) and not self._has_capacity:
+                if (connection.unsent_bytes or connection.outgoing_bytes) and not backpressure.has_capacity:
                     self._postpone(event)
                 else:
-                    self.begin(event)
+                    self._begin(event)
             else:
                 self._handle(event)
-        if self._postponed:
-            self._serve_postponed_soon()
-        if self._capacity is not None:
-            self._notify_capacity()
-        self._is_serving = False
+        if backpressure.postponed or backpressure.capacity is not None:
+            backpressure.resume()
+        self._is_dispatching = False
         if connection.output:
             self.flush()
-        return self._output.is_blocked or connection.fault is not None or self._has_backlog
+        has_backlog = self.tasks.count - len(connection.streams) > _CANCELED_TASKS_MAX
+        return self._output.is_blocked or connection.fault is not None or has_backlog
 
     def _postpone(self, stream: Stream) -> None:
-        if self.postponed_bytes > _POSTPONED_BYTES_MAX:
-            self.refuse(stream, ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses"))
-            return
-        postponed = _Postponed(self, stream)
-        stream.owner = postponed
-        self._postponed.append(postponed.begin)
+        try:
+            self.backpressure.postpone_request(stream, self._begin)
+        except ApiError as error:
+            self.refuse(stream, error)
 
-    def _serve_postponed_soon(self) -> None:
-        if not self._is_catching_up:
-            self._is_catching_up = True
-            self.start_task(self._serve_postponed)
-
-    async def _serve_postponed(self) -> None:
-        """Serve postponed requests in batches until the output limits are reached."""
-        await self._output.wait_sent()
-        while self._postponed and self._has_capacity:
-            self._is_serving = True
-            while self._postponed and self._has_capacity:
-                self._postponed.popleft()()
-            self._is_serving = False
-            self.flush()
-            await trio.lowlevel.checkpoint()
-            await self._output.wait_sent()
-        self._is_catching_up = False
-
-    def _notify_capacity(self) -> None:
-        if self._capacity is not None and self._has_capacity:
-            self._capacity.set()
-            self._capacity = None
-
-    def begin(self, stream: Stream) -> None:
+    def _begin(self, stream: Stream) -> None:
         """Dispatch a request to its method."""
-        route = stream.head.memo
-        if route is None:
-            route = stream.head.memo = self._find_route(stream.head)
+        route = stream.head.route
+        if type(route) is not GrpcRoute:
+            route = stream.head.route = self._find_route(stream.head)
         context = self._caller if route.context is ANYONE else self._caller.with_metadata(route.context)
         if stream.encoded_varying is not None:
             try:
@@ -511,14 +362,7 @@ class GrpcSession:
             if not self._pings.allows(trio.current_time(), event.number, has_calls=bool(self.connection.streams)):
                 self.connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
         elif isinstance(event, PingAcked) and event.payload != _PING:
-            self._refuse_more()
-
-    def _refuse_more(self) -> None:
-        """Refuse new requests if a graceful shutdown is in progress."""
-        if self._ends_at is not None and not self._is_last:
-            self._is_last = True
-            self.connection.refuse_more()
-            self.flush()
+            self._advance(Trigger.GOAWAY_ACKED)
 
     def _abandon_all(self) -> None:
         for stream in list(self.connection.streams.values()):

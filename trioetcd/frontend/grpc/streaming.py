@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -13,14 +13,15 @@ from trioetcd.api.errors import ApiError
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_steps
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max
+from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed, frame_message
 from trioetcd.frontend.grpc.metadata import timeout_seconds
-from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
+from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import HEAD, OK, STOPPED, internal, trailers, trailers_only
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, with_trace
-from trioetcd.frontend.pump import StreamRpc
+from trioetcd.frontend.pump import StreamRpc, Wire
 from trioetcd.frontend.stream_encoding import is_large, prepare_protobuf, protobuf
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import Stream
@@ -57,7 +58,7 @@ class ResponseEncoder:
         return encoded
 
 
-class StreamMethod:
+class StreamMethod(Method):
     """Serves one streaming RPC."""
 
     def __init__(self, *, rpc: Rpc, services: Services, calls: RpcCalls, max_request_bytes: int) -> None:
@@ -79,7 +80,7 @@ class StreamMethod:
         )
         stream.owner = wire
         wire.data_received(stream.body, ended=stream.ended)
-        session.start_task(partial(self._call, wire, stream, context), paced=True)
+        session.tasks.start(partial(self._call, wire, stream, context), paced=True)
 
     async def _call(self, wire: GrpcWire, stream: Stream, context: CallContext) -> None:
         with wire.scope:
@@ -93,7 +94,7 @@ class StreamMethod:
             await wire.fail(STOPPED)
 
 
-class GrpcWire(StreamOwner):
+class GrpcWire(TaskCall, Wire):
     """A `Wire` over one HTTP/2 stream.
 
     Flow-control credit is returned only as requests are consumed, and each response waits until the previous one is
@@ -110,7 +111,7 @@ class GrpcWire(StreamOwner):
         message_bytes_max: int,
         encode: Callable[[object], bytes],
     ) -> None:
-        self.scope = trio.CancelScope()
+        super().__init__()
         self.is_stopped = False
         self._session = session
         self._stream = stream
@@ -124,7 +125,6 @@ class GrpcWire(StreamOwner):
         self._needs_request = not rpc.client_streaming
         self._is_started = False
         self._received = Signal()
-        self._drained = Signal()
 
     # -- StreamOwner interface
 
@@ -138,9 +138,6 @@ class GrpcWire(StreamOwner):
             self._session.connection.take(self._stream)
         self._received.set()
 
-    def drained(self) -> None:
-        self._drained.set()
-
     def abandon(self) -> None:
         pace(self.scope.cancel)
 
@@ -151,7 +148,7 @@ class GrpcWire(StreamOwner):
 
     # -- Wire interface
 
-    async def next_request(self) -> Any | None:
+    async def next_request(self) -> object | None:
         while not self._messages:
             if self._error is not None:
                 raise self._error
@@ -186,8 +183,7 @@ class GrpcWire(StreamOwner):
             await run_as_slice(partial(self._send, response))
         else:
             self._send(response)
-        while self._stream.unsent_bytes:
-            await self._drained.wait()
+        await self.wait_drained(self._stream)
         await self._session.wait_sent()
 
     def send_nowait(self, response: object) -> bool:

@@ -7,9 +7,8 @@ produces the result sends the response.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -18,21 +17,22 @@ from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, dec
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
+from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
-from trioetcd.frontend.grpc.session import GrpcSession, StreamOwner
+from trioetcd.frontend.grpc.session import GrpcSession
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
-from trioetcd.net.http2 import ErrorCode, Stream
+from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext, Later
-from trioetcd.node.parking import Signal
 from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
+from trioetcd.storage.slices import Steps
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The maximum response size, as in etcd."""
@@ -50,12 +50,12 @@ class UnaryMethod(MessageMethod):
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
         try:
             if len(data) <= UNSLICED_BYTES_MAX:
-                message: Any = decode(self._request_class, data)
+                message: object = decode(self._request_class, data)
             else:
-                steps: Generator[None, None, Any] = decode_in_steps(self._request_class, data)
+                steps: Steps[object] = decode_in_steps(self._request_class, data)
                 next(steps)  # a message with only a few large values finishes in one step
-                stream.owner = _TaskCall()
-                session.start_task(partial(self._call_large, session, stream, steps, len(data), context))
+                stream.owner = owner = TaskCall()
+                session.tasks.start(partial(self._call_large, session, stream, owner, steps, len(data), context))
                 return
         except StopIteration as end:
             message = end.value
@@ -65,18 +65,23 @@ class UnaryMethod(MessageMethod):
         self.rpc.calls.received_bytes += len(data)
         call = self._inline_class(self.rpc, message, context, session, stream)
         if not call.begin():
-            stream.owner = _TaskCall()
-            session.start_task(partial(self._call, session, stream, message, context))
+            stream.owner = owner = TaskCall()
+            session.tasks.start(partial(self._call, session, stream, owner, message, context))
         elif call.is_waiting:  # false if the result was available immediately
             stream.owner = call
             session.inline_calls.count += 1
 
     async def _call_large(
-        self, session: GrpcSession, stream: Stream, steps: Generator[None, None, Any], size: int, context: CallContext
+        self,
+        session: GrpcSession,
+        stream: Stream,
+        owner: TaskCall,
+        steps: Steps[object],
+        size: int,
+        context: CallContext,
     ) -> None:
         """Finish decoding a large request, then serve it."""
-        owner = stream.owner
-        if owner is None:
+        if owner.scope.cancel_called:
             return
         with owner.scope:
             try:
@@ -86,12 +91,13 @@ class UnaryMethod(MessageMethod):
                 return
             self.rpc.calls.received_bytes += size
         if not owner.scope.cancel_called:
-            stream.owner = _TaskCall()
-            await self._call(session, stream, message, context)
+            stream.owner = owner = TaskCall()
+            await self._call(session, stream, owner, message, context)
 
-    async def _call(self, session: GrpcSession, stream: Stream, message: object, context: CallContext) -> None:
-        owner = stream.owner
-        if owner is None:  # canceled before this task started
+    async def _call(
+        self, session: GrpcSession, stream: Stream, owner: TaskCall, message: object, context: CallContext
+    ) -> None:
+        if owner.scope.cancel_called:  # before this task started
             return
         with owner.scope:
             try:
@@ -113,13 +119,14 @@ def _respond(rpc: UnaryRpc, session: GrpcSession, stream: Stream, data: bytes) -
     session.flush()
 
 
-async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: _TaskCall) -> None:
+async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall) -> None:
     """Send a response. A large response waits until the client has read enough earlier output."""
     if not is_sliced(response):
         _respond(rpc, session, stream, encode(response))
         return
-    async with session.large_responses:
-        await session.wait_capacity()
+    backpressure = session.backpressure
+    async with backpressure.large_responses:
+        await backpressure.wait_capacity()
         try:
             size, pieces = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
         except EngineClosed as error:
@@ -127,7 +134,7 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
                 Code.UNAVAILABLE, "etcdserver: a snapshot was installed while reading the response"
             ) from error
         held_bytes = min(size, KEPT_BYTES_MAX)
-        session.unsent_bytes += held_bytes
+        backpressure.encoded_bytes += held_bytes
     try:
         rpc.calls.sent_bytes += size
         session.connection.start(stream, HEAD)
@@ -135,17 +142,19 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
         while (piece := await next_slice(pieces)) is not None:
             size -= len(piece)
             if size < held_bytes:
-                session.unsent_bytes -= held_bytes - size
+                backpressure.encoded_bytes -= held_bytes - size
                 held_bytes = size
             session.connection.send(stream, piece)
             session.flush()
-            await call.wait_sent(session, stream)
+            await call.wait_drained(stream)
+            await session.wait_sent()
+            await trio.lowlevel.checkpoint()
     except EngineClosed:
         session.connection.reset(stream, ErrorCode.INTERNAL_ERROR)  # a status cannot follow half a message
     else:
         session.connection.end(stream, OK)
     finally:
-        session.unsent_bytes -= held_bytes
+        backpressure.encoded_bytes -= held_bytes
     session.flush()
 
 
@@ -171,7 +180,9 @@ class _InlineCall(InlineCall, StreamOwner):
     def wake(self, value: object) -> None:
         """Run the second step, postponing it if too much output is already queued."""
         session = self._session
-        if not session.connection.outgoing_bytes or not session.postpones(partial(self.wake, value)):
+        if not session.connection.outgoing_bytes or not session.backpressure.postpones_response(
+            partial(self.wake, value)
+        ):
             InlineCall.wake(self, value)
 
     def respond(self, response: object) -> None:
@@ -180,10 +191,10 @@ class _InlineCall(InlineCall, StreamOwner):
 
     def respond_later(self, later: Later) -> None:
         self._release()
-        self._stream.owner = owner = _TaskCall()
-        self._session.start_task(partial(self._resume, later, owner))
+        self._stream.owner = owner = TaskCall()
+        self._session.tasks.start(partial(self._resume, later, owner))
 
-    async def _resume(self, later: Later, owner: _TaskCall) -> None:
+    async def _resume(self, later: Later, owner: TaskCall) -> None:
         """Finish the call even if it was canceled, because its write was applied and `resume` must report it."""
         with owner.scope:
             try:
@@ -228,26 +239,3 @@ class _ObservedInlineCall(ObservedCall, _InlineCall):
 
     def find_traceparent(self) -> bytes | None:
         return self._stream.head.first(TRACEPARENT)
-
-
-class _TaskCall(StreamOwner):
-    """A call that runs in its own task."""
-
-    __slots__ = ("_drained", "scope")
-
-    def __init__(self) -> None:
-        self.scope = trio.CancelScope()
-        self._drained = Signal()
-
-    async def wait_sent(self, session: GrpcSession, stream: Stream) -> None:
-        """Wait until the stream's data is sent. This is always a checkpoint, so long responses yield regularly."""
-        while stream.unsent_bytes:
-            await self._drained.wait()
-        await session.wait_sent()
-        await trio.lowlevel.checkpoint()
-
-    def drained(self) -> None:
-        self._drained.set()
-
-    def abandon(self) -> None:
-        self.scope.cancel()

@@ -7,7 +7,7 @@ from trioetcd.net.http2.client import ClientConnection, ClientStream, Fields
 from trioetcd.net.http2.connection import ServerConnection
 from trioetcd.net.http2.frames import PREFACE, ConnectionFault, ErrorCode
 from trioetcd.net.http2.headers import HeaderBlockCache, RequestHeaders, decode_string
-from trioetcd.net.http2.streams import DataReceived, Drained, Event, PingAcked, Pinged, Stream, StreamReset
+from trioetcd.net.http2.streams import DataReceived, Drained, Event, PingAcked, Pinged, Stream, StreamOwner, StreamReset
 
 __all__ = [
     "NO_TRAILERS",
@@ -27,6 +27,7 @@ __all__ = [
     "RequestHeaders",
     "ServerConnection",
     "Stream",
+    "StreamOwner",
     "StreamReset",
     "decode_string",
     "encode_block",

@@ -36,16 +36,16 @@ _HOP_BY_HOP: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive
 
 
 class RequestHeaders:
-    """The header fields of a request. Instances are cached and shared; the application may store data in `memo`."""
+    """The header fields of a request. Instances are cached and shared, and so is the application's `route`."""
 
-    __slots__ = ("content_length", "fields", "memo", "method", "path")
+    __slots__ = ("content_length", "fields", "method", "path", "route")
 
     def __init__(self, fields: tuple[tuple[bytes, bytes], ...]) -> None:
         self.fields = fields
         self.method = self.first(b":method") or b""
         self.path = self.first(b":path") or b""
         self.content_length: int | None = None
-        self.memo: Any = None
+        self.route: object = None
 
     def first(self, name: bytes) -> bytes | None:
         """Return the first value of the field `name`, which must be lowercase."""

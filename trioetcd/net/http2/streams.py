@@ -3,22 +3,46 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from trioetcd.net.http2.blocks import Block
 from trioetcd.net.http2.headers import RequestHeaders
 
 
+class StreamOwner:
+    """Base class of calls in progress. `Stream.owner` receives the events of its stream."""
+
+    __slots__ = ()
+
+    has_deadline = False
+    """True if `tick` must be called."""
+
+    def data_received(self, data: bytes, *, ended: bool) -> None:
+        """Handle more of the request body."""
+
+    def drained(self) -> None:
+        """Resume sending, because all buffered data has been sent."""
+
+    def tick(self, now: float) -> None:
+        """Check the deadline. Called a few times per second."""
+
+    def abandon(self) -> None:
+        """Cancel the call because the client reset the stream or disconnected."""
+
+    def stop(self) -> None:
+        """Finish a long-lived call because the server is shutting down."""
+
+
 class Stream:
     """The state of a stream. It also serves as the event for a new request.
 
-    `body` holds the data that arrived with the headers. `owner` is reserved for the application.
+    `body` holds the data that arrived with the headers. The application sets `owner` and passes it the events.
     """
 
     # Class-level defaults keep construction cheap, since most requests never change them.
     ended: bool = False  # the request is complete
     body: bytes = b""
-    owner: Any = None
+    owner: StreamOwner | None = None
     is_closed: bool = False  # nothing more can be sent
 
     # Receiving: `held` bytes are not yet consumed. `uncredited` bytes are consumed but await a WINDOW_UPDATE.

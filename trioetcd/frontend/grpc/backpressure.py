@@ -1,0 +1,163 @@
+"""Bounds the memory that one gRPC connection holds for unread responses and incomplete requests."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import cached_property
+from itertools import islice
+from typing import Final, Protocol
+
+import trio
+
+from trioetcd.api.errors import ApiError, Code
+from trioetcd.frontend.grpc.call_tasks import CallTasks
+from trioetcd.frontend.grpc.output import Output
+from trioetcd.net.http2 import ServerConnection, Stream, StreamOwner
+
+UNREAD_BYTES_MAX: Final = 256 << 20
+"""The per-connection limit on output blocked by flow control. Above it, new requests and large responses wait."""
+_POSTPONED_BYTES_MAX: Final = 64 << 20
+"""The limit on memory used by postponed requests. Further requests are rejected."""
+_POSTPONED_BYTES: Final = 1_000
+"""The approximate memory use of a postponed request, excluding its body."""
+_OUTGOING_BYTES_MAX: Final = 1 << 20
+"""New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
+connections.
+"""
+_UPLOADS_MAX: Final = 16
+"""The number of large requests per connection that receive flow-control credit at a time. Clients interleave their
+streams, so without this limit all requests would be buffered almost entirely before the first one completed."""
+
+
+class SharedMemory(Protocol):
+    is_memory_short: bool
+    """True while all clients together have too much unread output. Only clients with none are served then."""
+
+
+class Backpressure:
+    """Postpones requests and large responses while the client is not reading its output."""
+
+    def __init__(self, connection: ServerConnection, output: Output, tasks: CallTasks, memory: SharedMemory) -> None:
+        self._connection = connection
+        self._output = output
+        self._tasks = tasks
+        self._memory = memory
+        self.encoded_bytes = 0  # large responses that are encoded but not yet queued on the connection
+        self.postponed: Final[deque[Callable[[], None]]] = deque()
+        self.postponed_bytes = 0
+        self.capacity: trio.Event | None = None  # present while a large response is waiting
+        self._is_catching_up = False  # a task is serving postponed requests
+
+    @property
+    def unread_bytes(self) -> int:
+        """The size of the responses waiting for the client to read them."""
+        return self._connection.unsent_bytes + self.encoded_bytes
+
+    @property
+    def has_capacity(self) -> bool:
+        """True if the output limits allow another response."""
+        if self._connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
+            return False
+        unread = self.unread_bytes
+        return not unread or (unread <= UNREAD_BYTES_MAX and not self._memory.is_memory_short)
+
+    @cached_property
+    def large_responses(self) -> trio.Lock:
+        """Held while encoding a large response, so that concurrent responses cannot exceed the output limit."""
+        return trio.Lock()
+
+    async def wait_capacity(self) -> None:
+        """Wait until the output limits allow another large response. The caller must hold `large_responses`."""
+        while not self.has_capacity:
+            self.capacity = trio.Event()
+            await self.capacity.wait()
+        if self._output.is_blocked:
+            await self._output.wait_sent()
+
+    def postpone_request(self, stream: Stream, begin: Callable[[Stream], None]) -> None:
+        """Call `begin` once there is capacity. Raises `ApiError` if too many requests are postponed."""
+        if self.postponed_bytes > _POSTPONED_BYTES_MAX:
+            raise ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses")
+        stream.owner = postponed = _Postponed(self, stream, begin)
+        self.postponed.append(postponed.begin)
+
+    def postpones_response(self, respond: Callable[[], None]) -> bool:
+        """If too much output is queued, schedule `respond` for later and return True."""
+        if self._connection.outgoing_bytes <= _OUTGOING_BYTES_MAX:
+            return False
+        self.postponed.append(respond)
+        self.resume()
+        return True
+
+    def resume(self) -> None:
+        """Continue the waiting work, as far as the output limits allow."""
+        if self.postponed and not self._is_catching_up:
+            self._is_catching_up = True
+            self._tasks.start(self._serve_postponed)
+        if self.capacity is not None and self.has_capacity:
+            self.capacity.set()
+            self.capacity = None
+
+    async def _serve_postponed(self) -> None:
+        await self._output.wait_sent()
+        while self.postponed and self.has_capacity:
+            self._output.flush_next_iteration()  # one write for the entire batch
+            while self.postponed and self.has_capacity:
+                self.postponed.popleft()()
+            await trio.lowlevel.checkpoint()
+            await self._output.wait_sent()
+        self._is_catching_up = False
+
+
+class _Postponed(StreamOwner):
+    """A request that waits until the connection's output has drained."""
+
+    __slots__ = ("_backpressure", "_begin", "_bytes", "_stream")
+
+    def __init__(self, backpressure: Backpressure, stream: Stream, begin: Callable[[Stream], None]) -> None:
+        self._backpressure = backpressure
+        self._begin = begin
+        self._stream = stream
+        self._bytes = 0
+        self._hold(_POSTPONED_BYTES + len(stream.body))
+
+    def _hold(self, size: int) -> None:
+        self._backpressure.postponed_bytes += size - self._bytes
+        self._bytes = size
+
+    def data_received(self, data: bytes, *, ended: bool) -> None:  # noqa: ARG002 # `Stream.ended` records it
+        self._stream.body += data
+        self._hold(self._bytes + len(data))
+
+    def abandon(self) -> None:
+        """Release the body. The entry stays queued until `begin` discards it."""
+        self._stream.body = b""
+        self._hold(_POSTPONED_BYTES)
+
+    def begin(self) -> None:
+        """Serve the request, unless it has been canceled."""
+        self._hold(0)
+        if not self._stream.is_closed:
+            self._stream.owner = None
+            self._begin(self._stream)
+
+
+class Uploads:
+    """Grants flow-control credit to a few large requests at a time."""
+
+    def __init__(self, connection: ServerConnection) -> None:
+        self._connection = connection
+        self._large: dict[Stream, None] = {}  # oldest first
+        self.held_bytes = 0  # buffered for all incomplete requests
+
+    def request_more(self, stream: Stream, *, is_large: bool) -> None:
+        if is_large:
+            self._large[stream] = None
+        self._connection.take(stream, pause=stream in self._large and stream not in islice(self._large, _UPLOADS_MAX))
+
+    def remove(self, stream: Stream) -> None:
+        if stream in self._large:
+            del self._large[stream]
+            for resumed in islice(self._large, _UPLOADS_MAX):
+                self._connection.take(resumed)

@@ -1,0 +1,28 @@
+"""The states of a gRPC connection, from its first request to its close."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+
+class State(Enum):
+    SERVING = auto()
+    ANNOUNCED = auto()  # GOAWAY was sent, but calls that were already on their way are accepted
+    DRAINING = auto()  # new calls are refused, and pending calls run to completion
+    CLOSING = auto()  # nothing more is read, calls are canceled, and the remaining output is flushed
+
+
+class Trigger(Enum):
+    SHUTDOWN = auto()  # the member is stopping
+    GOAWAY_ACKED = auto()  # or the client took too long to acknowledge it
+    CLOSE = auto()  # a disconnect, an error, a keepalive timeout, or the end of the last call while draining
+
+
+TRANSITIONS: Final[dict[State, dict[Trigger, State]]] = {
+    State.SERVING: {Trigger.SHUTDOWN: State.ANNOUNCED, Trigger.CLOSE: State.CLOSING},
+    State.ANNOUNCED: {Trigger.GOAWAY_ACKED: State.DRAINING, Trigger.CLOSE: State.CLOSING},
+    State.DRAINING: {Trigger.CLOSE: State.CLOSING},
+    State.CLOSING: {},
+}
+"""A trigger that is missing from a state's row is ignored, because the client, timers and shutdown race."""
