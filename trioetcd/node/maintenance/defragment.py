@@ -104,10 +104,10 @@ class Defragmenter:
     def _is_due(self) -> bool:
         machine = self._machine
         obsolete_bytes, used_bytes = machine.store.compaction.obsolete.size_bytes, machine.used_bytes
-        if obsolete_bytes < max(used_bytes // AMPLIFICATION_MAX, OBSOLETE_BYTES_MIN):
-            return False
-        return obsolete_bytes >= used_bytes or (
-            self._quota_bytes is not None and 100 * machine.size_bytes() >= QUOTA_PERCENT * self._quota_bytes
+        return obsolete_bytes >= max(used_bytes, OBSOLETE_BYTES_MIN) or (
+            self._quota_bytes is not None
+            and AMPLIFICATION_MAX * obsolete_bytes >= used_bytes
+            and 100 * machine.size_bytes() >= QUOTA_PERCENT * self._quota_bytes
         )
 
     async def tidy(self) -> None:
