@@ -220,7 +220,7 @@ class Operations(Faults):
         """Fill the database and free it again. The member that raises the alarm may be removed in between."""
         member = self._clients.voter(self._random.choice([[member], self._cluster.members[1:]]))
         await self._rig.alarms.fill(member)
-        if self._random.random() < 0.5:
+        if self._random.random() < 0.7:
             await self.remove_member(member, seconds)
         await trio.sleep(seconds)
         await self._rig.alarms.free_space()

@@ -15,7 +15,7 @@ from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.mutants import mutate
 from tests.simulation.operations import Operations
-from tests.simulation.planted_bugs import BUGS
+from tests.simulation.planted_bugs import BUGS, Bug
 from tests.simulation.run import run_world
 from tests.simulation.world import KINDS, LIMITS, Fault, draw_world
 from trioetcd.raft.types import Message, MessageType
@@ -84,3 +84,12 @@ def test_a_limit_still_exists(name):
 def test_a_planted_bug_still_applies(bug):
     path, source = mutate(bug)
     assert compile(source, path, "exec")
+
+
+def test_a_bug_may_quote_the_source_as_it_is_written(tmp_path):
+    (tmp_path / "trioetcd").mkdir()
+    (tmp_path / "trioetcd/example.py").write_text('a = "old"\nb = a + a\n')
+    for old, new in (('"old"', '"new"'), ("'old'", "'new'")):
+        assert new in mutate(Bug("quoted", "example", old, new), tmp_path)[1]
+    with pytest.raises(LookupError, match="exactly once"):
+        mutate(Bug("ambiguous", "example", "a", "c"), tmp_path)

@@ -84,17 +84,45 @@ LIMITS = {
     "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": [1],
     "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": [1, 2],
 }
-_OPENING_LIMITS = {  # without these, the first fault would have little effect
-    "crowd": {
-        "trioetcd.storage.mvcc.watch_hub._NOTIFIED_INLINE_MAX": 1,
-        "trioetcd.storage.mvcc.watch_hub._WATCHERS_PER_SLICE": 1,
-    },
-    "stall_engine": {"trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX": 500},
-}
+
+
+class _Opening(NamedTuple):
+    """A first fault, and the clusters and limits that give it an effect. It is alone, so that latency bounds apply."""
+
+    kinds: tuple[str, ...]
+    seconds: float
+    sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 4)
+    learner_share: float = 0.1
+    limits: tuple[tuple[str, int], ...] = ()
+
+
+_CROWDED = tuple(
+    (f"trioetcd.storage.mvcc.watch_hub.{name}", 1) for name in ("_NOTIFIED_INLINE_MAX", "_WATCHERS_PER_SLICE")
+)
+# Consecutive seeds rotate through these, so that even a short run covers them all. The periods of this list, the
+# corruption checks, the quota and auth are coprime, so every combination occurs.
+_OPENINGS = [
+    _Opening(("kill", "stop", "isolate"), 8.0),
+    _Opening(("flood",), 3.0),
+    _Opening(("freeze",), 3.0, (3, 3, 4, 5)),
+    _Opening(("stall_engine",), 0.9, (1,), 1, (("trioetcd.node.consensus.write_behind.BUFFER_BYTES_MAX", 500),)),
+    _Opening(("fail_over",), 4.0, (3, 3, 3, 4)),
+    _Opening(("stall_watchers",), 1.0),
+    _Opening(("slow_link",), 5.0, (2, 3, 3)),
+    _Opening(("diverge",), 4.0, (5,), 0),  # only five members allow a minority with a follower in it
+    _Opening(("crowd",), 3.0, (1, 1, 3), limits=_CROWDED),
+    _Opening(("lose_forwards",), 4.0, (2, 3, 3)),
+    _Opening(("freeze", "diverge"), 3.0, (2, 3, 3), 1),
+    _Opening(("stall",), 8.0, (3,)),
+    _Opening(("garble", "slow_slices"), 2.0),
+]
 _CORRUPTION_CHECKS = [
     {"corrupt_check_interval_seconds": 2.5},
+    {},
     {"corrupt_check_interval_seconds": 2.5, "initial_corrupt_check": True},
+    {},
     {"compact_hash_check_interval_seconds": 0.5},
+    {},
     {"initial_corrupt_check": True},
 ]
 
@@ -102,21 +130,21 @@ _CORRUPTION_CHECKS = [
 def draw_world(seed: int) -> World:
     random = Random(f"{seed} world")
     choice = random.choice
-    size, has_learner = choice([*((size, False) for size in (1, 2, 3, 3, 3, 3, 4, 5)), (1, True), (1, True), (3, True)])
-    quota_bytes = choice([0, 0, 0, TIGHT_QUOTA_BYTES])
-    schedule, limits = _draw_schedule(random, size, has_learner, quota_bytes), _draw_limits(seed)
-    opening = schedule[0].kind
+    opening = _OPENINGS[seed % len(_OPENINGS)]
+    size = choice(opening.sizes)
+    has_learner = size < 5 and random.random() < opening.learner_share
+    quota_bytes = 0 if seed % 4 else TIGHT_QUOTA_BYTES
     return World(
         seed=seed,
         size=size,
         has_learner=has_learner,
         disk_seconds=choice([0.0, 0.002, 0.02, 0.06]),
         network_seconds=choice([0.0, 0.002, 0.02]),
-        catch_up_seconds=0.02 if opening == "crowd" else choice([0.0, 0.0, 0.02]),
+        catch_up_seconds=0.02 if "crowd" in opening.kinds else choice([0.0, 0.0, 0.02]),
         socket_bytes=choice([4096, 1 << 18]),
         pause_seconds=choice([0.2, 0.4, 2.0]),
         burst=choice([2, 4, 8]),
-        has_auth=random.random() < 0.3,
+        has_auth=seed % 3 == 0,
         has_proxy=random.random() < 0.3,
         has_bulk=random.random() < 0.25,
         watch_queue=choice([1, 4, 4096]),
@@ -129,10 +157,10 @@ def draw_world(seed: int) -> World:
             "lease_checkpoint_interval_seconds": choice([None, 1.0]),
             "quota_backend_bytes": quota_bytes,
             "auto_compaction": choice([None] * 7 + [PeriodicCompaction(4.0)]),
-            **choice([{}, {}, {}, *_CORRUPTION_CHECKS]),
+            **_CORRUPTION_CHECKS[seed % len(_CORRUPTION_CHECKS)],
         },
-        limits=limits | _OPENING_LIMITS.get(opening, {}),
-        schedule=dict(enumerate(schedule)),
+        limits=_draw_limits(seed) | dict(opening.limits),
+        schedule=dict(enumerate(_draw_schedule(random, opening, has_learner, quota_bytes))),
     )
 
 
@@ -142,20 +170,13 @@ def _draw_limits(seed: int) -> dict[str, Any]:
     return {name: random.choice(LIMITS[name]) for name, random in randoms.items() if random.random() < 0.4}
 
 
-def _draw_schedule(random: Random, size: int, has_learner: bool, quota_bytes: int) -> list[Fault]:
+def _draw_schedule(random: Random, opening: _Opening, has_learner: bool, quota_bytes: int) -> list[Fault]:
     """Draw from a subset of the kinds, because rare combinations are more likely when few kinds compete."""
     kinds = [*random.sample(OUTAGES, 2), *random.sample(DISRUPTIONS, 5), *random.sample(HARMLESS, 2), "fall_behind"]
     if has_learner:
         kinds += ["stall_engine", random.choice(["freeze", "diverge", "promote_learner"])]
-    # The first fault is alone, so that the latency bound applies.
-    openings = {random.choice(OUTAGES): 8.0, "flood": 3.0, "slow_link": 5.0, "stall_watchers": 1.0, "freeze": 3.0}
-    openings |= {"crowd": 3.0, random.choice(["fail_over", "fail_over", "lose_forwards"]): 4.0}
-    opening, at = random.choice(list(openings.items()))
-    if has_learner and random.random() < 0.5:
-        opening, at = ("stall_engine", 0.9) if size == 1 else ("freeze", 3.0)
-    if size == 5 and random.random() < 0.5:  # only five members allow a minority with a follower in it
-        opening, at = "diverge", 4.0
-    schedule = [Fault(0.0, opening, random.choice(["leader", "leader", 0]), at)]
+    at = opening.seconds
+    schedule = [Fault(0.0, random.choice(opening.kinds), random.choice(["leader", "leader", 0]), at)]
     for _ in range(random.randint(6, 12)):
         at += random.choice([0.01, 0.1, 1, 3]) * random.random()
         target = random.choice(["leader", random.randrange(5), random.choice(TRIGGERS)])
