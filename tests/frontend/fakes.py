@@ -63,7 +63,8 @@ class FakeSession:
         self.deliveries.append(delivery)
         self.wake.set()
 
-    async def receive(self) -> WatchMessage:
+    async def receive(self, sender: object = None) -> WatchMessage:
+        self.sender = sender
         while not self.deliveries:
             self.wake = trio.Event()
             await self.wake.wait()

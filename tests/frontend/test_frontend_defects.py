@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -133,9 +134,8 @@ async def test_a_bug_in_sending_a_watch_event_does_not_reach_the_applier(autojum
     async with MemoryCluster(1) as cluster, cluster.members[0].services.watch.open(ANYONE) as session:
         session.handle(m.WatchRequest(create_request=m.WatchCreateRequest(key=b"k")))
         await session.receive()
-        session.send_nowait = fail
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cluster.client.put, "k", "1")
             with pytest.raises(KeyError):
-                await session.receive()
+                await session.receive(SimpleNamespace(send_nowait=fail))
         assert (await cluster.client.put("k", "2")).header.revision == 3

@@ -23,7 +23,7 @@ from trioetcd.frontend.response_headers import Cors
 from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import DateField, Request
-from trioetcd.node.calls import CallContext, WouldBlock, run_steps
+from trioetcd.node.calls import CallContext, WouldBlock, run_two_steps
 from trioetcd.node.parking import Parked, Waiter
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
@@ -50,7 +50,7 @@ class SteppedKv(FakeKv):
         self.tokens: list[str | None] = []
 
     async def put(self, request: m.PutRequest, context: CallContext) -> m.PutResponse:
-        return await run_steps(self.begin_put, self.finish_put, request, context)
+        return await run_two_steps(self.begin_put, self.finish_put, request, context)
 
     def begin_put(self, request: m.PutRequest, context: CallContext, waiter: Waiter) -> bool:
         self._look(waiter)
@@ -68,7 +68,7 @@ class SteppedKv(FakeKv):
         return response
 
     async def range(self, request: m.RangeRequest, context: CallContext) -> m.RangeResponse:
-        return await run_steps(self.begin_range, self.finish_range, request, context)
+        return await run_two_steps(self.begin_range, self.finish_range, request, context)
 
     def begin_range(self, request: m.RangeRequest, context: CallContext, waiter: Waiter) -> bool:
         self._look(waiter)

@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.schema import Encoding
 from trioetcd.api.services import RPCS
-from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, run_steps
+from trioetcd.node.calls import ANYONE, CallContext, TwoSteps, WouldBlock, run_two_steps
 from trioetcd.node.parking import Waiter
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -308,7 +308,7 @@ async def test_run_steps_waits_only_if_the_first_step_asks_to() -> None:
     def answer(*given: object) -> tuple[object, ...]:
         return given
 
-    assert await run_steps(lambda *_: False, answer, "request", ANYONE) == ("request", ANYONE, None)
+    assert await run_two_steps(lambda *_: False, answer, "request", ANYONE) == ("request", ANYONE, None)
     waiters: list[Waiter] = []
 
     def keep(_: str, __: CallContext, waiter: Waiter) -> bool:
@@ -322,7 +322,7 @@ async def test_run_steps_waits_only_if_the_first_step_asks_to() -> None:
             waiters[0].wake("value")
 
         nursery.start_soon(wake)
-        assert await run_steps(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
+        assert await run_two_steps(keep, answer, "request", ANYONE) == ("request", ANYONE, "value")
 
 
 async def test_cancelling_run_steps_stops_the_wait() -> None:
@@ -333,6 +333,6 @@ async def test_cancelling_run_steps_stops_the_wait() -> None:
         return True
 
     with trio.move_on_after(0):
-        await run_steps(keep, lambda *_: pytest.fail("there was no result"), "request", ANYONE)
+        await run_two_steps(keep, lambda *_: pytest.fail("there was no result"), "request", ANYONE)
     assert not waiters[0].is_waiting
     waiters[0].wake("too late")

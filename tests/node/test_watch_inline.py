@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -36,10 +37,9 @@ async def test_inline_and_task_sends_stay_in_order(autojump_clock: MockClock, se
 
             async def receive() -> None:
                 while True:
-                    take(await session.receive(), "task")
+                    take(await session.receive(SimpleNamespace(send_nowait=send_nowait)), "task")
                     await trio.sleep(random.choice([0, 0, 0.01]))
 
-            session.send_nowait = send_nowait
             nursery.start_soon(receive)
             session.handle(m.WatchRequest(create_request=m.WatchCreateRequest(key=b"k")))
             for number in range(100):

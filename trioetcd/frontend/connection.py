@@ -6,12 +6,12 @@ A connection that starts with `PRI ` is HTTP/2 and carries gRPC. Anything else i
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
 from trioetcd.frontend.hosts import Table
-from trioetcd.frontend.limited import NEVER_INLINE, InlineHandler
+from trioetcd.frontend.limited import InlineHandler
 from trioetcd.frontend.metadata import inline_metadata
 from trioetcd.net.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
@@ -49,7 +49,7 @@ class Session(Protocol):
         ...
 
 
-class FirstBytes:
+class FirstBytes(Session):
     """Detects the protocol of a new connection, then serves it with the matching session type."""
 
     def __init__(
@@ -97,20 +97,14 @@ class FirstBytes:
         return peek is not None and await peek(len(_HTTP2)) == _HTTP2
 
 
-class _WithToken:
-    """Wraps an `InlineHandler` to add the token from the request headers."""
+class _InlineRoute(NamedTuple):
+    """The handler and token for a request line and headers, cached with those headers."""
 
-    def __init__(self, handler: InlineHandler, metadata: CallContext) -> None:
-        self._handler = handler
-        self._metadata = metadata
-
-    def begin(
-        self, connection: ServerConnection, request: Request, body: bytes, anonymous: CallContext
-    ) -> PendingResponse | None:
-        return self._handler.begin(connection, request, body, anonymous.with_metadata(self._metadata))
+    handler: InlineHandler | None = None
+    metadata: CallContext = ANYONE
 
 
-class Http1Session:
+class Http1Session(Session):
     """Serves one HTTP/1.1 connection."""
 
     def __init__(self, *, connection: ServerConnection, routes: Table, anonymous: CallContext, reaper: Reaper) -> None:
@@ -165,18 +159,18 @@ class Http1Session:
             await connection.refuse(error)
 
     def _begin(self, request: Request, body: bytes) -> PendingResponse | None:
-        handler: InlineHandler = request.memo or self._find_inline_handler(request)
+        route = request.route
+        if type(route) is not _InlineRoute:
+            route = request.route = self._find_inline_route(request)
         self._is_stream = False
-        return handler.begin(self._connection, request, body, self._anonymous)
+        if route.handler is None:
+            return None
+        context = self._anonymous if route.metadata is ANYONE else self._anonymous.with_metadata(route.metadata)
+        return route.handler.begin(self._connection, request, body, context)
 
-    def _find_inline_handler(self, request: Request) -> InlineHandler:
-        """Find the inline handler and cache it on the shared request object."""
+    def _find_inline_route(self, request: Request) -> _InlineRoute:
         metadata = inline_metadata(request.headers)
-        found = None if metadata is None else self._routes.find_inline_handler(request)
-        if found is not None and metadata is not None and metadata is not ANYONE:
-            found = _WithToken(found, metadata)
-        request.memo = found or NEVER_INLINE
-        return found or NEVER_INLINE
+        return _InlineRoute() if metadata is None else _InlineRoute(self._routes.find_inline_handler(request), metadata)
 
     async def _close(self) -> None:
         try:

@@ -7,7 +7,7 @@ exempt.
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
@@ -29,7 +29,7 @@ class Handler(Protocol):
 
 
 class InlineHandler(Protocol):
-    """Starts a request without a task. The service sends the response when the result is ready."""
+    """Starts a request without a task, as `UnaryHandler` does. The service sends the response once it is ready."""
 
     def begin(
         self, connection: ServerConnection, request: Request, body: bytes, context: CallContext, /
@@ -39,15 +39,6 @@ class InlineHandler(Protocol):
         The request object is shared, so the body is passed separately.
         """
         ...
-
-
-class _NeverInline:
-    def begin(self, _: ServerConnection, __: Request, ___: bytes, ____: CallContext) -> None:
-        return None
-
-
-NEVER_INLINE: Final = _NeverInline()
-"""Leaves every request to `Handler.handle`."""
 
 
 class LimitedHandler:

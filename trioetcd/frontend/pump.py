@@ -9,7 +9,7 @@ stay in the call's buffers.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -27,6 +27,7 @@ from trioetcd.frontend.stream_calls import (
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import HttpError
 from trioetcd.node.calls import CallContext
+from trioetcd.node.service.watch import InlineSender
 
 _GONE: Final = (HttpError, trio.BrokenResourceError)
 _REQUESTS_PER_ITERATION: Final = 16
@@ -34,12 +35,13 @@ _REQUESTS_PER_ITERATION: Final = 16
 
 
 class Wire(Protocol):
-    """The transport of one stream. Methods raise HttpError or BrokenResourceError after a disconnect.
+    """The transport of one stream: `GrpcWire` or `JsonWire`.
 
-    One task may read while another sends. The wire records message and byte metrics; the pump records call metrics.
+    Methods raise HttpError or BrokenResourceError after a disconnect. One task may read while another sends. The wire
+    records message and byte metrics; the pump records call metrics.
     """
 
-    async def next_request(self) -> Any | None:
+    async def next_request(self) -> object | None:
         """Return the next decoded request, or None after the last. Raises ApiError for an invalid request."""
         ...
 
@@ -106,7 +108,7 @@ class StreamRpc:
         return end
 
 
-class Pump:
+class Pump(InlineSender):
     """Runs one call over one wire to completion.
 
     As in etcd's metrics, a client-streaming call counts as started when it is opened, and any other call when its
@@ -194,7 +196,7 @@ class Pump:
             self._calls.stream_failures["receive"] += 1
         scope.cancel()
 
-    def _send_nowait(self, response: object) -> bool:
+    def send_nowait(self, response: object) -> bool:
         if not self._wire.send_nowait(response):
             return False
         self._responded = True
@@ -203,8 +205,7 @@ class Pump:
     async def _write(self, scope: trio.CancelScope) -> None:
         try:
             await trio.lowlevel.checkpoint_if_cancelled()  # send nothing if the deadline has already passed
-            self._call.allow_inline(self._send_nowait)
-            while (response := await self._call.next_response()) is not None:
+            while (response := await self._call.next_response(self)) is not None:
                 self._responded = True
                 await self._wire.send(response)
         except ApiError as error:

@@ -21,7 +21,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.node.calls import Batched, CallContext
 from trioetcd.node.parking import Signal
-from trioetcd.node.service.watch import WatchMessage, WatchSession
+from trioetcd.node.service.watch import InlineSender, WatchSession
 
 _REQUESTS_AHEAD_MAX: Final = 16_384
 """Reading pauses when a keep-alive stream has this many pending requests."""
@@ -33,20 +33,17 @@ BATCHED_PER_ITERATION: Final = 256
 class StreamingCall(Protocol):
     """The service side of an open stream."""
 
-    def allow_inline(self, send_nowait: Callable[[Any], bool]) -> None:
-        """Allow the call to send responses directly instead of waking the task blocked in `next_response`.
-
-        If `send_nowait` returns False, the response must be delivered through `next_response`.
-        """
-
     async def handle(self, request: Any) -> None: ...
 
     def finish_requests(self) -> None:
         """Signal that the client has finished sending."""
         ...
 
-    async def next_response(self) -> object | None:
-        """Wait for the next response, or return None after the last. Raises ApiError."""
+    async def next_response(self, sender: InlineSender, /) -> object | None:
+        """Wait for the next response, or return None after the last. Raises ApiError.
+
+        The call may pass responses to `sender` in the meantime, which saves waking this task.
+        """
         ...
 
 
@@ -88,7 +85,6 @@ def _require_leader_opener(open_call: OpenCall, following: _Following) -> OpenCa
 class _RequireLeaderCall:
     def __init__(self, call: StreamingCall) -> None:
         self.handle = call.handle
-        self.allow_inline = call.allow_inline
         self.finish_requests = call.finish_requests
         self._call = call
         self._waiting = trio.CancelScope()
@@ -99,10 +95,10 @@ class _RequireLeaderCall:
         self._is_leaderless = True
         self._waiting.cancel()
 
-    async def next_response(self) -> object | None:
+    async def next_response(self, sender: InlineSender, /) -> object | None:
         if not self._is_leaderless:
             with trio.CancelScope() as self._waiting:
-                return await self._call.next_response()
+                return await self._call.next_response(sender)
         raise ApiError.of(ErrorKind.NO_LEADER)
 
 
@@ -120,17 +116,10 @@ def _watch_opener(open_session: Callable[[CallContext], AbstractAsyncContextMana
     return open_call
 
 
-class _WatchCall:
+class _WatchCall(StreamingCall):
     def __init__(self, session: WatchSession) -> None:
         self._session = session
         self._received = trio.Event()
-
-    def allow_inline(self, send_nowait: Callable[[Any], bool]) -> None:
-        def send(message: WatchMessage) -> bool:
-            self._received.set()
-            return send_nowait(message)
-
-        self._session.send_nowait = send
 
     async def handle(self, request: Any) -> None:
         # The response queue is unbounded, so stop reading from a client that does not consume its responses.
@@ -142,8 +131,8 @@ class _WatchCall:
     def finish_requests(self) -> None:
         """Do nothing, because a watch continues after the client stops sending."""
 
-    async def next_response(self) -> object | None:
-        message = await self._session.receive()
+    async def next_response(self, sender: InlineSender, /) -> object | None:
+        message = await self._session.receive(sender)
         self._received.set()
         return message
 
@@ -156,14 +145,7 @@ def _batched_opener(method: Batched) -> OpenCall:
     return open_call
 
 
-class _TaskCall:
-    """A call whose responses are produced in `next_response` and never sent inline."""
-
-    def allow_inline(self, _: Callable[[Any], bool]) -> None:
-        return
-
-
-class _BatchedCall(_TaskCall):
+class _BatchedCall(StreamingCall):
     """Serves all queued requests together, because Go's client renews every lease on one stream.
 
     A checkpoint per message would limit the stream to one message per event loop iteration, which is too slow on a busy
@@ -189,7 +171,7 @@ class _BatchedCall(_TaskCall):
         self._is_finished = True
         self._queued.set()
 
-    async def next_response(self) -> object | None:
+    async def next_response(self, _: InlineSender, /) -> object | None:
         if not len(self._responses) % BATCHED_PER_ITERATION:
             await trio.lowlevel.checkpoint()
         while not self._responses:
@@ -216,7 +198,7 @@ def _server_streaming_opener(method: _ServerStreamingMethod) -> OpenCall:
     return open_call
 
 
-class _ServerStreamingCall(_TaskCall):
+class _ServerStreamingCall(StreamingCall):
     def __init__(self, method: _ServerStreamingMethod, context: CallContext) -> None:
         self._method = method
         self._context = context
@@ -231,7 +213,7 @@ class _ServerStreamingCall(_TaskCall):
     def finish_requests(self) -> None:
         """Do nothing, because the only request has already been handled."""
 
-    async def next_response(self) -> object | None:
+    async def next_response(self, _: InlineSender, /) -> object | None:
         await self._requested.wait()
         assert self._responses is not None
         return await anext(self._responses, None)

@@ -8,7 +8,7 @@ the transport must await `UnaryRpc.call` in a task instead.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -18,10 +18,11 @@ from trioetcd.frontend.errors import deadline_exceeded, unimplemented
 from trioetcd.frontend.member import Services
 from trioetcd.metrics import CallMonitor, RpcCalls
 from trioetcd.metrics.rpcs import CallStart
-from trioetcd.node.calls import CallContext, Later, WouldBlock
+from trioetcd.node.calls import CallContext, Deferred, WouldBlock
+from trioetcd.node.parking import Waiter
 
 _OK: Final = int(Code.OK)
-_Method = Callable[[Any, CallContext], Awaitable[object]]
+_Method = Callable[[object, CallContext], Awaitable[object]]
 
 
 class UnaryRpc:
@@ -74,10 +75,6 @@ class UnaryRpc:
             call = self._timed(self._monitor, call, message, context)
         return await self._end(call, self.clock())
 
-    async def resume(self, later: Later) -> object:
-        """Finish a long-running call that started inline, and return its response. Raises ApiError."""
-        return await later.make()
-
     async def _timed(
         self, monitor: CallMonitor, call: Awaitable[object], message: object, context: CallContext
     ) -> object:
@@ -94,12 +91,12 @@ class UnaryRpc:
             monitor.ended(self._rpc, message, context, started=started, code=code, response=response)
         return response
 
-    def timed(self, later: Later, message: object, context: CallContext, began_at: float) -> Later:
+    def timed(self, deferred: Deferred, message: object, context: CallContext, began_at: float) -> Deferred:
         """Wrap the rest of an inline call, so that its outcome is counted and reported to the monitor."""
         monitor = self._monitor
         if monitor is None:
-            return Later(lambda: self._end(later.make(), began_at))
-        return Later(lambda: self._end(self._timed(monitor, later.make(), message, context), began_at))
+            return Deferred(lambda: self._end(deferred.resume(), began_at))
+        return Deferred(lambda: self._end(self._timed(monitor, deferred.resume(), message, context), began_at))
 
     def handled(self, code: int, began_at: float) -> None:
         """Record a call's outcome and latency."""
@@ -125,11 +122,11 @@ class UnaryRpc:
         return response
 
 
-class InlineCall:
+class InlineCall(Waiter):
     """A call without a task of its own.
 
-    `wake`, `fail` and `note_slow` run in the task that has the result, usually the applier's. They never raise:
-    unexpected errors are passed to `abort`.
+    `wake`, `fail` and `note_slow` run in the task that has the result: `Applier.run` or `LinearizableReads.run`. They
+    never raise: unexpected errors are passed to `abort`.
     """
 
     __slots__ = ("_began_at", "_context", "_message", "_rpc", "is_waiting")
@@ -153,8 +150,8 @@ class InlineCall:
         """Send the error. May be called before `begin` has returned."""
         raise NotImplementedError
 
-    def respond_later(self, later: Later) -> None:
-        """Finish the call in a task, using `UnaryRpc.resume`. May be called before `begin` has returned."""
+    def respond_later(self, deferred: Deferred) -> None:
+        """Finish the call in a task, by awaiting `deferred.resume()`. May be called before `begin` has returned."""
         raise NotImplementedError
 
     def abort(self, error: Exception) -> None:
@@ -192,7 +189,7 @@ class InlineCall:
                 rpc.handled(error.code, self._began_at)
                 self.refuse(error)
                 return
-            if type(response) is Later:
+            if type(response) is Deferred:
                 self.respond_later(rpc.timed(response, self._message, self._context, self._began_at))
             else:
                 rpc.handled(_OK, self._began_at)

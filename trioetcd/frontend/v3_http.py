@@ -20,8 +20,8 @@ from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeou
 from trioetcd.frontend.response_headers import GRPC_JSON, JSON, Cors, Head
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
-from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
-from trioetcd.node.calls import CallContext, Later
+from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection, StartedCall
+from trioetcd.node.calls import CallContext, Deferred
 from trioetcd.node.slicing import next_slice
 from trioetcd.storage.engine import EngineClosed
 
@@ -76,7 +76,7 @@ class UnaryHandler:
         """Serve one request. Disconnect errors from `ServerConnection` propagate."""
         headers = request.headers
         if request.started_call is not None:
-            await self._resume(connection, request)
+            await self._resume(connection, request, request.started_call)
             return
         try:
             timeout = checked_timeout(headers)
@@ -98,10 +98,10 @@ class UnaryHandler:
         else:
             await self._respond(connection, request, response)
 
-    async def _resume(self, connection: ServerConnection, request: Request) -> None:
+    async def _resume(self, connection: ServerConnection, request: Request, call: StartedCall) -> None:
         """Finish a long-running call that started inline."""
         try:
-            response = await self.rpc.resume(request.started_call)
+            response = await call.resume()
         except ApiError as error:
             await self._send_error(connection, request, error)
         else:
@@ -202,9 +202,9 @@ class _HttpInlineCall(InlineCall):
         handler.rpc.calls.sent_bytes += len(data)
         self._connection.respond_inline(handler.head.prepared(self._headers), data)
 
-    def respond_later(self, later: Later) -> None:
+    def respond_later(self, deferred: Deferred) -> None:
         """Wake the connection's task, which calls `handle`."""
-        self._connection.return_inline(later)
+        self._connection.return_inline(deferred)
 
     def abort(self, error: Exception) -> None:
         self._connection.abort_inline(error)

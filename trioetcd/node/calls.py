@@ -2,14 +2,14 @@
 
 The most frequent calls wait at most once, for a batch to be applied or for a ReadIndex round. Splitting such a call
 into synchronous steps before and after the wait lets a front end run it inline, without a task. This avoids two event
-loop iterations and a deep await chain. `run_steps` runs the same two steps as a coroutine.
+loop iterations and a deep await chain. `run_two_steps` runs the same two steps as a coroutine.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Never, Protocol, TypeVar, cast
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -53,47 +53,63 @@ class CallContext(NamedTuple):
 
 ANYONE = CallContext()
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
+Request_contra = TypeVar("Request_contra", contravariant=True)
+Result_contra = TypeVar("Result_contra", contravariant=True)
+Response_co = TypeVar("Response_co", covariant=True)
 
 
 class WouldBlock(Exception):
     """The call cannot run inline and has had no effect. Use the async method instead."""
 
 
-class Later(NamedTuple):
-    """A response that is too large to build inline. A task must await `make()` to get it."""
+class Deferred(NamedTuple):
+    """A response that is too large to build inline. A task must await `resume()` to get it."""
 
-    make: Callable[[], Awaitable[Any]]
+    resume: Callable[[], Awaitable[object]]
+
+
+class Begin(Protocol[Request_contra]):
+    """The step before the wait, such as `KvService.begin_txn`. `node/service/registry.py` lists them all."""
+
+    def __call__(self, request: Request_contra, context: CallContext, waiter: Waiter, /) -> bool:
+        """Return True if `waiter` will receive a result, or False if the call can finish now, with None as its result.
+
+        May raise `ApiError` or `WouldBlock`.
+        """
+
+
+class Finish(Protocol[Request_contra, Result_contra, Response_co]):
+    """The step after the wait, such as `KvService.finish_txn`."""
+
+    def __call__(
+        self, request: Request_contra, context: CallContext, result: Result_contra, /
+    ) -> Response_co | Deferred:
+        """Build the response from the result that the waiter received. May raise `ApiError`."""
 
 
 class TwoSteps(NamedTuple):
-    """The two synchronous steps of an RPC.
+    """The two synchronous steps of an RPC, as a front end sees them."""
 
-    `begin(request, context, waiter)` returns True if the waiter will receive a result later, or False if `finish` can
-    be called immediately with None. It may raise `ApiError` or `WouldBlock`.
+    begin: Begin[object]
+    finish: Finish[object, object, object]
 
-    `finish(request, context, result)` returns the response or `Later`, or raises `ApiError`.
-    """
+    @classmethod
+    def of(cls, begin: Begin[Never], finish: Finish[Never, Never, object]) -> TwoSteps:
+        """Erase the message types. This is safe because front ends decode each request as its RPC's class."""
+        return cls(cast("Begin[object]", begin), cast("Finish[object, object, object]", finish))
 
-    begin: Callable[[Any, CallContext, Waiter], bool]
-    finish: Callable[[Any, CallContext, Any], object]
 
-
-async def run_steps(
-    begin: Callable[[Request, CallContext, Waiter], bool],
-    finish: Callable[[Request, CallContext, Any], Response | Later],
-    request: Request,
+async def run_two_steps(
+    begin: Begin[Request_contra],
+    finish: Finish[Request_contra, Result_contra, Response_co],
+    request: Request_contra,
     context: CallContext,
-) -> Response:
+) -> Response_co:
     """Run both steps, waiting in between. A write may still be applied after cancellation."""
     parked = Parked()
     result = await parked.wait() if begin(request, context, parked) else None
-    response = finish(request, context, result)
-    if isinstance(response, Later):
-        made: Response = await response.make()
-        return made
-    return response
+    response = finish(request, context, result)  # type: ignore[arg-type] # `begin` determines the type
+    return cast("Response_co", await response.resume()) if isinstance(response, Deferred) else response
 
 
 @dataclass(frozen=True)

@@ -40,12 +40,12 @@ class Signal:
 
 
 class Waiter(Protocol):
-    """The recipient of one result. It is either a parked task or a callback that continues an inline call."""
+    """The recipient of one result: a task's `Parked`, or an `InlineCall` (`frontend/unary_calls.py`)."""
 
-    @property
-    def is_waiting(self) -> bool:
-        """Whether the caller is still waiting for a result."""
-        ...
+    __slots__ = ()
+
+    is_waiting: bool
+    """Whether the caller is still waiting for a result."""
 
     @property
     def concurrent_calls(self) -> int:
@@ -65,8 +65,8 @@ class Waiter(Protocol):
         ...
 
 
-class Parked:
-    """A `Waiter` that blocks a task. The result is delivered at most once, and may arrive before `wait` is called."""
+class Parked(Waiter):
+    """Blocks a task. The result is delivered at most once, and may arrive before `wait` is called."""
 
     __slots__ = ("_early", "_task", "is_waiting")
 

@@ -21,7 +21,7 @@ from trioetcd.api.proto_codec import encoded_size
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.node.calls import CallContext
 from trioetcd.node.parking import Signal
-from trioetcd.node.service.watch import WatchMessage
+from trioetcd.node.service.watch import InlineSender, WatchMessage
 from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery
@@ -96,7 +96,6 @@ class WatchSession:
         self._queued_bytes = 0
         self._queued = Signal()
         self._failure: ApiError | None = None
-        self.send_nowait: object = None  # set by the front end; the proxy always sends from the stream's task
 
     # -- called by the front end
 
@@ -116,8 +115,8 @@ class WatchSession:
             self._pending.append(watcher)
             self._broadcaster.subscribe([watcher])
 
-    async def receive(self) -> WatchMessage:
-        """Wait for the next response. Raises the `ApiError` that ended the stream."""
+    async def receive(self, _: InlineSender | None = None) -> WatchMessage:
+        """Wait for the next response, which is never sent inline. Raises the `ApiError` that ended the stream."""
         while self._failure is None:
             if (message := next(self._sending, None)) is not None:
                 return message
@@ -136,7 +135,6 @@ class WatchSession:
         self._broadcaster.remove(self)
         for container in (self._watchers, self._pending, self._paused, self._queue):
             container.clear()
-        self.send_nowait = None
 
     # -- called by the broadcaster
 

@@ -424,6 +424,6 @@ async def test_responses_and_events_of_one_turn_share_one_write(monkeypatch: pyt
         writes.clear()
         for waiter in waiters:
             waiter.wake(None)
-            assert member.services.watch.sessions[0].send_nowait(m.WatchResponse(watch_id=1))
+            assert member.services.watch.sessions[0].sender.send_nowait(m.WatchResponse(watch_id=1))
         await client.until(lambda: len(watch.messages(m.WatchResponse)) == 3)
         assert len(writes) == 1

@@ -13,7 +13,7 @@ from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import RPCS
-from trioetcd.node.calls import CallContext, WouldBlock, run_steps
+from trioetcd.node.calls import CallContext, WouldBlock, run_two_steps
 from trioetcd.storage.mvcc import checks
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -99,7 +99,7 @@ async def call(member, rpc, request, context):
             return await anext(responses, None)
     if steps is not None:
         with suppress(WouldBlock):
-            return replace(await run_steps(*steps, request, context), header=None)
+            return replace(await run_two_steps(*steps, request, context), header=None)
     return replace(await method(request, context), header=None)
 
 

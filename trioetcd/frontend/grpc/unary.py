@@ -29,7 +29,7 @@ from trioetcd.frontend.metadata import TRACEPARENT
 from trioetcd.frontend.unary_calls import InlineCall, ObservedCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
-from trioetcd.node.calls import CallContext, Later
+from trioetcd.node.calls import CallContext, Deferred
 from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.slices import Steps
@@ -189,16 +189,16 @@ class _InlineCall(InlineCall, StreamOwner):
         self._release()
         _respond(self._rpc, self._session, self._stream, encode(response))
 
-    def respond_later(self, later: Later) -> None:
+    def respond_later(self, deferred: Deferred) -> None:
         self._release()
         self._stream.owner = owner = TaskCall()
-        self._session.tasks.start(partial(self._resume, later, owner))
+        self._session.tasks.start(partial(self._resume, deferred, owner))
 
-    async def _resume(self, later: Later, owner: TaskCall) -> None:
+    async def _resume(self, deferred: Deferred, owner: TaskCall) -> None:
         """Finish the call even if it was canceled, because its write was applied and `resume` must report it."""
         with owner.scope:
             try:
-                response = await self._rpc.resume(later)
+                response = await deferred.resume()
                 await _respond_any(self._rpc, self._session, self._stream, response, owner)
             except ApiError as error:
                 self._session.refuse(self._stream, error)

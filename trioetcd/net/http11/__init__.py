@@ -24,6 +24,7 @@ from trioetcd.net.http11.messages import (
     Request,
     Response,
     ServerGone,
+    StartedCall,
 )
 from trioetcd.net.http11.reaper import Reaper
 from trioetcd.net.http11.responses import DateField, prepare_head
@@ -51,5 +52,6 @@ __all__ = [
     "Response",
     "ServerConnection",
     "ServerGone",
+    "StartedCall",
     "prepare_head",
 ]

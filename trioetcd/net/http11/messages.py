@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 HeaderList = Sequence[tuple[bytes, bytes]]
 Headers = dict[bytes, bytes]
@@ -74,6 +74,12 @@ class ServerGone(HttpError):
     """The server closed the connection before completing its response."""
 
 
+class StartedCall(Protocol):
+    """A call that started inline, and whose response takes long to produce."""
+
+    def resume(self) -> Awaitable[object]: ...
+
+
 class Request:
     """A request, with as much of its body as has arrived.
 
@@ -87,9 +93,9 @@ class Request:
         "complete",
         "headers",
         "keep_alive",
-        "memo",
         "method",
         "parts",
+        "route",
         "started_call",
         "target",
         "upgrade",
@@ -117,8 +123,8 @@ class Request:
         self.body: bytes | None = None
         self.parts: list[bytes] = []  # unconsumed body data, from at most one read
         self.complete = False  # the last byte of the body has arrived
-        self.started_call: Any = None  # the state of its inline call, when the connection's task has to finish it
-        self.memo: Any = None  # caches a value derived only from the request line and headers
+        self.started_call: StartedCall | None = None  # for the connection's task to finish
+        self.route: object = None  # the application's, derived only from the request line and headers
 
     def again(self, body_bytes: int, body: bytes | None = None) -> Request:
         """Return a copy with a different body, if it has arrived. The headers are shared and must not be modified."""
@@ -134,7 +140,7 @@ class Request:
         request.parts = []
         request.complete = body is not None
         request.started_call = None
-        request.memo = None
+        request.route = None
         return request
 
     def take_parts(self) -> bytes:

@@ -52,7 +52,7 @@ class Reaper:
                     await self._work.wait()
                 await trio.sleep(self._sweep_seconds)
                 for guard in self._sweep(nursery, trio.current_time()):
-                    pace(guard.end)  # thousands that were opened together time out together
+                    pace(partial(self._close, guard))  # thousands that were opened together time out together
 
     def _sweep(self, nursery: trio.Nursery, now: float) -> list[_Guard]:
         """Check the connections and return those that have timed out."""
@@ -76,13 +76,16 @@ class Reaper:
                 overdue.append(guard)
         return overdue
 
+    def _close(self, guard: _Guard) -> None:
+        if guard not in self._active and guard not in self._idle:  # otherwise it was active since it timed out
+            guard.scope.cancel()
+
     def _deactivate(self, guard: _Guard) -> None:
         self._active.remove(guard)
-        guard.connection.on_activity = partial(self._activate, guard)
+        guard.connection.when_active(partial(self._activate, guard))
 
     def _activate(self, guard: _Guard) -> None:
         """Include a new or newly active connection in future sweeps."""
-        guard.connection.on_activity = None
         guard.seen = None
         self._idle.pop(guard, None)
         self._active.add(guard)
@@ -99,8 +102,3 @@ class _Guard:
         self.scope = scope
         self.seen: tuple[Phase, int] | None = None
         self.since = trio.current_time()
-
-    def end(self) -> None:
-        """Cancel the connection, unless it has become active again."""
-        if self.connection.on_activity is not None:
-            self.scope.cancel()

@@ -19,7 +19,15 @@ import trio
 
 from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.incoming import Incoming, ReplayStream
-from trioetcd.net.http11.messages import RECEIVE_BYTES, BadRequest, BodyTooLarge, HeaderList, Limits, Request
+from trioetcd.net.http11.messages import (
+    RECEIVE_BYTES,
+    BadRequest,
+    BodyTooLarge,
+    HeaderList,
+    Limits,
+    Request,
+    StartedCall,
+)
 from trioetcd.net.http11.outgoing import Outgoing
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.http11.responses import CONTINUE, ONE_CHUNK, DateField, bad_request, prepare_head
@@ -83,8 +91,7 @@ class ServerConnection:
     ) -> None:
         self.limits = limits or Limits()
         self.requests_served = 0
-        self.on_activity: Callable[[], object] | None = None
-        """Called when data arrives and after the connection's task has handled a request."""
+        self._on_activity: Callable[[], None] | None = None
         self._stream = stream
         self._reader = RequestReader(
             header_cache=HeaderCache() if header_cache is None else header_cache,
@@ -107,6 +114,15 @@ class ServerConnection:
         self._error: Exception | None = None
         self._returned = False  # `_request` was started inline, and the task must finish it
 
+    def when_active(self, call: Callable[[], None]) -> None:
+        """Schedule `call` for when data arrives or the connection's task has handled a request."""
+        self._on_activity = call
+
+    def _note_activity(self) -> None:
+        call, self._on_activity = self._on_activity, None
+        if call is not None:
+            call()
+
     # -- requests
 
     async def next_request(self, begin: Begin | None = None) -> Request | None:
@@ -117,8 +133,8 @@ class ServerConnection:
         """
         assert self._request is None, "respond to the current request before reading the next"
         while not self._last or self._returned:
-            if self.on_activity is not None:
-                self.on_activity()
+            if self._on_activity is not None:
+                self._note_activity()
             if self._returned:
                 self._returned = False
                 return self._request
@@ -196,8 +212,8 @@ class ServerConnection:
         """Try to start a request inline. Return True if the connection's task must take over."""
         stream = self._shared_stream
         assert stream is not None, "inline calls require a reader"
-        if self.on_activity is not None and data:
-            self.on_activity()
+        if self._on_activity is not None and data:
+            self._note_activity()
         if not data:
             self._incoming.has_ended = True
             return True
@@ -231,7 +247,7 @@ class ServerConnection:
         stream.send_or_buffer(self._encode_stream(head, data))
         self._end_inline(stream)
 
-    def return_inline(self, started_call: object) -> None:
+    def return_inline(self, started_call: StartedCall) -> None:
         """Hand an inline request back to the connection's task, for a response that takes long to produce.
 
         `next_request` returns the request with its `started_call` attribute set to the given value.

@@ -16,7 +16,7 @@ from trioetcd.api.sliced import is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.compaction import Compactor
-from trioetcd.node.calls import CallContext, Later, WouldBlock, run_steps
+from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
@@ -89,7 +89,7 @@ class KvService:
         """Read a key range. The read is linearizable unless `serializable` is set."""
         context = context._replace(encoding=None)  # callers may need decoded key-values
         await self._catch_up(request)
-        return await run_steps(partial(self.begin_range, has_waited=True), self.finish_range, request, context)
+        return await run_two_steps(partial(self.begin_range, has_waited=True), self.finish_range, request, context)
 
     def begin_range(self, request: m.RangeRequest, _: CallContext, waiter: Waiter, *, has_waited: bool = False) -> bool:
         check_range(request)
@@ -124,7 +124,7 @@ class KvService:
             for op in (*request.success, *request.failure)
         )
 
-    def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Later:
+    def finish_range(self, request: m.RangeRequest, context: CallContext, _: None) -> m.RangeResponse | Deferred:
         self._authenticator.check_read(context, request)
         if self._machine.standby.active and not request.serializable:
             raise ApiError(*READ_ONLY)
@@ -136,7 +136,7 @@ class KvService:
             durations.range[False].observe(durations.clock() - started)
             raise
         if isinstance(response, Unfinished):
-            return Later(partial(self._continue_range, response, request, context, started))
+            return Deferred(partial(self._continue_range, response, request, context, started))
         durations.range[True].observe(durations.clock() - started)
         self._headers.complete(response.header)
         return response
@@ -208,12 +208,12 @@ class KvService:
 
     def finish_put(
         self, _: m.PutRequest, __: CallContext, applied: m.PutResponse | Unfinished[m.PutResponse]
-    ) -> m.PutResponse | Later:
+    ) -> m.PutResponse | Deferred:
         return self._finish_write(applied)
 
-    def _finish_write(self, applied: Response | Unfinished[Response]) -> Response | Later:
+    def _finish_write(self, applied: Response | Unfinished[Response]) -> Response | Deferred:
         if isinstance(applied, Unfinished):
-            return Later(partial(self._continue_response, applied.steps))
+            return Deferred(partial(self._continue_response, applied.steps))
         self._headers.complete(applied.header)
         return applied
 
@@ -246,7 +246,7 @@ class KvService:
         _: m.DeleteRangeRequest,
         __: CallContext,
         applied: m.DeleteRangeResponse | Unfinished[m.DeleteRangeResponse],
-    ) -> m.DeleteRangeResponse | Later:
+    ) -> m.DeleteRangeResponse | Deferred:
         return self._finish_write(applied)
 
     # -- transactions
@@ -256,7 +256,7 @@ class KvService:
         if not is_read_only(request):
             return await self._writes.run(self.begin_txn, self.finish_txn, request, context)
         await self._catch_up(request)
-        return await run_steps(partial(self.begin_txn, has_waited=True), self.finish_txn, request, context)
+        return await run_two_steps(partial(self.begin_txn, has_waited=True), self.finish_txn, request, context)
 
     def begin_txn(
         self, request: m.TxnRequest, context: CallContext, waiter: Waiter, *, has_waited: bool = False
@@ -275,7 +275,7 @@ class KvService:
 
     def finish_txn(
         self, request: m.TxnRequest, context: CallContext, applied: m.TxnResponse | Unfinished[m.TxnResponse] | None
-    ) -> m.TxnResponse | Later:
+    ) -> m.TxnResponse | Deferred:
         """Complete an applied transaction's response, or execute a read-only transaction."""
         if applied is not None:
             return self._finish_write(applied)
@@ -284,7 +284,7 @@ class KvService:
             raise ApiError(*READ_ONLY)
         response = read_txn(self._machine.store, request)
         if isinstance(response, Unfinished):
-            return Later(partial(self._continue_read, response, read_txn, request, context))
+            return Deferred(partial(self._continue_read, response, read_txn, request, context))
         self._headers.complete(response.header)
         return response
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, nullcontext
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -40,6 +40,13 @@ class WatchMessage(NamedTuple):
     delivery: WatchDelivery
 
 
+class InlineSender(Protocol):
+    """Sends a stream's responses from the task that produced them. Implemented by `frontend.pump.Pump`."""
+
+    def send_nowait(self, response: object) -> bool:
+        """Send the response, or return False if that would block."""
+
+
 class WatchSession:
     """A watch stream. One task may call `handle` while another waits in `receive`."""
 
@@ -64,11 +71,9 @@ class WatchSession:
         self._sending_since = 0.0
         self._is_leaderless = False
         self._stream = WatchStream(machine.watch_hub, self._note_queued)
-        self._is_awaited = False  # a task waits in `receive`, and has not been woken
+        self._sender: InlineSender | None = None  # present while a task waits in `receive` and has not been woken
         self._error: Exception | None = None  # from sending inline; raised by `receive`
         self._held: WatchMessage | None = None  # dequeued but not yet sent
-        self.send_nowait: Callable[[WatchMessage], bool] | None = None
-        """Sends a message inline. If it returns False, `receive` returns the message instead."""
 
     def handle(self, request: m.WatchRequest) -> None:
         """Handle a request, queuing any response for `receive`. Empty requests are ignored, as in etcd."""
@@ -92,8 +97,11 @@ class WatchSession:
         """Whether to keep reading requests. This backpressure is the only bound on their queued responses."""
         return self._stream.has_capacity
 
-    async def receive(self) -> WatchMessage:
-        """Wait for the next response. Safe to cancel. Raises `ApiError` if the server terminates the stream."""
+    async def receive(self, sender: InlineSender | None = None) -> WatchMessage:
+        """Wait for the next response. Safe to cancel. Raises `ApiError` if the server terminates the stream.
+
+        During the wait, responses go straight to `sender`. Only one that it cannot send is returned.
+        """
         while True:
             if self._error is not None:
                 raise self._error
@@ -102,25 +110,25 @@ class WatchSession:
             message = self._next_message()
             if message is not None:
                 return message
-            self._is_awaited = True
+            self._sender = sender
             try:
                 await self._queued.wait()
             finally:
-                self._is_awaited = False
+                self._sender = None
 
     def _note_queued(self) -> None:
         """Send the queued messages inline, or wake the stream's task. Runs in the applier, so it must not raise."""
-        if self._is_awaited and self.send_nowait is not None and not self._is_leaderless:
+        if self._sender is not None and not self._is_leaderless:
             try:
                 while (message := self._next_message()) is not None:
-                    if not self.send_nowait(message):
+                    if not self._sender.send_nowait(message):
                         self._held = message
                         break
                 else:
                     return
             except Exception as error:  # noqa: BLE001 # raised again by `receive`
                 self._error = error
-        self._is_awaited = False  # later messages must not overtake the held message
+        self._sender = None  # later messages must not overtake the held message
         self._queued.set()
 
     def _next_message(self) -> WatchMessage | None:
@@ -151,7 +159,6 @@ class WatchSession:
     def close(self) -> None:
         """Cancel all of the stream's watchers."""
         self._stream.close()
-        self.send_nowait = None
 
     def _next(self) -> WatchDelivery | None:
         piece = next(self._pieces, None)

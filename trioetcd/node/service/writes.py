@@ -9,22 +9,35 @@ This member may not have applied a recent grant yet, so a denial is final only a
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol
 
 from trioetcd.api.errors import ApiError
 from trioetcd.node.auth.authenticator import Authenticator
-from trioetcd.node.calls import CallContext, Later, WouldBlock, run_steps
+from trioetcd.node.calls import (
+    CallContext,
+    Finish,
+    Request_contra,
+    Response_co,
+    Result_contra,
+    WouldBlock,
+    run_two_steps,
+)
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
+from trioetcd.node.parking import Waiter
 from trioetcd.raft.types import make
 from trioetcd.storage.requests import RaftRequest
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
+
+class BeginWrite(Protocol[Request_contra]):
+    """A `Begin` that calls `Writes.admit` before it reads the store."""
+
+    def __call__(
+        self, request: Request_contra, context: CallContext, waiter: Waiter, /, *, has_waited: bool = False
+    ) -> bool: ...
 
 
 class Writes:
@@ -58,16 +71,16 @@ class Writes:
 
     async def run(
         self,
-        begin: Callable[..., bool],
-        finish: Callable[[Request, CallContext, Any], Response | Later],
-        request: Request,
+        begin: BeginWrite[Request_contra],
+        finish: Finish[Request_contra, Result_contra, Response_co],
+        request: Request_contra,
         context: CallContext,
-    ) -> Response:
-        """Run the two steps of a write. `begin` takes `has_waited`, and must call `admit` before reading the store."""
+    ) -> Response_co:
+        """Run the two steps of a write, waiting first if it cannot begin immediately."""
         with suppress(WouldBlock):
-            return await run_steps(begin, finish, request, context)
+            return await run_two_steps(begin, finish, request, context)
         await self._wait(request, context)
-        return await run_steps(partial(begin, has_waited=True), finish, request, context)
+        return await run_two_steps(partial(begin, has_waited=True), finish, request, context)
 
     async def submit(self, op: object, context: CallContext) -> Any:
         """Admit, replicate and apply a write that has no inline form, and return its response."""
