@@ -48,7 +48,11 @@ def by_watch(responses: list[m.WatchResponse]) -> dict[object, list[object]]:
     for response in responses:
         # The proxy confirms a cancellation itself, with the latest revision that it knows.
         comparable = replace(response, header=None) if response.canceled else response
-        seen.setdefault(response.watch_id, []).extend(response.events or [comparable])
+        messages = seen.setdefault(response.watch_id, [])
+        # A progress notification can make the proxy merge two watches, and the second one then repeats it.
+        is_notification = response.watch_id >= 0 and not (response.events or response.created or response.canceled)
+        if not (is_notification and messages[-1:] == [response]):
+            messages.extend(response.events or [comparable])
     return seen
 
 
