@@ -5,18 +5,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.client.flavors import FLAVORS, Flavor, for_each_client
+from tests.harness.servers import lone_member, running
 from trioetcd import client as core
 from trioetcd.api import messages as m
 from trioetcd.client import LeaseLost, aio, blocking, put_op
 from trioetcd.testing.server import MemoryServer
+from trioetcd.testing.virtual import VirtualEtcd
 
 HOLDERS = {
     "lock": lambda client: client.lock("name", ttl=60),
@@ -37,8 +41,12 @@ async def keys(client: Any) -> list[bytes]:
     return [pair.key for pair in (await client.get("", prefix=True)).kvs]
 
 
-async def soon(flavor: Flavor, client: Any, call: Callable[[Any], Awaitable[Any]]) -> Any:
-    return await flavor.within(10, client, call)
+def add_app_user(root: blocking.Client, access: m.PermissionType) -> None:
+    root.call(m.AuthRoleAddRequest(name="app"))
+    permission = m.Permission(permType=access, key=b"app/", range_end=b"app0")
+    root.call(m.AuthRoleGrantPermissionRequest(name="app", perm=permission))
+    root.call(m.AuthUserAddRequest(name="app", password="secret"))
+    root.call(m.AuthUserGrantRoleRequest(user="app", role="app"))
 
 
 # -- transactions
@@ -137,11 +145,7 @@ async def test_a_queue_delivers_only_its_own_items(flavor: Flavor, etcd: MemoryS
 @for_each_client
 async def test_a_queue_needs_permission_only_for_its_folder(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
-        root.call(m.AuthRoleAddRequest(name="app"))
-        permission = m.Permission(permType=m.PermissionType.READWRITE, key=b"app/", range_end=b"app0")
-        root.call(m.AuthRoleGrantPermissionRequest(name="app", perm=permission))
-        root.call(m.AuthUserAddRequest(name="app", password="secret"))
-        root.call(m.AuthUserGrantRoleRequest(user="app", role="app"))
+        add_app_user(root, m.PermissionType.READWRITE)
         async with flavor.connect(etcd.endpoints, credentials=("app", "secret")) as client:
             queue = client.queue("app/jobs")
             for item in "1234":
@@ -197,7 +201,7 @@ async def test_a_holder_is_interrupted_when_its_key_is_deleted(
                         other.delete(pair.key)
                 if compacts:
                     other.compact(other.put("unrelated").header.revision)
-                await soon(flavor, client, lambda client: client.queue("empty").get())
+                await flavor.within(10, client, lambda client: client.queue("empty").get())
         assert (await client.leases()).leases == []
 
 
@@ -229,7 +233,31 @@ async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryS
                 pass
 
 
+async def test_a_lock_timeout_tells_an_outage_from_a_holder(autojump_clock: MockClock) -> None:
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await client.put("connected")
+        await etcd.pause(0)
+        started_at = trio.current_time()
+        with pytest.raises(core.Unavailable, match="did not respond in time"):
+            async with client.lock("name", timeout=1):
+                pytest.fail("the lock was acquired without a server")
+        assert 6 <= trio.current_time() - started_at < 7
+
+
 # -- registrations
+
+
+@for_each_client
+async def test_a_registration_works_without_permission_to_read(flavor: Flavor) -> None:
+    with MemoryServer(auth=True) as etcd, etcd.connect() as root:
+        add_app_user(root, m.PermissionType.WRITE)
+        async with flavor.connect(etcd.endpoints, credentials=("app", "secret")) as client:
+            async with client.register("app/service", "up"):
+                with pytest.raises(core.PermissionDenied):  # the registration's watch is rejected meanwhile
+                    async with client.watch("app/service"):
+                        pass
+                assert root.get_value("app/service") == b"up"
+            assert root.get_value("app/service") is None
 
 
 @for_each_client
@@ -247,7 +275,7 @@ async def test_a_registration_is_restored_after_another_instance_exits(flavor: F
             return changes + [await next_change(watch) for _ in range(2)]
 
     async with flavor.connect(etcd.endpoints) as client:
-        assert await soon(flavor, client, run) == [b"first", b"second", None, b"first", None, b"first"]
+        assert await flavor.within(10, client, run) == [b"first", b"second", None, b"first", None, b"first"]
         assert await keys(client) == []
 
 
@@ -269,3 +297,21 @@ async def test_a_quiet_watch_survives_a_compaction_and_a_restart(flavor: Flavor,
         with etcd.connect() as other:
             other.put("quiet", "after")
         assert [event.value for event in (await watch.next_response()).events] == [b"after"]
+
+
+@pytest.mark.process
+def test_a_quiet_watch_follows_the_periodic_notifications_of_etcd(tmp_path: Path) -> None:
+    server = lone_member("newest-etcd", tmp_path, extra=["--watch-progress-notify-interval=100ms"])
+    with running(server), blocking.connect([server.client_url]) as client, client.watch("quiet") as watch:
+        for _ in range(3):
+            revision = client.put("busy").header.revision
+        client.compact(revision)
+        with client.watch("other", progress_notify=True) as other:
+            for _ in range(2):  # a full interval passes between them
+                other.next_response()
+        server.kill()
+        server.spawn()
+        server.wait_ready()
+        with blocking.connect([server.client_url]) as writer:
+            writer.put("quiet", "after")
+        assert next(watch).value == b"after"
