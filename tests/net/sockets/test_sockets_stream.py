@@ -7,6 +7,7 @@ import socket
 
 import pytest
 import trio
+from trio.testing import check_one_way_stream
 
 from trioetcd.net.http11 import BodyTooLarge, ServerConnection
 from trioetcd.net.sockets import LeanSocketStream
@@ -15,6 +16,19 @@ from trioetcd.net.sockets import LeanSocketStream
 async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
     ours, theirs = trio.socket.socketpair(socket.AF_UNIX)
     return LeanSocketStream.take_over(trio.SocketStream(ours)), trio.SocketStream(theirs)
+
+
+async def test_it_passes_trios_stream_check_once_send_all_is_a_checkpoint(autojump_clock: object) -> None:
+    class Yielding(LeanSocketStream):
+        async def send_all(self, data: bytes) -> None:
+            await trio.lowlevel.checkpoint()
+            await super().send_all(data)
+
+    async def make_pair() -> list[LeanSocketStream]:
+        return [Yielding.take_over(trio.SocketStream(sock)) for sock in trio.socket.socketpair()]
+
+    with trio.fail_after(10):
+        await check_one_way_stream(make_pair, None)
 
 
 async def test_bytes_both_ways_and_eof() -> None:

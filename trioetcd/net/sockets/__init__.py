@@ -2,7 +2,7 @@
 
     accept, BurstListener   accept connections
     connect, step_timeout   open connections, even if DNS is slow
-    LeanSocketStream        a Trio stream with less overhead than `trio.SocketStream`
+    LeanSocketStream        a stream with less overhead than `trio.SocketStream`, which rarely yields when sending
     EpollReader             waits on all sockets and dispatches data as soon as it arrives
     pace                    spreads mass disconnects over several event loop iterations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import socket
 from collections.abc import Callable
@@ -33,7 +34,9 @@ class LeanSocketStream(InlineStream):
     after every send. Avoiding both saves about a third of the event loop's cost per request. A shared `reader` reduces
     the cost further.
 
-    `receive_some` is always a checkpoint. `send_all` is a checkpoint only when the socket's buffer is full.
+    This is not a drop-in `trio.abc.Stream`. Unless the socket's buffer is full, `send_all` is not a checkpoint and does
+    not detect concurrent senders, so a loop that only sends must yield by itself. Sending after `send_eof` raises
+    `BrokenResourceError` instead of `ClosedResourceError`.
     """
 
     def __init__(self, sock: socket.socket, *, reader: EpollReader | None = None) -> None:
@@ -88,12 +91,15 @@ class LeanSocketStream(InlineStream):
         return f"[{host}]:{name[1]}" if ":" in host else f"{host}:{name[1]}"
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        size = _RECEIVE_BYTES if max_bytes is None else operator.index(max_bytes)
+        if size < 1:
+            raise ValueError("max_bytes must be >= 1")
         while True:
             self._raise_if_closed()
             try:
                 await self._wait_input()
-                data = self._receive(max_bytes or _RECEIVE_BYTES)
-                if self._reader is not None and len(data) == (max_bytes or _RECEIVE_BYTES):
+                data = self._receive(size)
+                if self._reader is not None and len(data) == size:
                     self._reader.more_may_be_there(self._fd)
                 return data
             except BlockingIOError:
@@ -239,6 +245,8 @@ class LeanSocketStream(InlineStream):
         if self.unsent:
             await self.finish_sending()
         view = memoryview(data)
+        if not view:
+            self._raise_if_closed()
         while view:
             sent = self.send_nowait(view)
             view = view[sent:]
