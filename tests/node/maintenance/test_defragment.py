@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -176,6 +177,21 @@ async def test_passes_do_not_grow_leveldbs_own_files(
         await member.stop()
     assert max(sizes) <= 24 << 10
     assert sum(file.stat().st_size for file in (tmp_path / "data/member").glob("db*/*")) < 40_000
+
+
+async def test_a_member_without_free_descriptors_keeps_running(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    def fail(_: Path) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async with member_on(tmp_path / "data") as member:
+        await member.start()
+        with monkeypatch.context() as patch:
+            patch.setattr("os.scandir", fail)
+            await trio.sleep(2 * defragment.CHECK_SECONDS)
+        await member.client.put("key", "value")
+        await member.stop()
 
 
 def test_pieces_are_cut_by_size_and_always_advance() -> None:

@@ -90,7 +90,10 @@ class Defragmenter:
         machine, disk_checked = self._machine, trio.current_time()
         while True:
             await trio.sleep(CHECK_SECONDS)
-            await self.tidy()
+            try:
+                await self._tidy()
+            except TidyingFailed as error:
+                self._log.warning("postponed trimming LevelDB's log and manifest", error=str(error))
             is_due = self._is_due()
             if not is_due and trio.current_time() >= disk_checked + DISK_CHECK_SECONDS:
                 # Deleted data stays in the tables if a crash interrupted a pass, and so does overwritten metadata.
@@ -110,22 +113,19 @@ class Defragmenter:
             and 100 * machine.size_bytes() >= QUOTA_PERCENT * self._quota_bytes
         )
 
-    async def tidy(self) -> None:
+    async def _tidy(self) -> None:
         """Run the engine's own maintenance, if it needs any. Applied changes stay in the write buffer meanwhile."""
         async with self._engine_lock:
             steps = self._machine.engine.tidy()
             if steps is None:
                 return
             async with self._write_behind.paused():
-                try:
-                    with trio.CancelScope(shield=True):  # the engine cannot be written between two steps
-                        for step in steps:
-                            if step is None:
-                                await trio.sleep(_READERS_SECONDS)
-                            else:
-                                await self._run_blocking(step)
-                except TidyingFailed as error:
-                    self._log.warning("postponed trimming LevelDB's log and manifest", error=str(error))
+                with trio.CancelScope(shield=True):  # the engine cannot be written between two steps
+                    for step in steps:
+                        if step is None:
+                            await trio.sleep(_READERS_SECONDS)
+                        else:
+                            await self._run_blocking(step)
 
     async def _reclaim(self) -> None:
         machine = self._machine

@@ -37,4 +37,4 @@ class EngineClosed(Exception):
 
 
 class TidyingFailed(Exception):
-    """A step of `Engine.tidy` failed without harming the database. A later call tries again."""
+    """`Engine.tidy` failed without harming the database. A later call tries again."""

@@ -19,7 +19,7 @@ The bindings contain LevelDB 1.22 and 1.23. These known bugs apply, with their n
 - Version 1.22 does not sync a new database's first manifest (189), so `open` restarts such a creation.
 - Old logs are not synced, and torn logs are misread (193, 251). See `leveldb_log.py`.
 - CURRENT is renamed and old files are deleted with no directory sync in between (195). This needs a file system that
-  keeps the order of changes to one directory, as ext4, XFS and APFS do.
+  keeps the order of changes to one directory, as ext4 does.
 - Errors from closing a log are ignored (1081), and those of a manual merge are not returned. `leveldb_log.py` detects
   a short log, and LevelDB fails the next write after a failed merge.
 - LOG and the manifest grow until the database is closed, so `tidy` reopens it from time to time.
@@ -249,7 +249,10 @@ class LevelEngine:
         self._main.review_views()
         if self._copy is not None and not self._copy.is_in_use:
             return iter([self._discard_copy])
-        size_bytes = bookkeeping_bytes(self._path)
+        try:
+            size_bytes = bookkeeping_bytes(self._path)
+        except OSError as error:  # such as having no file descriptor left, which must not stop the member
+            raise TidyingFailed(f"cannot list {self._path}: {error}") from error
         limit_bytes = BOOKKEEPING_BYTES + self.range_bytes(b"", _LAST) // _DATA_PER_BOOKKEEPING_BYTE
         is_overdue = size_bytes > _OVERDUE_FACTOR * limit_bytes
         if is_overdue and self._copy is not None:
@@ -301,7 +304,7 @@ class LevelEngine:
         copy, self._copy = self._copy, None
         if copy is not None:
             copy.database.close()
-            shutil.rmtree(copy.path)
+            shutil.rmtree(copy.path, ignore_errors=True)  # the next copy or the next start removes any remains
 
     def close(self) -> None:
         self._database.close()

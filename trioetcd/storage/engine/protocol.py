@@ -106,7 +106,8 @@ class Engine(Reader, Protocol):
     def tidy(self) -> TidySteps | None:
         """Limit what open views and the engine's own bookkeeping keep on disk. Call this about once per second.
 
-        If steps are returned, run all of them. Only reads may run meanwhile. A step may raise `TidyingFailed`.
+        If steps are returned, run all of them. Only reads may run meanwhile. This and any step may raise
+        `TidyingFailed`.
         """
         ...
 
