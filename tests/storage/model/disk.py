@@ -54,13 +54,18 @@ class Disk:
         self._library.record(ctypes.c_ulong(0))
         return moment
 
-    def lose_power(self, moment: int, random: Random) -> None:
-        """Replace `root` with what a power loss at `moment` could leave. All files must be closed."""
+    def copy_after_power_loss(self, moment: int, random: Random, path: Path) -> None:
+        """Create `path` with what a power loss at `moment` could leave of `root`. This stops the recording."""
         self.close()
         image = _Image(self._journal.read_text().splitlines()[: moment + 1], self._vault, random)
-        inode = self.root.stat().st_ino
+        image.write_directory(self.root.stat().st_ino, path)
+
+    def lose_power(self, moment: int, random: Random) -> None:
+        """Replace `root` with what a power loss at `moment` could leave. All files must be closed."""
+        left = self.root.with_name("left")
+        self.copy_after_power_loss(moment, random, left)
         shutil.rmtree(self.root)
-        image.write_directory(inode, self.root)
+        left.rename(self.root)
         self.sync_all()
 
 
@@ -70,7 +75,7 @@ class _Image:
     def __init__(self, events: list[str], vault: Path, random: Random) -> None:
         self._vault = vault
         self._random = random
-        self._loss = random.choice(["all", "all", "some", "some", "some", "none"])
+        self._loss = random.choice(["all", "all", "some", "some", "some", "whole writes", "whole writes", "none"])
         self._sizes: defaultdict[int, list[int]] = defaultdict(lambda: [0])
         self._listings: defaultdict[int, list[Listing]] = defaultdict(lambda: [{}])
         for number, event in enumerate(events):
@@ -96,7 +101,7 @@ class _Image:
 
     def write_directory(self, inode: int, path: Path) -> None:
         path.mkdir()
-        listings = self._listings[inode]
+        listings = self._listings[inode][-1:] if self._loss == "whole writes" else self._listings[inode]
         listing = self._choose(listings)
         names = {(name, one) for state in listings for name, one in state.items()}
         has_rename = len(names) > len({one for _, one in names})

@@ -19,7 +19,6 @@ from trioetcd.storage.filesystem import DiskFailure
 STEPS = 70
 WEIGHTS = {
     "write": 20,
-    "write_many": 5,
     "delete_many": 4,
     "write_large_batch": 3,
     "step_flush": 12,
@@ -34,16 +33,15 @@ WEIGHTS = {
     "tidy": 5,
     "check_size": 2,
     "barrier": 4,
-    "barrier_over_two_logs": 3,
+    "barrier_over_two_logs": 5,
     "write_synced": 2,
     "install": 3,
     "restart": 2,
     "crash": 3,
     "fail_sync": 1,
     "damage_a_copy": 3,
-    "run_earlier_release": 2,
-    "reclaim_under_a_view": 2,
 }
+LARGE_WEIGHTS = {"write_many": 6, "run_earlier_release": 3, "reclaim_under_a_view": 3}
 KEYS_MAX = 25_000
 SPLIT_KEYS = 6000  # with long keys and their deletion markers, enough for three tables
 Contents = dict[bytes, bytes]
@@ -77,7 +75,8 @@ class OpenReader(NamedTuple):
 
 class EngineScenario(Scenario):
     def run(self) -> None:
-        self.choose_weights(WEIGHTS)
+        is_large = self.random.random() < 0.3  # several tables of data make every step slow
+        self.choose_weights(WEIGHTS | LARGE_WEIGHTS if is_large else WEIGHTS)
         self.contents: Contents = {}
         self.batches: list[Batch] = []  # all changes in order; a position is an index
         self.used_keys = [b"", b"\0", b"a", b"a\0", b"a\0\0", b"m", b"z", b"\xff"]
@@ -99,6 +98,8 @@ class EngineScenario(Scenario):
                     continue
             moment = self.choose_crash_moment()
             self.close()
+            for engine, durable in self.other_recoveries(moment):
+                self.position_of(dict(engine.range(b"", None)), durable)
             self.lose_power(moment)
         self.open()
         self.compact_in_pieces()
@@ -118,12 +119,12 @@ class EngineScenario(Scenario):
         self.folder.discard_received()
         self.expect_only_the_active_engine()
         self.contents = dict(self.engine.range(b"", None))
-        del self.batches[self.position_of(self.contents, "after recovery") :]
+        del self.batches[self.position_of(self.contents, self.durable) :]
         self.promise(len(self.batches))  # LevelDB moves the recovered log into a synced table
-        self.engine.on_write = self.random.choice([None, lambda: None, lambda: None])
+        self.engine.on_write = None if self.random.random() < 0.2 else lambda: None
         self.flushing, self.flushed = None, len(self.batches)
 
-    def position_of(self, found: Contents, when: str) -> int:
+    def position_of(self, found: Contents, durable: int) -> int:
         """Return the last position with these contents. It must not be before the durable one."""
         contents: Contents = {}
         matches = []
@@ -132,8 +133,10 @@ class EngineScenario(Scenario):
             if contents == found:
                 matches.append(position)
         if not matches:
-            expect_same(f"{when}, the contents match no position", sorted(found.items()), sorted(contents.items()))
-        assert matches[-1] >= self.durable, f"{when}, the position is {matches[-1]}, but {self.durable} was durable"
+            expect_same(
+                "after recovery, the contents match no position", sorted(found.items()), sorted(contents.items())
+            )
+        assert matches[-1] >= durable, f"after recovery, the position is {matches[-1]}, but {durable} was durable"
         return matches[-1]
 
     def close(self) -> None:
@@ -211,6 +214,7 @@ class EngineScenario(Scenario):
         self.engine.write(self.record(self.random_batch() if batch is None else batch))
         if self.engine.on_write is None:
             self.flushed = len(self.batches)
+            self.disk.observe()  # so that a log can be cut exactly between two batches
         self.check_keys(self.engine, self.contents, [key for key, _ in self.batches[-1][:12]])
 
     def write_many(self, count: int | None = None) -> None:
@@ -250,7 +254,24 @@ class EngineScenario(Scenario):
         if step == "done":
             self.flushing, self.flushed = None, max(self.flushed, self.flush_end)
         elif step is not None:
+            self.check_buffer()
             step()
+            self.disk.observe()
+            self.check_buffer()
+
+    def check_buffer(self) -> None:
+        """Read the latest changes while a flush holds some of them, sometimes after changing them again."""
+        random = self.random
+        keys = [key for batch in self.batches[-4:] for key, _ in batch[:5]]
+        if keys and len(self.contents) < 3000 and random.random() < 0.3:
+            if random.random() < 0.5:
+                self.write([(random.choice(keys), random.choice([None, b"", random.randbytes(5)]))])
+            with self.engine.view() as view:
+                for reader in (self.engine, view):
+                    self.check_keys(reader, self.contents, keys)
+                    start, end = sorted(random.choices(keys, k=2))
+                    for bounds in ((start, end), (start, None)):
+                        expect_same("a range during a flush", reader.range(*bounds), between(self.contents, *bounds))
 
     def flush(self) -> None:
         while self.flushing is not None or self.flushed < len(self.batches):
@@ -279,11 +300,10 @@ class EngineScenario(Scenario):
         self.flush()
         self.engine.settle()
         self.disk.stall_ms.value = 100
-        self.write([(b"filler", self.random.randbytes(300_000))])
-        self.flush()
-        self.write([(b"filler", None), (b"m", self.random.randbytes(8))])
-        self.flush()
-        self.random.choice([self.barrier, self.barrier, self.write_synced, self.crash])()
+        for size in (10, 10, 300_000, 10):
+            self.write([(b"filler", self.random.randbytes(size)), (b"m%d" % len(self.batches), b"")])
+            self.flush()
+        self.random.choice([self.barrier, self.write_synced, self.crash, self.barrier, self.crash])()
         self.disk.stall_ms.value = 0
 
     def write_synced(self) -> None:
@@ -448,6 +468,7 @@ class EngineScenario(Scenario):
         is_idle = not self.readers and not (self.directory / "db.snap-reopen").exists()
         if is_overdue:  # views may expire
             self.readers = [reader for reader in self.readers if reader.view is None]
+        moment = self.disk.moment
         for step in self.engine.tidy() or ():
             if step is not None:
                 step()
@@ -461,6 +482,8 @@ class EngineScenario(Scenario):
         if self.random.random() < 0.3:
             self.write()
             self.barrier()
+        if self.disk.moment > moment + 10:  # the database was reopened
+            self.maybe_crash()
 
     def bookkeeping_size(self) -> int:
         directory = self.directory / "db"

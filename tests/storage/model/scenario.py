@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
 from unittest.mock import patch
@@ -16,6 +17,7 @@ from tests.storage.model.disk import Disk
 from trioetcd.log import null_logger
 from trioetcd.storage.engine import Engine, leveldb
 from trioetcd.storage.engine.folder import LevelEngineFolder
+from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
 from trioetcd.storage.engine.transfer import TransferDamage
 from trioetcd.storage.filesystem import OsFileSystem
 
@@ -43,6 +45,13 @@ def expect_same(what: str, found: Iterable, expected: Iterable) -> None:
         )
 
 
+def recover(folder: LevelEngineFolder, snapshot: int, *, is_created: bool) -> Engine:
+    """Open the engine like `node/startup/bootstrap.py`."""
+    if folder.has_received(snapshot):
+        folder.swap_in(snapshot)
+    return folder.open(create=not is_created)
+
+
 class Scenario:
     """A member's storage through several lives. A position counts the changes that the model has made."""
 
@@ -62,8 +71,8 @@ class Scenario:
         if random.random() < 0.2:
             patches.enter_context(patch.object(Path, "hardlink_to", side_effect=OSError(errno.EPERM, "no hard links")))
         self.directory = disk.root / "member"
-        filesystem = random.choice([OsFileSystem, OsFileSystem, MountedEngine])()
-        self.folder = LevelEngineFolder(directory=self.directory, filesystem=filesystem, log=null_logger())
+        self._filesystem = random.choice([OsFileSystem, OsFileSystem, MountedEngine])()
+        self.folder = LevelEngineFolder(directory=self.directory, filesystem=self._filesystem, log=null_logger())
         self.is_created = False
         self.durable = 0  # the position that must survive a power loss
         self.snapshot = 0  # the position of the last received snapshot, which the WAL would name
@@ -117,11 +126,26 @@ class Scenario:
         promised = [moment for moment, *_ in self._promises if self._step_moment <= moment <= now]
         return self.random.choice([now, self.random.randint(min(self._step_moment, now), now), *promised[-2:]])
 
+    def _promised_at(self, moment: int) -> tuple[int, bool, int, int]:
+        return self._promises[bisect_right(self._promises, moment, key=lambda promise: promise[0]) - 1]
+
+    def other_recoveries(self, latest: int) -> Iterator[tuple[Engine, int]]:
+        """Yield the engine and the durable position after other power losses, at `latest` and in the last step."""
+        moments, root = range(self._step_moment, self.disk.moment), self.disk.root.with_name("other")
+        for moment in [*self.random.sample(moments, min(4, len(moments) // 4)), *[latest] * 2]:
+            self.disk.copy_after_power_loss(moment, self.random, root)
+            _, is_created, durable, snapshot = self._promised_at(moment)
+            if is_created and (root / "member/db/CURRENT").exists():  # CURRENT means that an engine is complete
+                check_tables(root / "member/db", manifest_of(root / "member/db").table_sizes)
+            folder = LevelEngineFolder(directory=root / "member", filesystem=self._filesystem, log=null_logger())
+            with closing(recover(folder, snapshot, is_created=is_created)) as engine:
+                yield engine, durable
+            shutil.rmtree(root)
+
     def lose_power(self, moment: int) -> None:
         self.note("power loss")
         self.disk.lose_power(moment, self.random)
-        last = bisect_right(self._promises, moment, key=lambda promise: promise[0]) - 1
-        _, self.is_created, self.durable, self.snapshot = self._promises[last]
+        _, self.is_created, self.durable, self.snapshot = self._promised_at(moment)
         self.forget_moments()
 
     def forget_moments(self) -> None:
@@ -129,11 +153,8 @@ class Scenario:
         self._step_moment, self._promises = 0, [(0, self.is_created, self.durable, self.snapshot)]
 
     def open_engine(self) -> Engine:
-        """Recover like `node/startup/bootstrap.py`."""
         self._step_moment = self.disk.moment
-        if self.folder.has_received(self.snapshot):
-            self.folder.swap_in(self.snapshot)
-        engine = self.folder.open(create=not self.is_created)
+        engine = recover(self.folder, self.snapshot, is_created=self.is_created)
         self.is_created = True
         self.promise(0)
         return engine
