@@ -1,15 +1,22 @@
-"""Constructs a member and connects its layers. Nothing here runs: `nursery_server` starts the tasks."""
+"""Constructs a member and connects its layers. Nothing here runs: `nursery_server` starts the tasks.
+
+The order is the transport, the Raft loop and the components around it (`node/components.py`), the services, monitoring,
+and the client front end.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 
 from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
+from trioetcd.log import Logger
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
+from trioetcd.node.admission import Admission
 from trioetcd.node.background.auto_compaction import AutoCompactor
 from trioetcd.node.background.file_descriptors import DescriptorMonitor
 from trioetcd.node.background.lease_expiry import LeaseExpiry
@@ -20,14 +27,28 @@ from trioetcd.node.background.versions import VersionMonitor
 from trioetcd.node.background.watches import ProgressNotifier, WatchResync
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
+from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.maintenance.corruption import CorruptionCheck
+from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
 from trioetcd.node.maintenance.space_monitor import SpaceMonitor
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.monitoring.observers import Observers
 from trioetcd.node.monitoring.overview import ClusterOverview, MemberOverview
 from trioetcd.node.peer_handler import PeerHandler
-from trioetcd.node.service.registry import make_services
+from trioetcd.node.service.auth import AuthService
+from trioetcd.node.service.cluster import ClusterService
+from trioetcd.node.service.concurrency import KeyQueues
+from trioetcd.node.service.election import ElectionService
+from trioetcd.node.service.headers import Headers
+from trioetcd.node.service.kv import KvService
+from trioetcd.node.service.lease import LeaseService
+from trioetcd.node.service.lock import LockService
+from trioetcd.node.service.maintenance import MaintenanceService
+from trioetcd.node.service.registry import Services
+from trioetcd.node.service.standby import StandbyService
+from trioetcd.node.service.watch import WatchService
+from trioetcd.node.service.writes import Writes
 from trioetcd.node.startup.bootstrap import Recovered
 from trioetcd.node.startup.preflight import Listeners
 from trioetcd.node.v2.services import V2Services
@@ -41,6 +62,8 @@ from trioetcd.peer.promotion import PromotionForwarder
 from trioetcd.peer.timeouts import PeerTimeouts
 from trioetcd.peer.transport import Transport
 
+_FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at the size of its largest gRPC message
+
 Run = Callable[..., Awaitable[None]]
 """A component's `run` method, suitable for `nursery.start`."""
 
@@ -50,13 +73,13 @@ def make_hash_fetcher(config: MemberConfig, environment: Environment, recovered:
 
 
 class Assembly:
-    """All parts of one member, constructed from the transport up to the client front end."""
+    """All parts of one member."""
 
     def __init__(self, config: MemberConfig, environment: Environment, recovered: Recovered) -> None:
         self._config = config
         self._environment = environment
         self._recovered = recovered
-        self._peer_handler = PeerHandler(machine=recovered.machine, log=environment.log)
+        self._peer_handler = PeerHandler(self, log=environment.log)
         self.reader = EpollReader.create(
             busy_poll=BusyPoll(
                 stopwatch=environment.stopwatch,
@@ -75,16 +98,7 @@ class Assembly:
             transport=self.transport,
             durations=durations,
         )
-        services = make_services(
-            config=config,
-            recovered=recovered,
-            components=components,
-            random=environment.random,
-            wall_clock=environment.wall_seconds,
-            lease_forwarder=self._lease_forwarder,
-            log=environment.log,
-            promotion_forwarder=PromotionForwarder(transport=self.transport),
-        )
+        services = _make_services(config, environment, components, self.transport, self._lease_forwarder)
         self._v2 = V2Services(
             config=config,
             components=components,
@@ -93,15 +107,6 @@ class Assembly:
             cluster_id=recovered.cluster_id,
             wall_seconds=environment.wall_seconds,
             log=environment.log,
-        )
-        self._peer_handler.attach(
-            driver=components.driver,
-            gone_leader=components.gone_leader,
-            snapshotter=components.snapshotter,
-            membership=components.membership,
-            downgrades=components.downgrades,
-            lease_primary=components.lease_primary,
-            promotion=components.promotion,
         )
         self.publisher = Publisher(
             proposals=components.proposals,
@@ -255,3 +260,140 @@ class Assembly:
                 Collector(tracer=tracer, address=config.tracing.address, dialer=environment.dialer, log=log).run
             )
         return runs
+
+
+def _make_services(
+    config: MemberConfig, environment: Environment, components: Components, transport: Transport, leases: LeaseForwarder
+) -> Services:
+    headers = Headers(
+        cluster_id=transport.local.cluster_id,
+        member_id=transport.local.member_id,
+        machine=components.machine,
+        leadership=components.leadership,
+    )
+    leader_calls = LeaderCalls(leadership=components.leadership, timeout_seconds=config.request_timeout_seconds)
+    writes = Writes(
+        authenticator=components.authenticator,
+        reads=components.reads,
+        quota=components.quota,
+        proposals=components.proposals,
+    )
+    kv = KvService(
+        machine=components.machine,
+        durations=components.durations,
+        proposals=components.proposals,
+        writes=writes,
+        reads=components.reads,
+        headers=headers,
+        authenticator=components.authenticator,
+        compactor=components.compactor,
+        quota=components.quota,
+        max_txn_ops=config.max_txn_ops,
+    )
+    watch = WatchService(
+        machine=components.machine,
+        durations=components.durations,
+        headers=headers,
+        authenticator=components.authenticator,
+        leaderless=components.leaderless,
+        fragment_bytes_max=config.max_request_bytes + _FRAGMENT_OVERHEAD_BYTES,
+    )
+    lease = LeaseService(
+        proposals=components.proposals,
+        headers=headers,
+        authenticator=components.authenticator,
+        random=environment.random,
+        ttl_seconds_min=_lease_ttl_seconds_min(config),
+        quota=components.quota,
+        writes=writes,
+        leader_calls=leader_calls,
+        lessor=components.lessor,
+        primary=components.lease_primary,
+        forwarder=leases,
+        leaderless=components.leaderless,
+    )
+    queues = KeyQueues(kv=kv, watch=watch, lease=lease, authenticator=components.authenticator)
+    return Services(
+        kv=kv,
+        watch=watch,
+        lease=lease,
+        lock=LockService(queues=queues, kv=kv),
+        election=ElectionService(queues=queues, kv=kv, headers=headers),
+        cluster=_make_cluster(config, components, headers, leader_calls, transport, environment),
+        maintenance=_make_maintenance(config, components, headers, writes),
+        auth=_make_auth(components, headers, writes, environment.log),
+        standby=StandbyService(components=components, headers=headers),
+        admission=Admission(
+            authenticator=components.authenticator,
+            leadership=components.leadership,
+            membership=components.membership,
+            election_timeout_seconds=config.election_timeout_ms / 1000,
+        ),
+    )
+
+
+def _make_cluster(
+    config: MemberConfig,
+    components: Components,
+    headers: Headers,
+    leader_calls: LeaderCalls,
+    transport: Transport,
+    environment: Environment,
+) -> ClusterService:
+    return ClusterService(
+        machine=components.machine,
+        reads=components.reads,
+        headers=headers,
+        reconfiguration=components.reconfiguration,
+        check=components.reconfig_check,
+        promotion=components.promotion,
+        proposals=components.proposals,
+        known_requests=components.known_requests,
+        max_learners=config.max_learners,
+        leader_calls=leader_calls,
+        forwarder=PromotionForwarder(transport=transport),
+        wall_clock=environment.wall_seconds,
+    )
+
+
+def _make_auth(components: Components, headers: Headers, writes: Writes, log: Logger) -> AuthService:
+    return AuthService(
+        machine=components.machine,
+        proposals=components.proposals,
+        writes=writes,
+        reads=components.reads,
+        headers=headers,
+        authenticator=components.authenticator,
+        tokens=components.tokens,
+        passwords=components.passwords,
+        log=log,
+    )
+
+
+def _make_maintenance(
+    config: MemberConfig, components: Components, headers: Headers, writes: Writes
+) -> MaintenanceService:
+    return MaintenanceService(
+        machine=components.machine,
+        durations=components.durations,
+        driver=components.driver,
+        leadership=components.leadership,
+        membership=components.membership,
+        writes=writes,
+        headers=headers,
+        defragmenter=components.defragmenter,
+        leader_transfer=LeaderTransfer(
+            machine=components.machine,
+            driver=components.driver,
+            leadership=components.leadership,
+            timeout_seconds=config.request_timeout_seconds,
+        ),
+        downgrades=components.downgrades,
+        quota=components.quota,
+    )
+
+
+def _lease_ttl_seconds_min(config: MemberConfig) -> int:
+    """Return 1.5 election timeouts, rounded up to seconds, so that a lease survives a leader change."""
+    milliseconds = 3 * config.election_ticks * config.heartbeat_interval_ms // 2
+    return -(-milliseconds // 1000)
