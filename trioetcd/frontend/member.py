@@ -21,7 +21,7 @@ class Following(Protocol):
 
 
 class Services(Protocol):
-    """The service layer."""
+    """The service layer. A member's is `node.service.registry.Services`."""
 
     def method(self, rpc: Rpc) -> Callable[..., Any] | None:
         """Return the function that authorizes and serves an RPC, or None if the RPC is not implemented.

@@ -31,7 +31,7 @@ BATCHED_PER_ITERATION: Final = 256
 
 
 class StreamingCall(Protocol):
-    """The service side of an open stream."""
+    """The service side of an open stream, such as `_WatchCall`."""
 
     async def handle(self, request: Any) -> None: ...
 

@@ -1,8 +1,8 @@
 """Runs unary RPCs and records their metrics, independently of the transport.
 
 Most calls are inline: they start as soon as the request arrives, and the code that produces the result sends the
-response, without a task (`node/calls.py`). Each transport subclasses `InlineCall`. If `InlineCall.begin` returns False,
-the transport must await `UnaryRpc.call` in a task instead.
+response, without a task (`node/calls.py`). If `InlineCall.begin` returns False, the transport must await
+`UnaryRpc.call` in a task instead.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class UnaryRpc:
 
 
 class InlineCall(Waiter):
-    """A call without a task of its own.
+    """A call without a task of its own. Its transport subclasses it, in `grpc/unary.py` or `v3_http.py`.
 
     `wake`, `fail` and `note_slow` run in the task that has the result: `Applier.run` or `LinearizableReads.run`. They
     never raise: unexpected errors are passed to `abort`.

@@ -88,7 +88,7 @@ class Finish(Protocol[Request_contra, Result_contra, Response_co]):
 
 
 class TwoSteps(NamedTuple):
-    """The two synchronous steps of an RPC, as a front end sees them."""
+    """The two synchronous steps of an RPC. A front end gets them wrapped by `Admission.protect_steps`."""
 
     begin: Begin[object]
     finish: Finish[object, object, object]

@@ -39,7 +39,7 @@ class TransportStatus(NamedTuple):
 
 
 class Transport(Protocol):
-    """Sends messages to the other members. Delivery is best effort, which Raft tolerates."""
+    """Sends messages to the other members, on a best-effort basis. Implemented by `peer.transport.Transport`."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Queue messages without blocking. If a queue is full, drop them and report the peer as unreachable."""

@@ -39,7 +39,7 @@ class SnapshotSink(Protocol):
 
 
 class RaftHandler(Protocol):
-    """The local member's handler for peer messages and requests. Methods that step the core are synchronous."""
+    """The local member's `node.peer_handler.PeerHandler`. Methods that step the core are synchronous."""
 
     def process(self, messages: Sequence[Message]) -> None:
         """Step the core with validated messages, in order."""

@@ -58,7 +58,7 @@ class PendingResponse(Protocol):
 Begin = Callable[[Request, bytes], PendingResponse | None]
 """Starts a request inline, or returns None to leave it to the connection's task. It may respond before returning.
 
-The request object is cached and shared, so the body is passed separately.
+The request object is cached and shared, so the body is passed separately. A member uses `Http1Session._begin`.
 """
 
 

@@ -63,7 +63,7 @@ class EpollReader:
         self._epoll = select.epoll()
         self._watched = 0
         self._waiting: dict[int, trio.lowlevel.Task] = {}
-        self._serving: dict[int, Callable[[], bool]] = {}  # callbacks of waiting tasks
+        self._serving: dict[int, Callable[[], bool]] = {}  # `LeanSocketStream._serve` of each waiting task
         self._ready: set[int] = set()
         self._urgent: set[int] = set()
         self._ended: set[int] = set()

@@ -11,7 +11,7 @@ from trioetcd.net.sockets.outbox import Gathered
 
 
 class InlineReceiver(Protocol):
-    """A connection that receives data by callback, in the task that read the socket."""
+    """A connection that is served in the task that read its socket: `GrpcSession` or `http11.ServerConnection`."""
 
     def data_received(self, data: bytes) -> bool:
         """Process `data`, which is empty at EOF. Return True to wake the connection's task.

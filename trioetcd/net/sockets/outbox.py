@@ -22,7 +22,7 @@ _GROUP: Final = 16
 
 
 class Gathered(Protocol):
-    """A stream with buffered output."""
+    """A connection's buffered output: `InlineOutput` for gRPC, and otherwise the `LeanSocketStream` itself."""
 
     def flush(self) -> bool:
         """Send buffered data without blocking. Return False if some remains."""

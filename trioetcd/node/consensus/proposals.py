@@ -79,7 +79,7 @@ class Proposals:
         slow_seconds: float = math.inf,
     ) -> None:
         self._next_id = next_id
-        self._work = work
+        self._work = work  # wakes `RaftDriver.run`, which calls `take_batch`
         self._clock = clock
         self._timeout_seconds = timeout_seconds
         self._probe_seconds = probe_seconds

@@ -32,17 +32,17 @@ _Reads = deque[tuple[Waiter, float]]
 
 
 class ReadIndexSource(Protocol):
-    """The part of the Raft core that provides read indexes."""
+    """The part of `RawNode` that provides read indexes."""
 
     @property
     def commit_index(self) -> int: ...
 
     def read_index(self, context: bytes) -> None:
-        """Request a read index. Unless the request is lost, a `ReadState` with the same context follows."""
+        """Request a read index. Unless the request is lost, `confirm` receives a `ReadState` with this context."""
 
 
 class AppliedIndex(Protocol):
-    """The index that the state machine has applied."""
+    """The progress of the `Applier`."""
 
     @property
     def applied_index(self) -> int: ...
@@ -138,7 +138,10 @@ class LinearizableReads:
             self._due.set()
 
     async def run(self, flush: Callable[[], None]) -> None:
-        """Start rounds and serve their reads until cancelled, so that reads and Raft never wait for each other."""
+        """Start rounds and serve their reads until cancelled, so that reads and Raft never wait for each other.
+
+        `flush` is `RaftDriver.flush`, which sends the ReadIndex request.
+        """
         while True:
             await self._due.wait()
             if self._round is not None and self._round.is_applied:
