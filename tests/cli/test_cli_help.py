@@ -31,9 +31,9 @@ def test_help_says_what_a_command_does(path: tuple[str, ...]) -> None:
     assert shown.exit_code == 0, shown.output
     usage, _, rest = shown.output.partition("\n\n")
     assert usage.startswith(f"Usage: {' '.join(('main', *path))}")
-    assert not rest.startswith("Options:"), "it says nothing"
-    assert not re.search(r"^  [a-z-]+  .*\.\.\.$", rest, re.MULTILINE), "a line of a list is cut short"
-    assert "\\b" not in shown.output, "a mark of click that it did not understand"
+    assert not rest.startswith("Options:"), "the help has no description"
+    assert not re.search(r"^  [a-z-]+  .*\.\.\.$", rest, re.MULTILINE), "a command summary is truncated"
+    assert "\\b" not in shown.output, "click did not process a no-wrap marker"
 
 
 def test_an_example_of_a_transaction_keeps_its_lines() -> None:

@@ -225,7 +225,7 @@ def test_flags_without_a_command_start_a_member(invoke: Any, monkeypatch: pytest
     assert CliRunner().invoke(main, []).exit_code == 0
     assert invoke.member.config == MemberConfig()
     assert CliRunner().invoke(main, ["--nosuch"]).exit_code == 2
-    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, "as etcdctl ends"
+    assert CliRunner().invoke(main, ["--max-wals=8", "get", "a"]).exit_code == 1, "the exit code must match etcdctl's"
 
 
 def test_all_errors_are_reported_together(invoke: Any) -> None:

@@ -115,7 +115,7 @@ async def test_the_servers_locks_ask_for_permissions(autojump_clock: MockClock) 
         for name in (b"a/l", b"l"):
             with pytest.raises(etcd.EtcdError, match="user name is empty"):
                 await cluster.client.call(m.LockRequest(name=name))
-        assert len(cluster.members[0].parts.machine.leases) == 0, "nobody gets a lease either"
+        assert len(cluster.members[0].parts.machine.leases) == 0, "a denied caller must not leave a lease behind"
         with pytest.raises(etcd.EtcdError, match="permission denied"):
             await client.call(m.LockRequest(name=b"l"))
         held = await client.call(m.LockRequest(name=b"a/l"))

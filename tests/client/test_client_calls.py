@@ -47,7 +47,7 @@ async def test_requests_carry_their_arguments() -> None:
         await client.compact(5, physical=True)
         assert (await client.status()).version == "3.5.1"
         assert (await client.call(m.LeaseGrantRequest(TTL=10))).ID == 1
-        assert cluster.dials == ["one"], "one connection was enough"
+        assert cluster.dials == ["one"], "the calls must share one connection"
     assert seen == [
         m.PutRequest(key="k\u00e9".encode(), value=b"\xff", lease=5, prev_kv=True),
         m.RangeRequest(key=b"a", range_end=b"b", limit=2, serializable=True),
@@ -146,7 +146,7 @@ async def test_a_broken_connection_retries_reads_but_not_writes() -> None:
             await client.put("k", "v")
         assert members == ["one"]
         assert (await client.get("k")).count == 1
-        assert members == ["one", "two"], "the next call starts at another endpoint"
+        assert members == ["one", "two"], "the next call must start at another endpoint"
     members.clear()
     async with cluster_of(handle) as (client, _):
         assert (await client.get("k")).count == 1
@@ -168,7 +168,7 @@ async def test_a_no_leader_error_retries_reads_but_not_writes() -> None:
             await client.txn(success=[etcd.put_op("k", "v")])
         members.clear()
         await client.txn(success=[etcd.get_op("k")])
-        assert members == ["two"], "the member that had no leader is not the first choice any more"
+        assert members == ["two"], "the member without a leader must no longer be preferred"
 
 
 async def test_a_token_is_fetched_once_and_again_when_it_is_refused() -> None:

@@ -81,7 +81,7 @@ async def test_an_unread_watch_is_bounded_and_blocks_no_other(autojump_clock: Mo
                 assert (await anext(quick)).value == value
             hub = cluster.members[0].parts.machine.watch_hub
             await trio.sleep(1)
-            assert hub.status()[:2] == (1, 2), "the watch of the slow reader was given up"
+            assert hub.status()[:2] == (1, 2), "the slow reader's watch must be canceled on the server"
             assert [(await anext(slow)).value for _ in values] == values
             await client.put("other", "1")
             assert (await anext(other)).value == b"1"

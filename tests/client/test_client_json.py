@@ -194,7 +194,7 @@ async def test_a_slow_reader_applies_backpressure() -> None:
         cluster.make_streams = lockstep_stream_pair
         async with client.watch("k") as watch:
             await trio.testing.wait_all_tasks_blocked()
-            assert told == 2, "nothing is read ahead of the one who iterates"
+            assert told == 2, "the client must not read ahead of the consumer"
             assert await revisions_of(watch, 98) == list(range(2, 100))
 
 

@@ -80,7 +80,7 @@ async def test_a_partitioned_block_exits_before_its_lease_expires(autojump_clock
         with pytest.raises(etcd.LeaseLost):
             await block(cluster)
         assert trio.current_time() - cut_at[0] <= 9
-        assert [kv.key for kv in keys_at(cluster)] == [b"k"], "it is gone only after"
+        assert [kv.key for kv in keys_at(cluster)] == [b"k"], "the block must exit before the lease's key expires"
         await trio.sleep(12)
         assert keys_at(cluster) == []
 

@@ -29,7 +29,7 @@ class Follower:
             self.revision = start_revision - 1
             async for events in watch.revisions():
                 revisions = {event.kv.mod_revision for event in events if event.kv is not None}
-                assert revisions == {self.revision + 1}, f"after {self.revision} came {sorted(revisions)}"
+                assert revisions == {self.revision + 1}, f"revision {self.revision} was followed by {sorted(revisions)}"
                 assert sorted(event.key for event in events) == KEYS
                 self.revision += 1
                 if events[0].value == b"last":
@@ -121,4 +121,4 @@ async def test_compacted_history_is_reported_not_skipped(autojump_clock: MockClo
 
 async def read_on(watch: etcd.Watch) -> None:
     async for event in watch:
-        assert event.value == b"2", "it came before its connection broke"
+        assert event.value == b"2", "only the event sent before the disconnect may arrive"

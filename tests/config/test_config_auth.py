@@ -10,7 +10,7 @@ from trioetcd.config.auth import SIMPLE, JwtTokens, NoTokens, parse_auth_token
 
 def test_simple_tokens_and_none() -> None:
     assert parse_auth_token("simple") == SIMPLE
-    assert parse_auth_token("simple,x=y") == SIMPLE, "etcd passes over its options"
+    assert parse_auth_token("simple,x=y") == SIMPLE, "etcd ignores the options of simple tokens"
     assert parse_auth_token("") == NoTokens()
 
 

@@ -13,7 +13,7 @@ from trioetcd.config.flags import BY_NAME
 
 
 def test_the_page_matches_the_flags() -> None:
-    assert PAGE.read_text().endswith(tables()), "write it anew: python -m tests.config.flag_tables"
+    assert PAGE.read_text().endswith(tables()), "regenerate the page: python -m tests.config.flag_tables"
 
 
 @pytest.mark.conformance

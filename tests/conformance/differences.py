@@ -2,6 +2,9 @@
 
 `ON_PURPOSE` lists the conformance cases whose results differ. They are still run, and must still differ. `DELIBERATE`
 lists requests that cannot be sent to etcd 3.5.1, with the response expected from trioetcd.
+
+The keys are case names from the `test_conformance_*.py` files. In them, "nobody" is a caller without a token and
+"alice" is a user with limited permissions. Each reason states trioetcd's behavior and how etcd compares.
 """
 
 from __future__ import annotations
@@ -29,8 +32,10 @@ REFUSED_WATCHES = (
 )
 
 ON_PURPOSE: dict[str, str] = {
-    "request with a future watch": "a client would resume from there, before its start; etcd 3.6.2 holds it back too "
-    "(its issues 19487 and 20221)",
+    "request with a future watch": (
+        "The progress notification is withheld, because a client would resume from a revision before the watch's "
+        "start. etcd 3.6.2 also withholds it (etcd issues 19487 and 20221)."
+    ),
     **dict.fromkeys(
         (
             *("closed to nobody: /v3/kv/compaction", "closed to nobody: /v3/lease/grant"),
@@ -43,23 +48,34 @@ ON_PURPOSE: dict[str, str] = {
             *("closed to alice: /v3/kv/compaction", "closed to alice: /v3/maintenance/alarm"),
             *("closed to alice: /v3/maintenance/transfer-leadership", "closed to alice: /v3/maintenance/downgrade"),
         ),
-        "with auth on, etcd 3.5.1 asks nothing of these callers; 3.5.28 and later do (CVE-2026-33413, CVE-2023-32082)",
+        "With auth enabled, these calls require a user with permission. etcd 3.5.1 does not check the caller; 3.5.28 "
+        "and later do (CVE-2026-33413, CVE-2023-32082).",
     ),
-    "a transaction in a transaction": "etcd 3.5.1 does not look inside; 3.5.28 and later do (CVE-2026-33343)",
-    "alice's transaction in a transaction": "as above",
-    "previous value of a put in a transaction": "it may not be read: closed in 3.5.30 (CVE-2026-44283)",
-    "a lease for a put in a transaction": "to hang keys on another's lease: closed in 3.5.30 (CVE-2026-44283)",
-    "a watch from a key on, of which the key alone may be read": "closed in 3.5.33 (CVE-2026-73499)",
+    "a transaction in a transaction": (
+        "Permissions are checked in nested transactions. etcd 3.5.1 skips the check; 3.5.28 and later perform it "
+        "(CVE-2026-33343)."
+    ),
+    "alice's transaction in a transaction": "Permissions are checked in nested transactions (CVE-2026-33343).",
+    "previous value of a put in a transaction": (
+        "Returning the previous value requires read permission, as in etcd 3.5.30 and later (CVE-2026-44283)."
+    ),
+    "a lease for a put in a transaction": (
+        "Attaching a key to a lease requires permission on the lease's other keys, as in etcd 3.5.30 and later "
+        "(CVE-2026-44283)."
+    ),
+    "a watch from a key on, of which the key alone may be read": (
+        "An open-ended watch requires read permission on its whole range, as in etcd 3.5.33 and later (CVE-2026-73499)."
+    ),
     **dict.fromkeys(
         (
             *(f"{who}, /v3/maintenance/{what}" for who in STRANGERS for what in ("defragment 4", "hash 5")),
             *("snapshot of nobody's", "snapshot of alice's", "snapshot with a bad token"),
         ),
-        "3.5.1 forgot to translate these refusals: their code is UNKNOWN; in 3.7 it says what is wrong",
+        "These auth errors have a specific status code, as in etcd 3.7. etcd 3.5.1 returns UNKNOWN.",
     ),
     **dict.fromkeys(
         ("nobody, /v3/auth/status 6", "alice, /v3/auth/status 6", "enabled, as nobody sees it"),
-        "whether auth is on may be asked without a token since 3.7: clients decide by it whether to log in",
+        "AuthStatus needs no token, as in etcd 3.7, because clients use it to decide whether to log in.",
     ),
     **dict.fromkeys(
         (
@@ -67,16 +83,20 @@ ON_PURPOSE: dict[str, str] = {
             *("a refused watch leaves the others", "a watch goes on when its right ends"),
             *(f"alice watches {key!r} to {end!r}" for key, end in REFUSED_WATCHES),
         ),
-        "a refused watch has the ID -1 in later releases, so that it is not taken for another one",
+        "A rejected watch is reported with ID -1, as in later etcd releases, so that clients cannot confuse it with "
+        "another watch.",
     ),
-    "made later": "tokens are good on members whose clocks are behind that of who made them, as with 3.7",
-    "the root role as another": "3.7 tells what this role may do, which is everything whatever it was granted",
+    "made later": (
+        "A token with an issue time in the future is accepted, as in etcd 3.7, so that it works on a member whose "
+        "clock is behind the issuer's."
+    ),
+    "the root role as another": "The root role is listed with full access regardless of its grants, as in etcd 3.7.",
     **dict.fromkeys(
         (
             *("an unknown sort order", "an unknown sort order and a target"),
             *(str(b'{"key":"aw==","range_end":"bA==","sort_order":%d,"limit":1}' % order) for order in (7, -1)),
         ),
-        "3.5.1 passes over it; later releases refuse it, as they do an unknown target",
+        "An unknown sort order is rejected, as in later etcd releases. etcd 3.5.1 ignores it.",
     ),
     **dict.fromkeys(
         (
@@ -84,11 +104,11 @@ ON_PURPOSE: dict[str, str] = {
             str(b'{"key":"aw==","range_end":"bA==","sort_order":2.0,"limit":1}'),
             "lease as a float",
         ),
-        "a whole number may have a fraction of zeros, or an exponent, since 3.6",
+        "An integer may be written as 2.0 or 2e0, as in etcd 3.6 and later.",
     ),
     **dict.fromkeys(
         (*(str(b'{"key":"%b"}' % text) for text in (b"Zm8", b"azE", b"-_8=")), "value in url-safe base64"),
-        "base64 may be unpadded, or in the alphabet of URLs, since 3.6",
+        "Unpadded and URL-safe base64 are accepted, as in etcd 3.6 and later.",
     ),
     **dict.fromkeys(
         (
@@ -102,31 +122,63 @@ ON_PURPOSE: dict[str, str] = {
             *("sort order in lower case", "sort target in lower case"),
             *("no words of its own", "an action that is none", "unknown kinds of permissions"),
         ),
-        "an unknown name of an enumeration counts as not there since 3.6",
+        "An unknown enum name is treated as an unset field, as in etcd 3.6 and later.",
     ),
-    "cancel none": "what is wanted is so already: since 3.6 it is no error",
-    "a watch with a bad token": "the reason tells clients to log in again, as 3.5.5 and later do (etcd issue 12385)",
-    "a refused watch beside one of its ID": "3.5.1 seems to end the other watch; later releases tell the ID -1",
-    "a signed token whose revision is old": "3.5.1 forgot to translate it; clients of later releases know its words",
-    "nobody's question about roles while the space is full": "the alarm makes etcd apply requests without asking auth: "
-    "with it standing, nobody may add users; ours asks as ever",
-    "Bearer": "the word before a token is what HTTP clients write; later releases of 3.5 take it too",
-    "a token while auth is off": "3.5.1 refuses every token while none is needed; later releases do not look at it",
-    "both alarms, one is taken back": "etcd 3.5 then does everything again, also in a corrupt cluster, until it is "
-    "started anew; 3.6 goes on with the other one, and refuses by both while both stand",
-    "what only reads, without any room": "etcd 3.5.1 refuses it, as if it needed some; 3.5.7 and later do not",
-    "elected without its lease": "etcd tells a candidate whose key is gone that it was elected; a lock it refuses then",
-    "locked by another's key": "etcd looks whether there is a key, not whether it is the one that waited: another "
-    "call with the same lease may have made it, and others may be between the two",
-    "a learner is moved": "etcd 3.5.1 makes it a voter in its list of members, which later releases of 3.5 do not",
-    "text instead of a message": "ours refuses a JSON string at its end; Go waits for the byte after it",
-    "the line b'PRI * HTTP/2.0'": "it is answered in HTTP/2, as RFC 9113 section 3.4 allows; etcd just closes",
-    "Expect on a path that is not there": "the body had come with the head, so the connection can stay",
+    "cancel none": "Cancelling a downgrade succeeds when none is in progress, as in etcd 3.6 and later.",
+    "a watch with a bad token": (
+        "The cancel reason is the one that makes clients log in again, as in etcd 3.5.5 and later (etcd issue 12385)."
+    ),
+    "a refused watch beside one of its ID": (
+        "A rejected watch is reported with ID -1, as in later etcd releases. etcd 3.5.1 reports the ID of another "
+        "watch, which then appears to be canceled."
+    ),
+    "a signed token whose revision is old": (
+        "A token with an old auth revision gets the error that clients of later etcd releases recognize. etcd 3.5.1 "
+        "returns an internal error message."
+    ),
+    "nobody's question about roles while the space is full": (
+        "Permissions are still checked during a NOSPACE alarm. etcd 3.5.1 skips the checks, so that even an "
+        "unauthenticated caller can add users."
+    ),
+    "Bearer": "A token may have the `Bearer` prefix that HTTP clients send, as in later etcd 3.5 releases.",
+    "a token while auth is off": (
+        "Tokens are ignored while auth is disabled, as in later etcd releases. etcd 3.5.1 rejects them."
+    ),
+    "both alarms, one is taken back": (
+        "Disarming one of two alarms leaves the other in force, as in etcd 3.6. etcd 3.5 accepts all requests again "
+        "until it restarts, even in a corrupt cluster."
+    ),
+    "what only reads, without any room": (
+        "A transaction that needs no space is served when the quota is exceeded, as in etcd 3.5.7 and later. etcd "
+        "3.5.1 rejects it."
+    ),
+    "elected without its lease": (
+        "A campaign fails if the candidate's key was deleted while it waited, as a lock request does. etcd reports "
+        "that the candidate was elected."
+    ),
+    "locked by another's key": (
+        "A waiter does not acquire the lock through a key that another call recreated with the same lease, because "
+        "other waiters may be queued before the new key. etcd only checks that the key exists."
+    ),
+    "a learner is moved": (
+        "A learner remains a learner when its peer URLs are updated, as in later etcd 3.5 releases. etcd 3.5.1 then "
+        "lists it as a voter."
+    ),
+    "text instead of a message": (
+        "A JSON string in place of a message is rejected at its closing quote. etcd waits for the next byte."
+    ),
+    "the line b'PRI * HTTP/2.0'": (
+        "An invalid HTTP/2 preface gets an HTTP/2 response, as RFC 9113 section 3.4 allows. etcd closes the "
+        "connection without responding."
+    ),
+    "Expect on a path that is not there": (
+        "The connection stays open, because the request body arrived with the headers."
+    ),
 }
 
 OVER_GRPC: dict[str, str] = {
     **ON_PURPOSE,
-    "a token in other fields": "blanks around a token do not count, as over HTTP/1.1",
+    "a token in other fields": "Whitespace around a token is ignored, as it is over HTTP/1.1.",
 }
 """The equivalent of `ON_PURPOSE` for cases sent over gRPC."""
 
@@ -135,17 +187,21 @@ BESIDE_NEWEST: dict[str, str] = {
     "a token in other fields": OVER_GRPC["a token in other fields"],
     **dict.fromkeys(
         ("8 keys", "14 keys", "45 keys"),
-        "of equals in a sort, Go's algorithm decides which comes first; it is another since Go 1.19",
+        "Keys that tie in a sort are ordered as in etcd 3.5.1. The order depends on Go's sort algorithm, which "
+        "changed in Go 1.19.",
     ),
-    "what the transactions leave": "3.7 answers a range of keys only from its index, which has no leases; ours tells "
-    "them, as 3.5 does",
+    "what the transactions leave": (
+        "A keys-only range includes lease IDs, as in etcd 3.5. etcd 3.7 serves it from its index, which has none."
+    ),
     **dict.fromkeys(
         ("request alone", "request in camel case", "request after a cancel", "two requests in one"),
-        "3.7 says nothing of its progress to a stream without a watch; 3.5 and ours tell the revision",
+        "A progress request on a stream without watches returns the revision, as in etcd 3.5. etcd 3.7 does not "
+        "respond.",
     ),
     **dict.fromkeys(
         ("the URL 'unix:///tmp/x:1'", "the URL 'unix://a'", "the URL 'unixs://a'"),
-        "3.7 takes a member that listens at a path; nobody elsewhere could reach it",
+        "A member cannot be added with a Unix socket path as its peer URL, because other hosts could not reach it. "
+        "etcd 3.7 accepts it.",
     ),
 }
 """Deliberate differences from the newest etcd, over gRPC."""
@@ -156,7 +212,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
         (get("k", "l", sort_target=9, sort_order="ASCEND"),),
         400,
         "etcdserver: invalid sort option",
-        "etcd 3.5.1 panics and ends; later etcd answers so",
+        "etcd 3.5.1 panics. Later releases return this error.",
     ),
     *(
         Deliberate(
@@ -164,7 +220,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
             (put("gone"), txn(success=(op_delete("gone", "\0"), {"request_put": {"key": b64("gone"), keep: True}}))),
             400,
             "etcdserver: key not found",
-            "etcd 3.5.1 panics and ends: it looks for the key before the transaction, and then does not find it",
+            "etcd 3.5.1 panics, because it checks that the key exists before the transaction deletes it.",
         )
         for keep in ("ignore_value", "ignore_lease")
     ),
@@ -174,7 +230,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
             (Call("/v3/maintenance/alarm", body),),
             400,
             "etcdserver: unknown alarm",
-            "etcd 3.5.1 panics and ends",
+            "etcd 3.5.1 panics.",
         )
         for what, body in {"action": {"action": 7}, "kind": {"action": "ACTIVATE", "alarm": 7}}.items()
     ),
@@ -183,7 +239,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
         (Call("/v3/maintenance/hashkv", {}),),
         200,
         '"hash":',
-        "3.5.1 has no path for it (two RPCs shared one); later releases of 3.5 have this one",
+        "etcd 3.5.1 maps Hash and HashKV to the same path. Later 3.5 releases serve this one.",
     ),
     *(
         Deliberate(
@@ -191,7 +247,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
             (Call(path, None, "GET"),),
             200,
             "ok",
-            "3.5.1 has no such path; releases from 3.5.11 on do",
+            "etcd added this path in 3.5.11.",
         )
         for path in ("/livez", "/livez/serializable_read", "/readyz", "/readyz/data_corruption")
     ),
@@ -200,7 +256,8 @@ DELIBERATE: tuple[Deliberate, ...] = (
         (Call("/v3/auth/user/add", {"name": "long", "password": "x" * 73}),),
         500,
         "bcrypt: password length exceeds 72 bytes",
-        "etcd 3.5.1 passes over what follows, so that others log in; 3.5.10 and later refuse it",
+        "etcd 3.5.1 ignores the bytes after the 72nd, so a different password can log in. 3.5.10 and later reject the "
+        "password.",
     ),
     *(
         Deliberate(
@@ -208,7 +265,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
             (Call("/v3/auth/role/grant", {"name": "r", "perm": {"key": b64(key), "range_end": b64(end)}}),),
             400,
             "etcdserver: invalid auth management",
-            "no key is in it; 3.5.8 and later refuse it",
+            "The range contains no keys. etcd 3.5.8 and later also reject it.",
         )
         for key, end in (("b", "a"), ("a", "a"), ("", ""), ("", "\0"))
     ),
@@ -217,6 +274,6 @@ DELIBERATE: tuple[Deliberate, ...] = (
         (Call("/livez?verbose", None, "GET"),),
         200,
         "[+]serializable_read ok",
-        "3.5.1 has no such path; releases from 3.5.11 on do",
+        "etcd added this path in 3.5.11.",
     ),
 )  # fmt: skip

@@ -29,4 +29,6 @@ def test_deliberate_difference(server: Server, row: Deliberate) -> None:
     answer = [observe(call, Session(server)) for call in row.calls][-1]
     assert answer[0].startswith(str(row.status)), answer
     assert row.contains in answer[-1], answer
-    assert observe(Call("/health", None, "GET"), Session(server))[0].startswith("200"), "it goes on"
+    assert observe(Call("/health", None, "GET"), Session(server))[0].startswith("200"), (
+        "the server must still be healthy"
+    )

@@ -31,7 +31,9 @@ def test_a_difference_is_found(keeper: PairKeeper) -> None:
     pair.difference(case("on one side only", put("k", "v")))
     pair.reference, reference = pair.subject, pair.reference
     pair.subject = pair.reference
-    assert pair.difference(case("the same server twice", put("k", "v"))) is not None, "revisions are compared"
+    assert pair.difference(case("the same server twice", put("k", "v"))) is not None, (
+        "different revisions must be reported as a difference"
+    )
     pair.reference, pair.parted = reference, True
 
 

@@ -30,7 +30,7 @@ async def test_unary_calls(autojump_clock, serve, member: FakeMember) -> None:
         await client.request("POST", "/v3/kv/put", [(b"Grpc-Timeout", b"-1n")], b'{"key":"YQ=="}')
         await client.request("POST", "/v3/kv/compaction", [], b"{}")
         assert count_of(member, "Put") == (3, {Code.OK: 2, Code.DEADLINE_EXCEEDED: 1})
-        assert count_of(member, "Compact") == (0, {}), "what is not built was not called"
+        assert count_of(member, "Compact") == (0, {}), "an unimplemented RPC must not be counted"
         ranging = trio.Event()
 
         async def range_for_ever() -> None:

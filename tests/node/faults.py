@@ -208,7 +208,9 @@ class Faults:
         found = StoppedMember(
             data_dir=leader.config.data_dir, wal_dir=None, filesystem=leader.filesystem.clone(), log=null_logger()
         ).read_log()
-        assert found.last_index == last_index, f"{leader.name}: {found.last_index}, not {last_index}"
+        assert found.last_index == last_index, (
+            f"{leader.name}: the WAL ends at index {found.last_index}, expected {last_index}"
+        )
         await leader.start()
 
     async def _take_snapshot_of_all(self, member: MemoryMember) -> None:

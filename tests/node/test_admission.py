@@ -115,7 +115,7 @@ def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:
 async def test_anonymous_callers_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, None) for rpc in RPCS}
-    assert found.pop("Observe") == ENDED, "as in etcd"
+    assert found.pop("Observe") == ENDED, "Observe must end as it does in etcd"
     assert {name for name, word in found.items() if not word} == {"Authenticate", "AuthStatus"}
     assert {word for word in found.values() if word} == {"user name is empty"}
     assert member.digest() == before

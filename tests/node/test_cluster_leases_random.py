@@ -164,7 +164,7 @@ async def run_tenants(seed: int, checkpoint_interval_seconds: float | None) -> N
             nursery.cancel_scope.cancel()
         assert world.wrong == []
         leader = await cluster.wait_leader()
-        assert not leader.parts.machine.leases, "every lease ends in time"
+        assert not leader.parts.machine.leases, "every lease must eventually expire"
         held = {lease_id for tenant in tenants for lease_id in tenant.leases}
         assert len(held) > TENANTS
         check_ends(await true_history(leader))

@@ -171,7 +171,9 @@ async def test_a_certificate_names_a_user(autojump_clock: MockClock) -> None:
         assert [await auth.may_access(one, b"/open", **access) for one in (ann, root, nobody)] == [True, True, False]
         assert [await auth.may_access(one, b"/x", **access) for one in (ann, root, nobody)] == [False, True, False]
         assert [await auth.is_root(one) for one in (ann, root, nobody)] == [False, True, False]
-        assert not await auth.is_root(Caller(b"Basic x", certificate_user="root")), "what is said comes first"
+        assert not await auth.is_root(Caller(b"Basic x", certificate_user="root")), (
+            "the Authorization header must override the certificate"
+        )
 
 
 async def test_an_unknown_user_costs_a_password_hash(autojump_clock: MockClock) -> None:

@@ -239,7 +239,7 @@ def test_a_renewed_lease_is_still_checkpointed() -> None:
             pass
         assert world.record() == []
     assert not world.lessor.is_checkpointed(lease)
-    assert not world.lessor._clearing, "there would be an entry for each lease that ever was"
+    assert not world.lessor._clearing, "the lessor must not keep state for revoked leases"
 
 
 def test_without_checkpoints_nothing_is_recorded(world: World) -> None:

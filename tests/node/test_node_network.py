@@ -58,7 +58,7 @@ async def test_a_duplicate_address_is_bound_once() -> None:
     (listener,) = await network.listen((once, once, parse_url(f"http://[::]:{port}")))
     await listener.aclose()
     listeners = await network.listen((parse_url("http://127.0.0.1:0"),) * 2)
-    assert len(listeners) == 2, "port 0 is another one each time"
+    assert len(listeners) == 2, "each use of port 0 must bind a different port"
     for listener in listeners:
         await listener.aclose()
 

@@ -69,7 +69,7 @@ async def test_a_response_and_its_frames_may_be_split_anywhere() -> None:
         got, _ = await talk(
             lambda request, cut=cut: [(upgraded(request) + sent)[:cut], (upgraded(request) + sent)[cut:]]
         )
-        assert got == FRAMES, f"cut at {cut}"
+        assert got == FRAMES, f"frames differ when the input is split at byte {cut}"
     got, _ = await talk(lambda request: [bytes([one]) for one in upgraded(request) + sent])
     assert got == FRAMES
 

@@ -238,7 +238,7 @@ async def test_frames_that_come_with_the_handshake_are_not_lost(autojump_clock, 
     nursery.start_soon(serve, listener, behave)
     one = await cluster.add(1, peers=[1, 2])
     received = await one.handler.wait_received(2 * (len(good) + 50))
-    assert all(received.count(message) == 2 for message in good), "one each stream"
+    assert all(received.count(message) == 2 for message in good), "each message must arrive once per stream"
 
 
 async def test_a_reader_that_sends_frames_is_disconnected(autojump_clock, cluster) -> None:

@@ -215,7 +215,7 @@ async def test_downgrade_status_is_served(autojump_clock, cluster, one) -> None:
 async def test_non_http_input_is_rejected_harmlessly(autojump_clock, cluster, one) -> None:
     stream = await cluster.network.host("stranger").dial(cluster.url(1))
     await stream.send_all(b"\x16\x03\x01 not http\r\n\r\n")
-    assert await stream.receive_some() == b"", "as the multiplexer in front of etcd's server does"
+    assert await stream.receive_some() == b"", "the connection must close without a response, as in etcd"
     assert (await ask(cluster, "GET", "/version")).status == 200
 
 

@@ -56,7 +56,7 @@ async def test_messages_queue_in_order_after_a_partial_write(autojump_clock, clu
     assert one.handler.unreachable == []
     one.transport.send([make.app(6)])
     await trio.testing.wait_all_tasks_blocked()
-    assert two.handler.received[len(sent) :] == [make.app(6)], "it goes on as before"
+    assert two.handler.received[len(sent) :] == [make.app(6)], "the stream must keep delivering messages"
 
 
 async def test_a_message_queued_during_a_heartbeat_follows_it(autojump_clock, cluster, make) -> None:

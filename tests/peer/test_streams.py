@@ -57,7 +57,7 @@ async def test_a_commit_notice_is_sent_with_the_next_entries(autojump_clock, clu
     await trio.testing.wait_all_tasks_blocked()
     assert not two.handler.received
     one.transport.send([make.app(2)])
-    assert await two.handler.wait_received(1) == [make.app(2)], "it says what they said"
+    assert await two.handler.wait_received(1) == [make.app(2)], "the append must supersede the queued commit notices"
 
 
 async def test_a_commit_notice_is_sent_within_two_milliseconds(autojump_clock, cluster, make) -> None:
@@ -234,7 +234,7 @@ async def test_a_peer_whose_address_refuses_connections_is_gone(autojump_clock, 
     assert set(one.handler.gone) == {2}
     seen = len(one.handler.gone)
     await trio.sleep(1)
-    assert len(one.handler.gone) > seen, "it is told again while it is so"
+    assert len(one.handler.gone) > seen, "the peer must be reported again while it remains down"
 
 
 async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster) -> None:
@@ -270,7 +270,7 @@ async def test_a_peer_is_not_gone_while_its_stream_is_open(autojump_clock, clust
 
 
 async def test_each_commit_restarts_the_notice_delay(autojump_clock, cluster, make) -> None:
-    """While entries arrive faster than that, no separate commit notice is sent."""
+    """No separate commit notice is sent while entries arrive faster than the notice delay."""
     one, two = await cluster.pair()
     for index in range(1, 20):
         one.transport.send([make.app(index)])
@@ -323,7 +323,7 @@ async def test_non_urgent_heartbeats_are_coalesced(autojump_clock, cluster, make
     one.transport.send([beats[0]])
     one.transport.send([make.beat(4)])
     await trio.testing.wait_all_tasks_blocked()
-    assert two.handler.received[1:] == [make.beat(4)], "one that is urgent takes its place"
+    assert two.handler.received[1:] == [make.beat(4)], "an urgent heartbeat must replace the delayed one"
 
 
 async def test_a_commit_for_a_peer_without_a_stream_is_posted_at_once(autojump_clock, cluster, make) -> None:
@@ -402,7 +402,7 @@ async def test_a_refusal_counts_until_its_address_is_tried_again(autojump_clock,
             return type(failure)
         return None
 
-    assert await connect("refused") is PeerFailure, "of the other address nothing is known"
+    assert await connect("refused") is PeerFailure, "the peer is not down while its other address is untried"
     assert await connect("refused") is PeerGone
     await connect(between)
     assert await connect("refused") is PeerFailure

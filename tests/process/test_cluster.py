@@ -92,7 +92,7 @@ def wait_until(what: str, condition: Callable[[], bool], seconds_max: float = 60
     """Poll a condition that depends on other processes. On timeout, fail with its description."""
     deadline = time.monotonic() + seconds_max
     while not condition():
-        assert time.monotonic() < deadline, f"not within {seconds_max} s: {what}"
+        assert time.monotonic() < deadline, f"timed out after {seconds_max} s waiting for: {what}"
         time.sleep(0.05)
 
 
@@ -158,9 +158,9 @@ def check_everything_is_there(servers: list[Server], writers: list[Writer], watc
     for watcher in watchers[1:]:
         assert watcher.events == history, first_difference(watcher.events, history)
     revisions = [event.revision for event in history]
-    assert revisions == list(range(2, revision + 1)), "each write is one revision: none is missing, none comes twice"
+    assert revisions == list(range(2, revision + 1)), "each write must have exactly one revision, without gaps"
     last_values = {event.key: (event.value, event.revision) for event in history}
-    assert kvs == last_values, "what the watches told is what is there"
+    assert kvs == last_values, "the stored keys must match the watch events"
     missing = {event for writer in writers for event in writer.acknowledged} - set(history)
     assert not missing, f"acknowledged, but not in the history: {sorted(missing)[:5]}"
     values = Counter(event.value for event in history)
@@ -199,5 +199,5 @@ def test_rolling_kills_lose_nothing(tmp_path: Path) -> None:
         progress(writers, 10)
     with running(*servers):
         check_everything_is_there(servers, writers, watchers)
-    assert "applied snapshot" in servers[2].log_path.read_text(), "the third was so far behind that it got a snapshot"
-    assert all(watcher.resumed > 0 for watcher in watchers), "every watcher lost its member at least once"
+    assert "applied snapshot" in servers[2].log_path.read_text(), "the third member must have caught up from a snapshot"
+    assert all(watcher.resumed > 0 for watcher in watchers), "every watcher must have resumed at least once"

@@ -211,7 +211,7 @@ def test_noise_at_both_ports_does_no_lasting_harm(tmp_path: Path) -> None:
         _, kvs = everything(server)
         assert "after" in kvs  # a mutated request may have been a valid deletion of earlier keys
         assert call(server, "/v3/lease/leases", {})["header"]
-        assert wait_until(lambda: descriptors(server.pid) <= open_before + 2, 60), "connections are not let go"
+        assert wait_until(lambda: descriptors(server.pid) <= open_before + 2, 60), "the server leaked connections"
         assert resident_bytes(server.pid) < before + GROWTH_BYTES_MAX
         assert server.process is not None
         server.process.send_signal(signal.SIGTERM)

@@ -103,7 +103,7 @@ def test_a_second_signal_exits_immediately(server: Server) -> None:
 def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
     deadline = time.monotonic() + seconds_max
     while not condition():
-        assert time.monotonic() < deadline, "it did not come to that in time"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.02)
 
 

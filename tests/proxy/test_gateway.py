@@ -89,7 +89,7 @@ async def test_a_down_member_is_skipped_until_it_returns(autojump_clock: MockClo
         members.down = {"a", "b", "c"}
         assert await talk(under_test) == b""
         members.down = set()
-        assert await talk(under_test) == b"", "they are tried again in their time"
+        assert await talk(under_test) == b"", "members marked as down must not be retried before the retry delay"
         await trio.sleep(61)
         assert {(await talk(under_test))[:1] for _ in range(6)} == {b"a", b"b", b"c"}
         nursery.cancel_scope.cancel()

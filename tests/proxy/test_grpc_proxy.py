@@ -86,7 +86,7 @@ async def test_identical_watches_are_coalesced(autojump_clock: MockClock) -> Non
             assert await values(one, 2) == [b"1", b"1"]
             assert await values(other, 1) == [b"1"]
             await trio.sleep(1)
-            assert watchers(cluster) == 1, "the one that was behind has joined the others"
+            assert watchers(cluster) == 1, "the lagging watch must be coalesced with the others"
             assert services.watches.watchers_coalesced == 2
             assert services.watches.responses_coalesced > 0
             await ask(services, "DeleteRange", m.DeleteRangeRequest(key=b"a"))
@@ -196,7 +196,7 @@ async def test_serializable_reads_are_kept_for_a_second(autojump_clock: MockCloc
         await trio.sleep(1.1)
         assert await read() == b"2"
         await put(services, b"a1", b"3")
-        assert await read() == b"23", "a write through the proxy is seen at once"
+        assert await read() == b"23", "a write through the proxy must be visible immediately"
         assert (services.cache.hits, services.cache.misses, len(services.cache)) == (1, 3, 1)
 
 
@@ -235,7 +235,7 @@ async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock)
             return {member.name: member.clientURLs for member in members}
 
         assert await told(registry(1, prefix="")) == {"host1": ["10.0.0.1:23790"]}
-        assert await told(registry(1)) == {"host1": ["10.0.0.1:23790"]}, "none is registered yet"
+        assert await told(registry(1)) == {"host1": ["10.0.0.1:23790"]}, "no other proxy should be registered yet"
         await cluster.client.put("proxies/10.0.0.9:1", "written by hand")
         second = trio.CancelScope()
 

@@ -122,7 +122,9 @@ async def test_a_slow_client_catches_up_and_delays_no_other(autojump_clock: Mock
             await ask(cluster.members[0], m.PutRequest(key=b"a", value=bytes([number]) * 500_000))
             assert len((await fast.receive()).events) == 1
         metrics = (await http(cluster, "GET", "/proxy/metrics")).body
-        assert b"\netcd_grpc_proxy_watchers_coalescing_total 0\n" in metrics, "the slow one is paused, not buffered"
+        assert b"\netcd_grpc_proxy_watchers_coalescing_total 0\n" in metrics, (
+            "the slow watch must be paused, not buffered"
+        )
         slow.send(PROGRESS)
         *events, progress = await drain(slow)
         assert [value[0] for value in values(events)] == list(range(30))

@@ -47,7 +47,9 @@ def test_only_the_last_reads_confirmers_get_urgent_heartbeats() -> None:
     )  # because it was requested twice
     assert read(b"e", 3) == {2}
     leader.node.tick()
-    assert not any(message.may_wait for message in leader.work()), "a beat is for everybody"
+    assert not any(message.may_wait for message in leader.work()), (
+        "periodic heartbeats must be urgent for every follower"
+    )
 
 
 def test_confirming_a_read_confirms_earlier_reads() -> None:

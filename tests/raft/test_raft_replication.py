@@ -450,10 +450,10 @@ def test_commit_notices_are_delayed_except_to_the_proposer() -> None:
     assert leader.data() == [b"a"]
     assert [group[member].core.log.committed for member in (2, 3)] == [committed - 1] * 2
     assert leader.node.send_commit(committed)
-    assert not leader.node.send_commit(committed), "they were told"
+    assert not leader.node.send_commit(committed), "the followers already know this commit index"
     group.settle()
     assert group[2].data() == group[3].data() == [b"a"]
-    assert not group[2].node.send_commit(committed), "it does not lead"
+    assert not group[2].node.send_commit(committed), "only the leader sends commit notices"
 
     group[2].node.propose(b"b")
     group.settle()
@@ -471,7 +471,7 @@ def test_a_missed_commit_notice_is_sent_after_the_next_response() -> None:
     committed = leader.core.log.committed
     leader.node.send_commit(committed)
     group.settle()
-    assert kinds(late) == [MessageType.APP], "its window is full"
+    assert kinds(late) == [MessageType.APP], "nothing more may be sent while the follower's window is full"
     [told] = leader.step(*group[3].step(*late))
     group[3].step(told)
     assert group[3].data() == [b"a"]

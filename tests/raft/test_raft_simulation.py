@@ -48,7 +48,7 @@ def test_every_rule_holds_in_every_run() -> None:
     print(f"{summary.seeds} seeds, {summary.steps} steps, {dict(summary.counts)}")  # noqa: T201 (its numbers are a result: -rP shows them)
     assert [(failure.seed, str(failure.violation)) for failure in summary.failures] == []
     assert summary.seeds == SEEDS
-    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "that is rare, or an excuse"
+    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "too many runs were excused as stuck removals"
     assert [kind for kind in KINDS if summary.counts[kind] < SEEDS / 10] == []
 
 
@@ -56,10 +56,10 @@ def test_every_rule_holds_in_every_run() -> None:
 @pytest.mark.slow
 def test_a_planted_bug_is_found(bug: Bug) -> None:
     found = seeds_until_found(bug, limit=SEEDS_TO_FIND_A_BUG_MAX)
-    assert found is not None, f"nobody notices that {bug.breaks}"
+    assert found is not None, f"the simulation missed a planted bug: {bug.breaks}"
     print(f"{bug.name}: found by {found.seed + 1} seeds: {found.violation}")  # noqa: T201 (its numbers are a result: -rP shows them)
     whole = run_seed(found.seed)
-    assert whole.violation is None, "the bug is gone afterwards"
+    assert whole.violation is None, "the same seed must pass without the planted bug"
 
 
 def test_a_seed_replays_exactly() -> None:

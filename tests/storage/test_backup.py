@@ -90,7 +90,9 @@ def test_regroup_replaces_members_and_keeps_keys(engine: MemoryEngine) -> None:
     assert machine.applied.index == 1
     members = [Member(id=9, name="b", peer_urls=("http://b:1",)), Member(id=5, name="a", peer_urls=("http://a:1",))]
     position = machine.regroup(members)
-    assert position == AppliedPosition(3, 1, ConfState(voters=(5, 9))), "behind what the members' own logs begin with"
+    assert position == AppliedPosition(3, 1, ConfState(voters=(5, 9))), (
+        "the position must follow the entries that start each member's log"
+    )
     assert machine.regroup(members[:1]) == position._replace(conf_state=ConfState(voters=(9,)))
     machine.regroup(members)
     again = StateMachine.open(engine=engine)

@@ -143,8 +143,8 @@ def test_a_killed_members_data_opens_intact(tmp_path: Path) -> None:
         with subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path / "db")], stdout=subprocess.PIPE) as writer:
             assert writer.stdout is not None
             found = writer.stdout.readline()
-            assert found, "the writer says why it does not go on"
-            assert int(found) >= written, "what was written before the process was killed is in the page cache"
+            assert found, "the writer exited without reporting progress"
+            assert int(found) >= written, "writes completed before the kill must survive in the page cache"
             written = int(found)
             for _ in range(chance.randrange(1, 30)):
                 writer.stdout.readline()

@@ -70,7 +70,7 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
     assert list(told) == [10, 12]
     assert told[10] == [m.PutResponse(m.ResponseHeader(revision=revision)) for revision in (2, 3)]
     assert told[12] == []
-    assert writes_when_told == [0, 0], "whoever waits need not wait for the engine"
+    assert writes_when_told == [0, 0], "results must be delivered before the engine write"
     assert engine.writes == [(3, False)]  # two versions, and the position
     assert machine.applied == AppliedPosition(3, 1, ConfState())
 
@@ -100,7 +100,7 @@ def test_a_legacy_position_key_is_migrated_by_the_next_batch(engine: CountingEng
     engine.write([(POSITION, None), (FORMER_POSITION, position)])
     machine = StateMachine.open(engine=engine)
     assert machine.applied == AppliedPosition(1, 1, ConfState())
-    assert engine.get(POSITION) is None, "a start alone changes nothing"
+    assert engine.get(POSITION) is None, "startup must not write to the engine"
     do(machine, put(b"b"))
     assert engine.get(FORMER_POSITION) is None
     assert StateMachine.open(engine=engine).applied == AppliedPosition(2, 1, ConfState())
@@ -396,4 +396,4 @@ def test_a_range_asks_the_engine_once_for_each_version(machine: StateMachine, en
     assert engine.gets == asked
     do(machine, put(b"b", b"new"))
     keys_and_values(machine)
-    assert engine.gets == asked, "what is written over something is kept at once"
+    assert engine.gets == asked, "an overwritten value must be cached without an engine read"

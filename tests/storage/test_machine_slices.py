@@ -149,7 +149,9 @@ def test_sliced_apply_matches_a_single_step(seed: int, monkeypatch: pytest.Monke
         while random.random() < 0.9:
             next(behind)
             position = machine.view()[0].index
-            assert position == index if machine.is_written else position < index, "whole entries, and all in the end"
+            assert position == index if machine.is_written else position < index, (
+                "the position must cover only completely written entries"
+            )
             if random.random() < 0.3:
                 read_both(plain.machine, machine, random)
                 sliced.hear()
@@ -172,14 +174,16 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     puts = tuple(RaftRequest(m.PutRequest(key=b"%04d" % number)) for number in range(300))
     member.machine.apply([Committed(1, 1, Proposal(1, puts))])
     deletion = Proposal(2, (RaftRequest(m.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)),))
-    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], "one step"
+    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], (
+        "the deletion must be applied in one step"
+    )
     member.machine.apply([Committed(3, 1, Proposal(3, (RaftRequest(m.PutRequest(key=b"0007")),)))])
     steps = write_behind(member.machine)
     result, taken = member.results[2][0], 0
     while isinstance(result, Unfinished):
         next(steps)
         result, taken = first_step(result.steps), taken + 1
-    assert taken >= 300 // SMALL.keys - 4, "apply reads four slices"
+    assert taken >= 300 // SMALL.keys - 4, "apply may read at most four slices"
     assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
 
@@ -191,7 +195,9 @@ def test_a_large_deletion_is_visible_immediately(request_: Any) -> None:
     requests = tuple(map(RaftRequest, [m.LeaseGrantRequest(ID=1, TTL=100), *leased]))
     member.machine.apply([Committed(1, 1, Proposal(1, requests))])
     deletion = Proposal(2, (RaftRequest(request_),))
-    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], "one step"
+    assert not [*member.machine.apply_in_slices(Committed(2, 1, deletion), on_results=member.on_results)], (
+        "the deletion must be applied in one step"
+    )
     assert len(member.results[2]) == 1
     put = Proposal(3, (RaftRequest(m.PutRequest(key=b"2000", prev_kv=True)),))
     member.machine.apply([Committed(3, 1, put)], on_results=member.on_results)
@@ -226,7 +232,7 @@ def test_many_small_deletions_are_split_into_steps() -> None:
     assert machine.is_large(transaction)
     for _ in machine.apply_in_slices(Committed(3, 1, transaction)):
         continue
-    assert len(machine.store.pending_deletions) == 9, "all but what fits into a step"
+    assert len(machine.store.pending_deletions) == 9, "deletions that do not fit in one step must stay pending"
     assert machine.store.index.live_count == 10
     write_all(machine)
     assert StateMachine.open(engine=machine.engine).digest() == machine.digest()
@@ -270,7 +276,7 @@ def test_deferred_watchers_survive_a_compaction(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_progress_never_overtakes_an_event() -> None:
-    """A client that resumed from there would miss the deletion."""
+    """A client that resumed from the progress revision would miss the deletion."""
     machine = machine_of(*PUTS)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"other"))
@@ -308,7 +314,9 @@ def test_a_past_watch_is_served_while_a_large_deletion_is_written() -> None:
     apply_whole(machine, Committed(2, 1, Proposal(2, (RaftRequest(DELETION),))))
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2))
-    assert not run_to_completion(machine.watch_hub.catch_up_steps()), "the rest is not written"
+    assert not run_to_completion(machine.watch_hub.catch_up_steps()), (
+        "catch-up must wait until the deletion is fully written"
+    )
     assert keys_told(stream) == KEYS
     write_all(machine)
     run_to_completion(machine.watch_hub.catch_up_steps())

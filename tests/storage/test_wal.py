@@ -92,22 +92,24 @@ def test_an_append_zero_fills_unwritten_blocks() -> None:
     records = written[1:]  # the first write was the segment header
     assert [start for start, _ in records[1:]] == ends[:-1]
     assert records[0][1] == slice_bytes
-    assert records[1][1] == ends[1], "there were zeros already"
-    assert records[2][1] == ends[2], "a large record takes none"
+    assert records[1][1] == ends[1], "blocks that are already zero-filled must not be filled again"
+    assert records[2][1] == ends[2], "a large record must not be followed by zero fill"
     assert records[3][1] == 2 * slice_bytes
     assert records[4][1] == ends[4]
     assert records[5][1] == ends[5]
     log, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     assert contents.entries == [entry(n, size=size) for n, size in enumerate((100, 1000, 70_000, 100, 20_000, 100), 1)]
     log.append(None, [entry(7)])
-    assert written[-1] == (ends[-1], 2 * slice_bytes), "what a restart finds behind the log counts as not written"
+    assert written[-1] == (ends[-1], 2 * slice_bytes), (
+        "after a restart, the space past the last record must be zero-filled again"
+    )
     log.append(None, [entry(8, size=50_000)])
-    assert written[-1][1] == segment_bytes, "a segment does not grow"
+    assert written[-1][1] == segment_bytes, "zero fill must stop at the end of the segment"
     log.append(None, [entry(9, size=30_000)])
     log.sync()
     log.append(None, [entry(10)])
     assert len(log.status().segments) == 2
-    assert written[-1][1] == slice_bytes, "a new segment begins anew"
+    assert written[-1][1] == slice_bytes, "zero fill must restart in a new segment"
 
 
 def test_later_entries_replace_earlier_ones() -> None:
@@ -144,7 +146,7 @@ def test_overwritten_entries_do_not_reappear_after_a_snapshot() -> None:
 
 
 def test_a_log_continued_after_overwritten_entries_is_read_in_full() -> None:
-    """Earlier versions wrote such logs after restarting from such a snapshot."""
+    """Earlier versions wrote such logs after restarting from a snapshot that followed overwritten entries."""
     fs, log = overwritten()
     log.append(HardState(4, 1, 20), [])
     _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(10, 3))
@@ -221,7 +223,7 @@ def test_a_new_segment_is_created_by_sync_not_by_append() -> None:
             operations.clear()
             index += 1
             log.append(None, [entry(index, size=500)])
-        assert operations == [], "a caller with a slow disk syncs in a thread, and appends outside"
+        assert operations == [], "append must not create or sync files, because it runs on the event loop"
         log.append(None, [entry(index + 1)])
         index += 1
         assert operations == []

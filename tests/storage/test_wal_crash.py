@@ -277,7 +277,7 @@ def test_a_flip_of_every_bit_is_refused_or_lies_in_a_tail_that_is_cut_off() -> N
             if isinstance(contents, WalDamage):
                 assert (contents.file, contents.offset) <= (path, offset)
                 continue
-            assert offset >= ends[-1], "a bit of a synced record was flipped, and the log did not refuse"
+            assert offset >= ends[-1], "a flipped bit in a synced record was not detected"
             assert (contents.hard_state, contents.entries) == last
             cut += contents.torn is not None
     assert cut

@@ -156,7 +156,7 @@ async def _port(profile: Path, process: subprocess.Popen[bytes]) -> int:
     """Return the debugging port, which the browser writes to its profile."""
     told = profile / "DevToolsActivePort"
     while not told.exists() or "\n" not in told.read_text():
-        assert process.poll() is None, f"the browser ended at its start, exit {process.returncode}"
+        assert process.poll() is None, f"the browser exited at startup with code {process.returncode}"
         await trio.sleep(0.05)
     return int(told.read_text().split()[0])
 

@@ -36,7 +36,7 @@ async def test_client_versions_are_counted_separately(tcp: bool) -> None:
     ]
     [started] = lines_of(member, "grpc_server_started_total", 'grpc_method="Put"')
     [handled] = lines_of(member, "grpc_server_handled_total", 'grpc_method="Put"', 'grpc_code="OK"')
-    assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), "of all versions together"
+    assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), "the counters must sum over all client versions"
 
 
 async def test_any_number_of_versions_costs_a_bounded_number_of_counters() -> None:

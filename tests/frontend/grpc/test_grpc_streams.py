@@ -63,7 +63,7 @@ async def test_an_error_ends_a_watch_with_its_status() -> None:
         answer = client.answers[await client.start(WATCHES, creation(b"a"))]
         await client.until(lambda: answer.has_ended)
         assert answer.status == (16, "etcdserver: invalid auth token")
-        assert not answer.trailers, "there was nothing before the error"
+        assert not answer.trailers, "an error before any message must be a trailers-only response"
 
 
 async def test_a_watcher_that_does_not_read_is_held_at_its_window(tcp: bool) -> None:
@@ -78,7 +78,7 @@ async def test_a_watcher_that_does_not_read_is_held_at_its_window(tcp: bool) -> 
         await client.until(lambda: len(answer.data) == 65_535)
         for _ in range(20):
             await trio.lowlevel.checkpoint()
-        assert len(session.deliveries) == 93, "one more waits for the window, and the rest where it was"
+        assert len(session.deliveries) == 93, "only one response may wait for the window; the rest stay queued"
         other = await client.start("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True)
         client.h2.increment_flow_control_window(1_000_000)  # opens the connection's window, but not the watch's
         await client.flush()

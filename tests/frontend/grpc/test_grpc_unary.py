@@ -98,7 +98,7 @@ async def test_error_messages_match_etcd(name: str) -> None:
         assert answer.status[0] == code
         assert answer.status[1].startswith(text)
         assert not answer.data
-        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, ""), "the connection stays"
+        assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, ""), "the connection must remain usable"
 
 
 async def test_a_compressed_request_is_unpacked_and_bounded() -> None:

@@ -83,7 +83,7 @@ def test_the_cache_matches_exactly_one_complete_request() -> None:
     assert taken is not None
     assert taken[1] == b"body"
     reader.feed(post(b"four")[:-1])
-    assert reader.take_known(post(b"four")) is None, "it is within another"
+    assert reader.take_known(post(b"four")) is None, "the cache must not match in the middle of another request"
 
 
 def test_cached_headers_inside_a_body_stay_body() -> None:

@@ -504,7 +504,7 @@ async def test_a_connection_that_is_told_to_finish_starts_no_inline_request(rig:
 async def test_a_handler_that_waits_for_departure_late_takes_over_from_the_reaper(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
-    """A watch that first waits for an election does this. Two tasks must never wait for one socket."""
+    """A watch waits for a disconnect late if it first waits for an election. Only one task may wait on a socket."""
     rig.handling = trio.Event()
     rig.send(post(b"long"))
     await trio.sleep(60)

@@ -182,7 +182,7 @@ async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked() -> None:
     await peer.connection.end_stream()
     answer = await peer.received()
     assert answer.endswith(b"\r\n\r\nplain")
-    assert b"Connection:" not in answer, "as of Go's server: without keep-alive there is nothing to say"
+    assert b"Connection:" not in answer, "like Go's server, send no Connection header without keep-alive"
     assert b"chunked" not in answer
     assert await peer.connection.next_request() is None
 
@@ -457,7 +457,7 @@ async def test_quiet_connections_are_not_polled(
         await trio.sleep(58)
         assert looks == before > 0
         await trio.sleep(100)
-        assert ended.is_set() != waits, "its time begins with the answer"
+        assert ended.is_set() != waits, "the idle timeout must start only after the response"
         await trio.sleep(4)
         assert ended.is_set()
 

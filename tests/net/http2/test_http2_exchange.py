@@ -118,7 +118,7 @@ def test_a_large_body_comes_in_pieces_that_are_credited_when_taken() -> None:
     left = 3_000_000
     while left:
         size = min(left, pair.client.local_flow_control_window(stream_id), 16_384)
-        assert size, "the client was not credited"
+        assert size, "the client's flow control window was not replenished"
         left -= size
         pair.client.send_data(stream_id, b"d" * size, end_stream=not left)
         pair.exchange()
@@ -132,7 +132,9 @@ def test_whole_requests_of_several_frames_are_credited_when_answered() -> None:
         stream_id = pair.client.get_next_available_stream_id()
         pair.client.send_headers(stream_id, REQUEST)
         for rest in (2, 1, 0):
-            assert pair.client.local_flow_control_window(stream_id) >= 16_384, "the client was not credited"
+            assert pair.client.local_flow_control_window(stream_id) >= 16_384, (
+                "the client's flow control window was not replenished"
+            )
             pair.client.send_data(stream_id, bytes(16_384), end_stream=not rest)
         pair.exchange()
     assert len(pair.answers()) == 40
@@ -264,7 +266,7 @@ def test_ping_acks_are_delayed_unless_data_waits_for_a_window() -> None:
     pair.client.ping(b"the 4th.")
     pair.client.ping(b"the 5th.")
     pair.exchange()
-    assert len(pair.events(h2.events.PingAckReceived)) == 5, "one is held, not two"
+    assert len(pair.events(h2.events.PingAckReceived)) == 5, "at most one PING ack may be delayed"
 
 
 def test_gos_bdp_ping_ack_is_delayed_unless_data_waits_for_a_window() -> None:
@@ -297,14 +299,14 @@ def test_pings_without_traffic_in_between_are_counted() -> None:
     pair.request(b"x")
     pair.client.ping(bytes(8))
     pair.exchange()
-    assert pair.server_events[-1] == Pinged(3), "the answer left behind the PING"
+    assert pair.server_events[-1] == Pinged(3), "a response sent after the PING must not reset its count"
     for _ in range(3):  # the response has three frames
         pair.client.ping(bytes(8))
         pair.exchange()
         assert pair.server_events[-1] == Pinged(3)
     pair.client.ping(bytes(8))
     pair.exchange()
-    assert pair.server_events[-1] == Pinged(1), "they are counted from the last frame sent"
+    assert pair.server_events[-1] == Pinged(1), "pings must be counted from the last frame sent"
     pair.server.ping(b"from us.")
     pair.exchange()
     assert pair.server_events[-1] == PingAcked(b"from us.")

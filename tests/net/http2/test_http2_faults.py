@@ -121,7 +121,9 @@ def test_a_stream_error_ends_only_its_stream(name: str) -> None:
     assert (f.RST_STREAM, 0, 1, int(code).to_bytes(4)) in split(server.take_output())
     assert server.streams == {}
     opens = sum(isinstance(event, Stream) for event in events)
-    assert opens == sum(isinstance(event, StreamReset) for event in events), "who was told of it hears of its end"
+    assert opens == sum(isinstance(event, StreamReset) for event in events), (
+        "every stream reported as opened must be reported as reset"
+    )
     [stream] = server.receive(headers(3, data=block()))
     assert isinstance(stream, Stream)
 

@@ -55,16 +55,16 @@ def test_cpu_contention_pauses_polling(machine: Machine, poll: BusyPoll) -> None
     machine.yield_seconds = 0.003
     assert machine.looks(poll) == 0
     machine.yield_seconds = 0.0
-    assert machine.looks(poll) == 21, "once is no neighbour"
+    assert machine.looks(poll) == 21, "one slow yield must not count as CPU contention"
     machine.yield_seconds = 0.003
     for _ in range(LATE_YIELDS_MAX - 1):
         before = machine.now
         assert machine.looks(poll) == 0
-        assert machine.now > before, "it was tried"
+        assert machine.now > before, "polling must have been attempted"
     given_away = machine.now
     machine.now += 0.9 * REVIEW_SECONDS
     assert machine.looks(poll) == 0
-    assert machine.now == given_away + 0.9 * REVIEW_SECONDS, "the processor was not given away again"
+    assert machine.now == given_away + 0.9 * REVIEW_SECONDS, "the poller must not yield the CPU again"
     machine.now += 0.2 * REVIEW_SECONDS
     machine.yield_seconds = 0.5 * YIELD_SECONDS_MAX
     assert machine.looks(poll) > 0
@@ -77,7 +77,7 @@ def test_lasting_contention_backs_off_exponentially(machine: Machine, poll: Busy
         for _ in range(LATE_YIELDS_MAX):
             start = machine.now
             machine.looks(poll)
-            assert machine.now > start, "it was tried"
+            assert machine.now > start, "polling must have been attempted"
         pause = 0.0
         while not poll._is_free(machine.now):  # private, because polling would end the pause
             machine.now += 0.25

@@ -245,7 +245,7 @@ async def test_responses_are_batched_while_three_connections_are_busy(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connections[0][0].receive_some)
             await wait_all_tasks_blocked()
-            assert not reader.is_gathering(), "one waits for its client"
+            assert not reader.is_gathering(), "a connection that waits for its client is not busy"
             connections[0][1].sendall(b"request")
             await trio.sleep(0.5)
             assert reader.is_gathering()
@@ -534,7 +534,7 @@ async def test_a_single_fast_client_is_served_without_a_scheduler_turn() -> None
             nursery.cancel_scope.cancel()
     assert brisk.served == 100
     # Ready tasks run in any order, so one task can run twice between two runs of another.
-    assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "and everybody else has a turn now and then"
+    assert 2 < brisk.served_between_turns_max <= 2 * requests_a_turn, "other tasks must still get regular turns"
 
 
 async def test_no_busy_polling_while_a_request_is_pending(reader: EpollReader) -> None:

@@ -33,7 +33,7 @@ async def test_a_full_group_is_flushed_early() -> None:
         for sender in answered:
             outbox.add_to_group(sender)
         assert [sender.flushes for sender in answered] == [1] * 32 + [0] * 8
-        assert not watcher.flushes, "more may come for it within this turn"
+        assert not watcher.flushes, "the flush must wait, because more data may follow in this turn"
         await trio.testing.wait_all_tasks_blocked()
         assert [sender.flushes for sender in answered] == [1, 1, 1, 2] + [1] * 36
         assert watcher.flushes == 1
@@ -61,5 +61,5 @@ async def test_a_burst_is_flushed_at_its_end() -> None:
         late = Sender()
         outbox.add(late)
         await trio.testing.wait_all_tasks_blocked()
-        assert late.flushes == 1, "what comes after a burst leaves in the next turn"
+        assert late.flushes == 1, "data queued after a burst must be flushed in the next turn"
         nursery.cancel_scope.cancel()

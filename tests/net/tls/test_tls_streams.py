@@ -48,7 +48,7 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
     data = b""
     while len(data) < size:
         part = await stream.receive_some(random.Random(len(data)).choice([1, 100, 20_000, 65_536]))
-        assert part, f"the end came after {len(data)} bytes"
+        assert part, f"EOF after {len(data)} bytes"
         data += part
     return data
 

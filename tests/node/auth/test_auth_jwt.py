@@ -104,7 +104,9 @@ def test_a_signed_token_verifies(method: str, key: str) -> None:
     assert signed(method, key).find(made, 99) == AuthInfo("alice", 7)
     header, claims = (urlsafe_b64decode(part + "==") for part in made.split(".")[:2])
     assert header == b'{"alg":"%s","typ":"JWT"}' % method.encode()
-    assert claims == b'{"exp":1800000300,"revision":7,"username":"alice"}', "as etcd writes it"
+    assert claims == b'{"exp":1800000300,"revision":7,"username":"alice"}', (
+        "the claims must be encoded as etcd encodes them"
+    )
 
 
 def test_another_library_reads_the_token() -> None:

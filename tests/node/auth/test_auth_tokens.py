@@ -53,7 +53,7 @@ def test_using_a_token_resets_its_ttl(clock: Clock) -> None:
         assert tokens.find("used.1", 1) is not None
     assert tokens.find("idle.2", 1) is None
     clock.now += 10
-    assert tokens.find("used.1", 1) is None, "at the end of its time it is over"
+    assert tokens.find("used.1", 1) is None, "a token must expire exactly at the end of its TTL"
 
 
 def test_expired_tokens_are_freed(clock: Clock) -> None:

@@ -100,7 +100,7 @@ async def test_a_snapshot_syncs_users_and_revokes_stale_tokens(autojump_clock: M
             cluster.network.drop_connections(member.name, behind.name)
         cluster.heal()
         await cluster.wait_converged()
-        assert await outcome(behind, READ_A, alice) == BAD_TOKEN, "it is of the password before"
+        assert await outcome(behind, READ_A, alice) == BAD_TOKEN, "a token issued for the old password must be rejected"
         assert await outcome(behind, READ_A, root) is None
         bob = await log_in(behind, "bob", "bpw")
         assert await outcomes(cluster, bob) == [[None, DENIED, None, DENIED]] * 3
@@ -242,7 +242,9 @@ async def test_signed_tokens_survive_restarts_but_not_auth_changes(autojump_cloc
         await ask(first, m.AuthRoleAddRequest(name="new"), await log_in(first, "root", "rpw"))
         await cluster.wait_converged()
         assert await outcomes(cluster, alice) == [[OLD_REVISION] * 4] * 3
-        assert await outcome(first, m.MemberListRequest(), alice) is None, "what is not about keys goes on"
+        assert await outcome(first, m.MemberListRequest(), alice) is None, (
+            "calls that access no keys must still succeed"
+        )
         again = await log_in(first, "alice", "apw")
         await trio.sleep(31)
         assert await outcome(first, READ_A, again) == BAD_TOKEN

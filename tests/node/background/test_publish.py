@@ -71,7 +71,7 @@ async def test_a_member_waiting_for_peers_stops_promptly(autojump_clock: MockClo
             await member.start()
             began = trio.current_time()
             await end()
-            assert trio.current_time() - began < 1, "and leaves no listener behind"
+            assert trio.current_time() - began < 1, "the member must stop within a second"
 
 
 async def test_a_failed_start_creates_no_data_directory(autojump_clock: MockClock) -> None:

@@ -84,7 +84,7 @@ def test_every_lagging_watcher_gets_its_turn(machine):
 
 
 def test_a_large_deletion_ends(machine):
-    """Until it does, compaction is paused and no snapshot can be taken."""
+    """Until the deletion finishes, compaction is paused and no snapshot can be taken."""
     list(machine.apply_in_slices(entry(machine, m.DeleteRangeRequest(key=b"old/", range_end=b"old0"))))
     for number, write in enumerate(machine.write_behind()):
         assert number < 200

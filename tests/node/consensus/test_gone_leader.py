@@ -67,7 +67,7 @@ async def case(nursery: trio.Nursery) -> Case:
 async def test_a_dead_leader_triggers_a_campaign_within_a_heartbeat(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(LEADER)
     assert not case.leadership.has_leader
-    assert not case.core.campaigns, "the others are to find out as well"
+    assert not case.core.campaigns, "the campaign must wait for the other followers to notice the failure"
     await trio.sleep(HEARTBEAT_SECONDS)
     assert len(case.core.campaigns) == 1
 
@@ -182,7 +182,7 @@ async def test_false_alarms_are_ignored_for_the_rest_of_the_term(autojump_clock:
     case.leadership.update(lead=THIRD, state=StateType.FOLLOWER, term=2)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=3)
     case.gone.note(LEADER)
-    assert not case.leadership.has_leader, "it leads another term, of which nothing is known"
+    assert not case.leadership.has_leader, "false alarms from an earlier term must not protect the leader"
 
 
 async def test_repeated_reports_do_not_restart_a_campaign(autojump_clock: MockClock, case: Case) -> None:

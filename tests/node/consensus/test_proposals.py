@@ -200,7 +200,9 @@ async def test_a_batch_that_the_core_drops_is_refused_as_a_whole(
     proposals.refuse(batch)
     await wait_all_tasks_blocked()
     assert under_way.results == {b"a": ApiError(*DROPPED), b"b": ApiError(*DROPPED)}
-    assert under_way.results[b"a"] is not under_way.results[b"b"], "an error that is raised takes a traceback along"
+    assert under_way.results[b"a"] is not under_way.results[b"b"], (
+        "each caller needs its own exception, because raising one attaches a traceback"
+    )
     assert proposals.status().failed == 2
 
 

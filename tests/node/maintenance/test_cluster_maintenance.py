@@ -123,7 +123,7 @@ async def read_snapshot(member: MemoryMember) -> bytes:
         sent += len(one.blob)
         assert one.remaining_bytes == total - sent
     stream = b"".join(one.blob for one in blobs)
-    assert len(stream) % 512 == 0, "etcdctl takes it for cut off"
+    assert len(stream) % 512 == 0, "etcdctl treats any other length as a truncated snapshot"
     assert (digest.remaining_bytes, digest.blob) == (0, sha256(stream).digest())
     return stream
 
@@ -276,7 +276,7 @@ async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: 
     async with MemoryCluster(3) as cluster:
         one, other = await followers_of(cluster)
         assert (await one.client.call(m.DowngradeRequest(action=cancel))).version == "3.7", (
-            "there is none, and it is ended"
+            "cancelling must succeed when no downgrade is in progress"
         )
         assert (await one.client.call(m.DowngradeRequest(action=enable, version="3.6"))).version == "3.7"
         for version, kind in (

@@ -128,7 +128,7 @@ async def test_applied_writes_raise_the_alarm_too(machine: Machine, nursery: tri
     machine.used_bytes = 1000
     quota.note_applied(applied(m.DeleteRangeRequest(key=b"k")))
     await wait_all_tasks_blocked()
-    assert machine.raised == [], "a deletion is not why there is no room"
+    assert machine.raised == [], "a deletion must not raise the NOSPACE alarm"
     quota.note_applied(applied(m.DeleteRangeRequest(key=b"k"), put()))
     quota.note_applied(applied(put()))
     await wait_all_tasks_blocked()

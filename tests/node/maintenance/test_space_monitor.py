@@ -52,7 +52,7 @@ async def test_the_alarm_clears_once_space_is_free(autojump_clock: object) -> No
         with pytest.raises(EtcdError, match="database space exceeded"):
             await fill(cluster, 50)
         await trio.sleep(2 * INTERVAL_SECONDS)
-        assert (await cluster.client.call(m.AlarmRequest())).alarms, "there is no room yet"
+        assert (await cluster.client.call(m.AlarmRequest())).alarms, "the alarm must stay until space is freed"
         deleted = await cluster.client.delete("app/", prefix=True)
         assert deleted.header is not None
         await cluster.client.compact(deleted.header.revision, physical=True)

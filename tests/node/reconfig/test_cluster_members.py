@@ -158,7 +158,7 @@ async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockC
 
 
 async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: MockClock) -> None:
-    """No peer connects to it, so it must fetch the member list and connect to them, as when it joined."""
+    """No peer connects to the member, so it must fetch the member list and dial its peers, as when it joined."""
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
         added = await cluster.call_member_add(is_learner=True)
@@ -333,7 +333,7 @@ async def test_an_unknown_member_cannot_join(autojump_clock: MockClock) -> None:
 
 
 async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock: MockClock) -> None:
-    """The quorum needs the starting member, so the other gets no entries until then. Neither may wait for the other."""
+    """The quorum needs the joining member, so the other one has no entries yet. Neither may wait for the other."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
         for _ in range(2):
@@ -353,7 +353,7 @@ async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock
 
 
 async def test_a_member_joins_although_its_first_peer_lags(autojump_clock: MockClock) -> None:
-    """The quorum needs the starting member, so the learner cannot know about it yet."""
+    """The quorum needs the joining member, so the learner that it contacts cannot know about it yet."""
     async with MemoryCluster(1) as cluster:
         (alone,) = cluster.members
         learner = await cluster.add_member(is_learner=True)

@@ -172,7 +172,7 @@ def test_lease_access_is_independent_of_deletion_progress() -> None:
         assert refused(do(machine, put(b"y", lease=7), "u")) == "PERMISSION_DENIED"
         index = machine.applied.index + 1
         deletion = Proposal(index, (RaftRequest(delete(b"a", b"b"), "root", machine.auth.revision),))
-        assert not [*machine.apply_in_slices(Committed(index, 1, deletion))], "one step"
+        assert not [*machine.apply_in_slices(Committed(index, 1, deletion))], "the deletion must be applied in one step"
         for work in islice(machine.write_behind(), steps_before):
             if work is not None:
                 work()

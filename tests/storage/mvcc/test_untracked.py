@@ -82,4 +82,4 @@ def test_shared_parts_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> No
             removals += 1  # each replaces the part in which it ends
     assert list(deletion) == left
     assert list(index) == sorted(found)
-    assert len(copies) < 60 + removals, "a part is copied once, not at each change"
+    assert len(copies) < 60 + removals, "a shared part must be copied once, not on every change"

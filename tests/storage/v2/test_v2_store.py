@@ -93,7 +93,9 @@ def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: 
             machine = chance.choice((machine, again))
     while machine.v2.tree.has_garbage:
         do(machine, sync())
-    assert records(engine, V2_NODE_PREFIX) == files(machine.v2.tree.root) - 2, "the two at the top have no record"
+    assert records(engine, V2_NODE_PREFIX) == files(machine.v2.tree.root) - 2, (
+        "the two top-level directories have no record"
+    )
 
 
 def test_members_that_never_served_v2_hash_as_before(machine: StateMachine) -> None:
@@ -118,7 +120,7 @@ def test_a_large_directory_is_removed_at_once_and_its_records_later(
     for _ in range(3):
         do(machine, sync(5))
     assert records(engine, V2_NODE_PREFIX) == 0
-    assert not machine.v2.is_due(START + 100 * SECOND), "what was removed does not expire"
+    assert not machine.v2.is_due(START + 100 * SECOND), "a removed key must not expire"
     assert machine.v2.index == event.index
 
 
