@@ -37,7 +37,7 @@ def test_seeded(seed): pass
 
 
 @pytest.mark.slow
-def test_the_two_tiers_run_every_test_once(tmp_path: Path) -> None:
+def test_each_test_belongs_to_exactly_one_tier(tmp_path: Path) -> None:
     shutil.copy(REPOSITORY / "tests/conftest.py", tmp_path)
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     (tmp_path / "pytest.ini").touch()
@@ -65,5 +65,5 @@ def test_only_the_harness_is_imported_from_the_tests(folder: str) -> None:
     assert importers(folder, r"tests\b(?!\.harness)") == []
 
 
-def test_only_their_own_tests_import_the_benchmarks() -> None:
+def test_only_benchmark_tests_import_the_benchmarks() -> None:
     assert {path.parent for path in importers("tests", r"bench\b")} == {REPOSITORY / "tests/bench"}

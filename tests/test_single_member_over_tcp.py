@@ -162,7 +162,7 @@ async def test_repeated_puts_are_refused_once_auth_is_on(network: AnyPort) -> No
         await connection.aclose()
 
 
-async def test_a_put_does_not_get_the_late_result_of_the_one_before(
+async def test_a_put_does_not_get_the_late_result_of_the_previous_put(
     network: AnyPort, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with MemoryCluster(1) as cluster:
@@ -187,7 +187,7 @@ async def test_a_put_does_not_get_the_late_result_of_the_one_before(
         await connection.aclose()
 
 
-async def test_a_whole_burst_shares_one_fsync_and_a_part_of_one_is_not_forgotten(network: AnyPort) -> None:
+async def test_a_burst_shares_one_fsync_and_a_partial_burst_is_still_flushed(network: AnyPort) -> None:
     request = b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 29\r\n\r\n{"key":"aw==","value":"bmV3"}'
     async with MemoryCluster(1) as cluster:
         streams = [
@@ -221,7 +221,7 @@ def no_collector() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("no_collector")
-async def test_connections_leave_nothing_to_the_garbage_collector(network: AnyPort) -> None:
+async def test_closed_connections_are_freed_without_garbage_collection(network: AnyPort) -> None:
     """Otherwise, thousands of closed connections leave half a million objects, whose collection takes a second."""
     watch = b'POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: 33\r\n\r\n{"create_request":{"key":"aw=="}}'
     async with MemoryCluster(1):

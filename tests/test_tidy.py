@@ -131,7 +131,7 @@ class Module(NamedTuple):
         return str(self.path.relative_to(ROOT))
 
 
-def test_every_module_of_the_package_says_what_it_is(package: list[Module]) -> None:
+def test_every_module_has_a_docstring(package: list[Module]) -> None:
     silent = [str(module) for module in package if not module.docstring]
     assert silent == []
 
@@ -147,7 +147,7 @@ def test_restricted_calls_are_used_only_by_their_owners(package: list[Module]) -
     assert found == []
 
 
-def test_every_owner_uses_what_it_owns(package: list[Module]) -> None:
+def test_every_exemption_for_a_restricted_call_is_used(package: list[Module]) -> None:
     """An exemption that is no longer needed must be deleted."""
     used = {(str(module), name) for module in package for name, _ in module.uses}
     idle = [
@@ -160,7 +160,7 @@ def test_every_owner_uses_what_it_owns(package: list[Module]) -> None:
     assert idle == []
 
 
-def test_no_file_names_a_machine_or_a_registry() -> None:
+def test_no_file_contains_a_machine_path_or_registry_host() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{number}: {line.strip()[:100]}"
         for path in tracked_files()
@@ -170,7 +170,7 @@ def test_no_file_names_a_machine_or_a_registry() -> None:
     assert found == []
 
 
-def test_the_scanner_sees_through_imports_and_past_annotations() -> None:
+def test_the_scanner_resolves_imports_and_skips_annotations() -> None:
     code = """
 import time as clock
 import os.path

@@ -31,7 +31,7 @@ def test_a_second_thread_gets_a_complete_function_during_the_first_compilation()
     assert len(compiled[m.TxnRequest]()) == len(second[1:]) == 3
 
 
-def test_an_interrupted_compilation_leaves_nothing_behind():
+def test_an_interrupted_compilation_leaves_no_partial_state():
     interrupts = [KeyboardInterrupt()]
 
     def source(cls):

@@ -148,7 +148,7 @@ def _google_json(message: Any) -> str:
 @pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
 @FAST
 @given(data=st.data())
-def test_round_trips(cls: type, data: st.DataObject) -> None:
+def test_every_message_round_trips(cls: type, data: st.DataObject) -> None:
     message = data.draw(messages_of(cls))
     text = json_codec.encode(message)
     assert json_codec.decode(cls, text) == message
@@ -188,7 +188,7 @@ def _with_strangers(value: Any, draw: st.DrawFn) -> Any:
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=40)
 @given(data=st.data(), ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
-def test_unknown_members_change_nothing(
+def test_unknown_json_fields_are_ignored(
     cls: type, data: st.DataObject, *, ascii_only: bool, indent: int | None
 ) -> None:
     message = data.draw(messages_of(cls))
@@ -232,7 +232,7 @@ def test_the_compiled_and_exact_decoders_agree(cls: type, data: st.DataObject) -
 @pytest.mark.parametrize("cls", [m.TxnRequest, m.RangeResponse, m.WatchCreateRequest, m.Compare, m.StatusResponse])
 @settings(FAST, max_examples=150)
 @given(data=st.data())
-def test_damaged_protobuf_is_rejected_or_decoded_as_by_google(cls: type, data: st.DataObject) -> None:
+def test_damaged_protobuf_is_rejected_or_decoded_like_googles_library(cls: type, data: st.DataObject) -> None:
     encoded = bytearray(proto_codec.encode(data.draw(messages_of(cls))))
     for _ in range(data.draw(st.integers(1, 4))):
         position = data.draw(st.integers(0, len(encoded)))

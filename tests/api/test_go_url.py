@@ -47,7 +47,7 @@ REFUSED = (
 
 
 @pytest.mark.parametrize("url", TAKEN)
-def test_a_url_is_written_as_etcd_writes_it(url: str) -> None:
+def test_urls_are_normalized_as_in_etcd(url: str) -> None:
     assert normalize_peer_url(url) == TAKEN[url]
     assert normalize_peer_url(TAKEN[url]) == TAKEN[url]
 

@@ -173,7 +173,7 @@ def test_unsigned_field_errors_match_etcd(gateway: Gateway) -> None:
     assert _disagreements(gateway, m.AlarmRequest, _members(b"memberID")) == []
 
 
-def test_the_first_wrong_field_in_the_order_of_declaration_is_named(gateway: Gateway) -> None:
+def test_the_error_names_the_first_invalid_field_in_declaration_order(gateway: Gateway) -> None:
     bodies = [
         b'{"serializable":1,"limit":"x","key":5}',
         b'{"serializable":1,"limit":"x"}',

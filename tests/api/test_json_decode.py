@@ -13,7 +13,7 @@ from trioetcd.storage.slices import run_to_completion
 @pytest.mark.parametrize(
     "body", [b"", b" \r\n\t", b"null", b"null x", b"{}", b"{} trailing", b"{}{", b'{"unknown":{"key":[1]}}']
 )
-def test_empty_null_and_unknown_members_give_the_empty_message(body: bytes) -> None:
+def test_empty_null_and_unknown_fields_decode_to_an_empty_message(body: bytes) -> None:
     assert json_codec.decode(m.RangeRequest, body) == m.RangeRequest()
 
 
@@ -57,7 +57,7 @@ def test_empty_null_and_unknown_members_give_the_empty_message(body: bytes) -> N
         (b'{"sort_order":"\\u0044ESCEND"}', m.RangeRequest(sort_order=2)),
     ],
 )
-def test_accepted_bodies(body: bytes, expected: m.RangeRequest) -> None:
+def test_valid_bodies_are_decoded(body: bytes, expected: m.RangeRequest) -> None:
     assert json_codec.decode(m.RangeRequest, body) == expected
     assert json_exact.decode(m.RangeRequest, body) == expected
 
@@ -106,13 +106,13 @@ def test_accepted_bodies(body: bytes, expected: m.RangeRequest) -> None:
         (b'{"serializable":1,"limit":"x"}', "invalid character 'x' looking for beginning of value"),
     ],
 )
-def test_rejected_bodies(body: bytes, message: str) -> None:
+def test_invalid_bodies_are_rejected(body: bytes, message: str) -> None:
     with pytest.raises(json_codec.JsonError) as refusal:
         json_codec.decode(m.RangeRequest, body)
     assert refusal.value.message == message
 
 
-def test_minus_zero_is_not_unsigned() -> None:
+def test_minus_zero_is_rejected_for_unsigned_fields() -> None:
     with pytest.raises(json_codec.JsonError, match="number -0 into Go value of type uint64"):
         json_codec.decode(m.AlarmRequest, b'{"memberID":-0}')
     assert json_codec.decode(m.AlarmRequest, b'{"memberID":0}') == m.AlarmRequest()
@@ -136,7 +136,7 @@ def test_an_unknown_enum_name_in_a_list_is_skipped() -> None:
     assert json_codec.decode(m.WatchCreateRequest, b'{"filters":["NOSUCH","NODELETE"]}').filters == [1]
 
 
-def test_an_oversized_message_is_measured_but_not_built() -> None:
+def test_an_oversized_message_is_measured_without_being_decoded() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
@@ -155,7 +155,7 @@ def test_an_oversized_message_is_measured_but_not_built() -> None:
         (b'\\b\\f\\n\\r\\t\\/\\\\\\"', '\b\f\n\r\t/\\"'),
     ],
 )
-def test_text_that_is_not_unicode_is_replaced(text: bytes, expected: str) -> None:
+def test_invalid_unicode_is_replaced(text: bytes, expected: str) -> None:
     assert json_codec.decode(m.AuthRoleAddRequest, b'{"name":"%b"}' % text) == m.AuthRoleAddRequest(name=expected)
 
 
@@ -163,7 +163,7 @@ def _nested_transaction(depth: int) -> bytes:
     return b'{"success":[{"request_txn":' * depth + b"{}" + b"}]}" * depth
 
 
-def test_messages_nest_to_a_limit_on_both_paths() -> None:
+def test_both_decoders_limit_message_nesting() -> None:
     deepest = _nested_transaction(128)
     for decode in (json_codec.decode, json_exact.decode):
         assert json_codec.encode(decode(m.TxnRequest, deepest)) == deepest

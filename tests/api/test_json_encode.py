@@ -41,13 +41,13 @@ PAIR_JSON = b'{"key":"aw==","create_revision":"2","mod_revision":"3","version":"
         ),
     ],
 )
-def test_messages(message: object, expected: bytes) -> None:
+def test_messages_encode_to_the_expected_json(message: object, expected: bytes) -> None:
     assert json_codec.encode(message) == expected
     assert json_codec.decode(type(message), expected) == message
 
 
 @pytest.mark.parametrize("left_out", [set(left) for size in range(7) for left in combinations(range(6), size)])
-def test_a_key_value_without_any_of_its_fields(left_out: set[int]) -> None:
+def test_an_empty_key_value_is_encoded(left_out: set[int]) -> None:
     texts = {
         "key": ("aw==", b"k"),
         "create_revision": ("2", 2),
@@ -68,7 +68,7 @@ def test_text_is_escaped_as_go_escapes_it() -> None:
     assert json_codec.encode(m.AuthRoleAddRequest(name=text)) == b'{"name":%b}' % expected.encode()
 
 
-def test_a_header_encodes_the_same_on_its_own() -> None:
+def test_a_header_encodes_the_same_alone_as_inside_a_message() -> None:
     assert json_codec.encode(HEADER) == HEADER_JSON
     assert json_codec.encode(m.ResponseHeader()) == b"{}"
     for member_id in range(200):  # more members than the header cache holds
@@ -86,7 +86,7 @@ def test_a_watch_response_is_assembled_from_encoded_events(count: int) -> None:
     assert json_codec.encode_stream_result(assembled) == b'{"result":' + assembled + b"}\n"
 
 
-def test_errors() -> None:
+def test_errors_encode_to_the_expected_json() -> None:
     no_leader = ApiError.of(ErrorKind.NO_LEADER)
     assert json_codec.encode_unary_error(ApiError(Code.INVALID_ARGUMENT, 'a "<"')) == (
         b'{"error":"a \\"\\u003c\\"","code":3,"message":"a \\"\\u003c\\""}'

@@ -14,14 +14,14 @@ BOTH = b' {"create_request":{"key":"Zm9v","x":"}\\"{"}}{"cancel_request":{"watch
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 30, 1000])
-def test_values_may_be_cut_anywhere(size: int) -> None:
+def test_input_may_be_split_at_any_byte(size: int) -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     pieces = [BOTH[start : start + size] for start in range(0, len(BOTH), size)]
     assert [message for piece in pieces for message in decoder.feed(piece)] == [CREATE, CANCEL]
     assert decoder.finish() == []
 
 
-def test_a_value_is_handed_out_as_soon_as_it_ends() -> None:
+def test_a_value_is_returned_as_soon_as_it_is_complete() -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"progress_request":{}}') == [m.WatchRequest(progress_request=m.WatchProgressRequest())]
     assert decoder.feed(b"null") == [m.WatchRequest()]
@@ -35,7 +35,7 @@ def test_a_value_is_handed_out_as_soon_as_it_ends() -> None:
         (b"[]", "json: cannot unmarshal array into Go value of type map[string]json.RawMessage"),
     ],
 )
-def test_values_before_a_bad_one_are_still_returned(bad: bytes, message: str) -> None:
+def test_values_before_an_invalid_one_are_still_returned(bad: bytes, message: str) -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"create_request":{"key":"Zm9v"}}' + bad) == [CREATE]
     assert decoder.error is not None
@@ -45,19 +45,19 @@ def test_values_before_a_bad_one_are_still_returned(bad: bytes, message: str) ->
         assert refusal.value.message == message
 
 
-def test_a_bad_first_value_is_raised_at_once() -> None:
+def test_an_invalid_first_value_raises_immediately() -> None:
     with pytest.raises(json_codec.JsonError, match="invalid character 'x'"):
         json_codec.StreamDecoder(m.WatchRequest).feed(b"x")
 
 
-def test_the_end_inside_a_value_is_an_error() -> None:
+def test_eof_inside_a_value_is_an_error() -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest)
     assert decoder.feed(b'{"create_request"') == []
     with pytest.raises(json_codec.JsonError, match="unexpected EOF"):
         decoder.finish()
 
 
-def test_an_endless_value_is_refused() -> None:
+def test_an_unterminated_value_is_rejected_at_the_size_limit() -> None:
     decoder = json_codec.StreamDecoder(m.WatchRequest, value_size_max=1000)
     assert decoder.feed(b'{"x":"' + b"y" * 900) == []
     with pytest.raises(json_codec.JsonError, match="larger than 1000 bytes"):

@@ -26,7 +26,7 @@ from trioetcd.api import proto_codec
         (m.AuthRoleAddRequest(name="\u00e9"), "0a02c3a9"),
     ],
 )
-def test_messages(message: object, encoded: str) -> None:
+def test_messages_match_their_expected_encoding(message: object, encoded: str) -> None:
     data = bytes.fromhex(encoded)
     assert proto_codec.encode(message) == data
     assert proto_codec.encoded_size(message) == len(data)
@@ -45,7 +45,7 @@ def test_messages(message: object, encoded: str) -> None:
         (m.PutRequest, "0801 1a00 120161", m.PutRequest(value=b"a")),  # known fields, wrong wire types
     ],
 )  # fmt: skip
-def test_other_spellings_are_read(cls: type, encoded: str, message: object) -> None:
+def test_non_canonical_encodings_are_decoded(cls: type, encoded: str, message: object) -> None:
     assert proto_codec.decode(cls, bytes.fromhex(encoded)) == message
 
 
@@ -67,7 +67,7 @@ def test_other_spellings_are_read(cls: type, encoded: str, message: object) -> N
         ("9b06" * 200, "groups nest deeper than 100"),
     ],
 )
-def test_refusals_say_what_is_wrong(encoded: str, message: str) -> None:
+def test_decode_errors_name_the_problem(encoded: str, message: str) -> None:
     with pytest.raises(proto_codec.ProtoError, match=message) as caught:
         proto_codec.decode(m.PutRequest, bytes.fromhex(encoded))
     assert caught.value.go_message == "proto: cannot parse invalid wire-format data"
@@ -81,7 +81,7 @@ def test_text_must_be_utf8() -> None:
         proto_codec.decode(m.AuthRoleAddRequest, b"\n\x02\xff")
 
 
-def test_cached_headers_are_right_for_any_revision() -> None:
+def test_cached_headers_are_correct_for_any_revision() -> None:
     """Headers are assembled from cached parts."""
     for revision in (0, -1, 1, 127, 128, 129, 255, 256, 16_383, 16_384, 1 << 40, (1 << 63) - 1):
         for term in (0, 7):
@@ -104,7 +104,7 @@ def _delimited(data: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("cluster_id", [1, 0x18, 0x18 << 56, 0x18 << 49, (1 << 64) - 1, 0x1818181818181818])
-def test_headers_are_decoded_as_they_were_encoded(cluster_id: int) -> None:
+def test_headers_round_trip(cluster_id: int) -> None:
     """The decoder caches the bytes that headers share, and must not confuse two headers."""
     for member_id in (2, 0x18 << 56, 0x98 << 49, (1 << 64) - 2):
         for revision in (*range(120, 300), 0x18, 0x1898, 1 << 40, (1 << 40) + 1):
@@ -112,7 +112,7 @@ def test_headers_are_decoded_as_they_were_encoded(cluster_id: int) -> None:
             assert proto_codec.decode(m.ResponseHeader, proto_codec.encode(header)) == header
 
 
-def test_a_changed_header_changes_no_other() -> None:
+def test_modifying_a_decoded_header_does_not_affect_others() -> None:
     data = proto_codec.encode(m.ResponseHeader(1 << 63, 1 << 62, 1000, 2))
     proto_codec.decode(m.ResponseHeader, data).cluster_id = 0
     assert proto_codec.decode(m.ResponseHeader, data).cluster_id == 1 << 63
@@ -157,7 +157,7 @@ class _Counted(bytes):
         return _Counted(super().__add__(other))
 
 
-def test_occurrences_of_a_message_are_joined_without_copying_those_before() -> None:
+def test_repeated_occurrences_of_a_message_are_merged_without_recopying() -> None:
     data = _Counted(b"\x0a\x03\x0a\x01a" * 1000)
     assert proto_codec.decode(m.RequestOp, data) == m.RequestOp(request_range=m.RangeRequest(key=b"a"))
     assert _Counted.copied <= len(data)

@@ -60,7 +60,7 @@ def response(random: Random, depth: int, kvs: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_slices_match_the_full_encoding(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_encoding_matches_the_full_encoding(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.api.sliced.KEPT_BYTES_MAX", 5 * seed)
     whole = response(Random(seed), 2, list)
     sliced = response(Random(seed), 2, Stored)

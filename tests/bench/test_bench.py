@@ -86,11 +86,11 @@ def test_a_disconnect_raises_server_gone() -> None:
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", 0),
     ],
 )
-def test_response_end(data: bytes, end: int) -> None:
+def test_the_end_of_a_response_is_detected(data: bytes, end: int) -> None:
     assert generator.response_end(data) == end
 
 
-def test_percentiles() -> None:
+def test_percentiles_are_computed() -> None:
     values = [float(number) for number in range(100)]
     assert percentile(values, 0.5) == 50
     assert percentile(values, 0.99) == 99

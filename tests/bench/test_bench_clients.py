@@ -32,7 +32,7 @@ def test_scans_and_watches_are_measured() -> None:
     assert all(seconds > 0 for by_client in reads.values() for seconds in by_client.values())
 
 
-def test_the_page_says_how_much_faster_ours_is() -> None:
+def test_the_report_shows_the_speedup() -> None:
     figures = {"rate": 1000.0, "p50_ms": 1.0, "p99_ms": 2.0, "client_cores": 0.5, "server_cores": 1.0}
     by_client = {name: figures | {"rate": 3000.0 if name == clients.OURS else 1000.0} for name in CLIENTS}
     reads = {"etcd": {"scan": {"Trio": 0.2, "asyncio": 0.3, "blocking": 0.1, "aetcd": 0.2}}}

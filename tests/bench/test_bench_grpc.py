@@ -32,7 +32,7 @@ Latency distribution:
 """
 
 
-def test_the_last_summary_counts() -> None:
+def test_the_last_summary_in_the_output_is_used() -> None:
     told = grpc.parse(OUTPUT, cpu_seconds=1.0)
     assert (told.operations, told.seconds, told.generator_cores) == (3001, 2, 0.5)
     assert (told.p50, told.p90, told.p99, told.worst) == pytest.approx((2000, 4000, 9000, 250_000))

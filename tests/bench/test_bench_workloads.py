@@ -17,7 +17,7 @@ def parse(*arguments: str) -> Options:
     return parse_arguments([("workloads", "")], ["workloads", *arguments])
 
 
-def test_servers_and_lines_are_put_in_running_order() -> None:
+def test_servers_and_workloads_are_put_in_run_order() -> None:
     options = parse("--servers=trioetcd,0.2.0,etcd", "--lines=lock,replay")
     assert options.kinds == ("etcd", "0.2.0", "trioetcd")
     assert options.lines == ("replay", "lock")
@@ -40,7 +40,7 @@ def test_table_has_medians_of_paired_ratios_and_their_geometric_mean() -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_every_line_runs_on_three_members_with_slow_disks() -> None:
+def test_every_workload_runs_on_three_members_with_slow_disks() -> None:
     require("go")
     small = ("--objects=600", "--seconds=0.2", "--rounds=1", "--turns=1")
     result = workloads.measure(parse("--servers=trioetcd", "--fsync-ms=20", f"--lines={','.join(LINES)}", *small))
@@ -66,7 +66,7 @@ def test_unexpected_data_fails_the_run(line: str, error: str) -> None:
 
 
 @pytest.mark.process
-def test_growth_compares_two_sizes() -> None:
+def test_the_growth_benchmark_compares_two_store_sizes() -> None:
     require("go")
     result = workloads.measure_growth(
         parse("--members=1", "--objects=50", "--seconds=0.1", "--lines=create,get", "--turns=2")

@@ -26,7 +26,7 @@ def commands(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("path", [*commands(main)], ids=" ".join)
-def test_help_says_what_a_command_does(path: tuple[str, ...]) -> None:
+def test_every_command_has_a_description_in_its_help(path: tuple[str, ...]) -> None:
     shown = CliRunner().invoke(main, [*path, "--help"], terminal_width=80)
     assert shown.exit_code == 0, shown.output
     usage, _, rest = shown.output.partition("\n\n")
@@ -36,7 +36,7 @@ def test_help_says_what_a_command_does(path: tuple[str, ...]) -> None:
     assert "\\b" not in shown.output, "click did not process a no-wrap marker"
 
 
-def test_an_example_of_a_transaction_keeps_its_lines() -> None:
+def test_help_keeps_the_line_breaks_of_the_txn_example() -> None:
     shown = CliRunner().invoke(main, ["txn", "--help"]).output
     lines = [line.strip() for line in shown.splitlines()]
     at = lines.index('mod("key1") > "0"')
@@ -54,7 +54,7 @@ def test_an_example_of_a_transaction_keeps_its_lines() -> None:
         (["make-mirror"], "--dest-p", ["--dest-prefix", "--dest-password"]),
     ],
 )
-def test_words_are_completed(words: list[str], begun: str, found: list[str]) -> None:
+def test_commands_and_options_are_completed(words: list[str], begun: str, found: list[str]) -> None:
     items = ShellComplete(main, {}, "trioetcd", "_TRIOETCD_COMPLETE").get_completions(words, begun)
     assert [item.value for item in items] == found
 
@@ -86,5 +86,5 @@ def test_typos_get_a_suggestion(line: str, meant: str) -> None:
         ("gateway --endpoints nonsense", "Usage: main gateway"),
     ],
 )
-def test_options_may_stand_before_the_last_word_of_a_command(line: str, error: str) -> None:
+def test_options_may_precede_the_subcommand(line: str, error: str) -> None:
     assert error in CliRunner().invoke(main, line.split()).output

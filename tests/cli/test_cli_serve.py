@@ -93,12 +93,12 @@ def test_a_members_files_are_owner_only() -> None:
         ExceptionGroup("tree", [ExceptionGroup("core", [StartRefused("the directory is foreign")])]),
     ],
 )
-def test_an_expected_failure_of_the_start_is_one_line(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_expected_startup_failure_prints_one_line(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:
     assert serve_member({"log-level": "error"}, {}, run=FakeMember(before=failure)) == 1
     assert capfd.readouterr().err == "trioetcd: the directory is foreign\n"
 
 
-def test_a_taken_port_is_one_line(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_port_in_use_prints_a_one_line_error(capfd: pytest.CaptureFixture[str]) -> None:
     taken = OSError(errno.EADDRINUSE, "Address already in use")
     assert serve_member({"log-level": "error"}, {}, run=FakeMember(before=taken)) == 1
     assert "Address already in use" in capfd.readouterr().err
@@ -111,7 +111,9 @@ def test_a_taken_port_is_one_line(capfd: pytest.CaptureFixture[str]) -> None:
         (LogLost("the log lacks entries"), "`trioetcd member replace m1 http://localhost:2380 "),
     ],
 )
-def test_a_fatal_disk_error_says_what_to_do(failure: Exception, advice: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_fatal_disk_error_suggests_a_remedy(
+    failure: Exception, advice: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert serve_member({"name": "m1", "log-level": "error"}, {}, run=FakeMember(after=failure)) == 1
     event, told = capfd.readouterr().err.splitlines()
     assert json.loads(event)["msg"] == "the member exited with an error"
@@ -127,7 +129,7 @@ def test_a_fatal_disk_error_says_what_to_do(failure: Exception, advice: str, cap
         FakeMember(after=OSError(errno.ENOSPC, "No space left on device")),
     ],
 )
-def test_anything_else_keeps_its_traceback(member: FakeMember, tmp_path: Path) -> None:
+def test_an_unexpected_error_keeps_its_traceback(member: FakeMember, tmp_path: Path) -> None:
     log = tmp_path / "log"
     with pytest.raises(BaseExceptionGroup):
         serve_member({"log-level": "error", "log-outputs": str(log)}, {}, run=member)
@@ -136,7 +138,9 @@ def test_anything_else_keeps_its_traceback(member: FakeMember, tmp_path: Path) -
     assert "Traceback" in event["exception"]
 
 
-def test_too_few_descriptors_end_the_start(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_startup_fails_with_too_few_file_descriptors(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr("trioetcd.cli.member.serve.descriptor_limit", lambda: 149)
     assert serve_member({}, {}, run=FakeMember()) == 1
     assert "open file limit is 149" in capfd.readouterr().err
@@ -168,13 +172,13 @@ def invoke(monkeypatch: pytest.MonkeyPatch) -> Any:
         ("--name=m1", "-max-wals=7", "--pre-vote", "--pre-vote=f"),
     ],
 )
-def test_one_dash_or_two_with_or_without_an_equals_sign(invoke: Any, arguments: tuple[str, ...]) -> None:
+def test_flags_accept_one_or_two_dashes_and_an_optional_equals_sign(invoke: Any, arguments: tuple[str, ...]) -> None:
     result = invoke(*arguments)
     assert result.exit_code == 0
     assert (result.config.name, result.config.max_wals, result.config.pre_vote) == ("m1", 7, False)
 
 
-def test_a_switch_without_a_value_is_on(invoke: Any) -> None:
+def test_a_boolean_flag_without_a_value_is_true(invoke: Any) -> None:
     assert invoke("--pre-vote").config.pre_vote is True
 
 
@@ -251,7 +255,7 @@ def test_unknown_flags_are_reported_with_other_errors(invoke: Any) -> None:
     ]
 
 
-def test_help_shows_what_is_served_and_hides_the_rest(invoke: Any) -> None:
+def test_help_shows_supported_flags_and_hides_the_rest(invoke: Any) -> None:
     result = invoke("--help")
     assert result.exit_code == 0
     assert "--initial-cluster-token TEXT" in result.output
@@ -260,7 +264,7 @@ def test_help_shows_what_is_served_and_hides_the_rest(invoke: Any) -> None:
 
 
 @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["serve", "--version"]])
-def test_the_version_names_the_etcd_it_follows(arguments: list[str]) -> None:
+def test_the_version_output_includes_the_compatible_etcd_version(arguments: list[str]) -> None:
     result = CliRunner().invoke(main, arguments)
     assert result.exit_code == 0
     assert "etcd Version: 3.7." in result.output

@@ -12,7 +12,7 @@ from trioetcd.log import null_logger
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-async def test_the_first_signal_stops_and_the_second_exits(number: signal.Signals) -> None:
+async def test_the_first_signal_shuts_down_gracefully_and_the_second_exits_immediately(number: signal.Signals) -> None:
     stopped, ended = trio.Event(), trio.Event()
     codes: list[int] = []
 

@@ -46,7 +46,7 @@ def run(*args: object) -> Result:
     return utl("snapshot", *args)
 
 
-def test_status(file: Path) -> None:
+def test_snapshot_status_reports_the_expected_fields(file: Path) -> None:
     simple = run("status", file)
     assert simple.exit_code == 0
     hash_text, revision, keys, size, version = simple.output.rstrip("\n").split(", ")
@@ -73,12 +73,12 @@ def test_status(file: Path) -> None:
     assert len({len(line) for line in table}) == 1
 
 
-def test_status_has_the_version_that_etcd_noted(tmp_path: Path) -> None:
+def test_status_reports_the_version_that_etcd_recorded(tmp_path: Path) -> None:
     write_database(tmp_path / "db", {b"key": [], b"meta": [(b"storageVersion", b"3.7.0")]})
     assert run("status", tmp_path / "db").output.endswith(", 3.7.0\n")
 
 
-def test_hashkv(file: Path) -> None:
+def test_hashkv_prints_the_hash(file: Path) -> None:
     before = file.read_bytes()
     assert utl("hashkv", file).output == f"{HASH}, 2, -1\n"
     assert (
@@ -101,7 +101,7 @@ def test_hashkv_includes_etcdutls_revision_bump_marker(tmp_path: Path) -> None:
     assert utl("hashkv", tmp_path / "db").output == f"{BUMPED_HASH}, 109, 109\n"
 
 
-def test_work_on_a_stopped_member(file: Path, tmp_path: Path) -> None:
+def test_offline_commands_work_on_a_stopped_member(file: Path, tmp_path: Path) -> None:
     data_dir = tmp_path / "a member"
     assert run("restore", file, "--data-dir", data_dir).exit_code == 0
     assert utl("hashkv", data_dir).output == f"{HASH}, 2, -1\n"
@@ -139,7 +139,7 @@ def test_a_foreign_or_missing_directory_is_rejected(tmp_path: Path) -> None:
     assert "no such directory" in utl("defrag", "--data-dir", tmp_path / "none").output
 
 
-def test_a_locked_source_is_retried_until_free() -> None:
+def test_a_locked_source_is_retried_until_it_is_released() -> None:
     tries = iter([DirectoryInUse(Path("a"), "1"), SourceInUse("b is in use"), None])
 
     @contextmanager
@@ -164,7 +164,7 @@ def test_a_locked_source_is_retried_until_free() -> None:
         (2_100_000, "2.1 MB"),
     ],
 )
-def test_sizes(size: int, text: str) -> None:
+def test_sizes_are_formatted(size: int, text: str) -> None:
     assert human_bytes(size) == text
 
 
@@ -191,7 +191,7 @@ def test_exit_codes_match_etcdutl(line: str, code: int) -> None:
     assert utl(*line.split()).exit_code == code
 
 
-def test_a_missing_file(tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     for command in (("status",), ("restore", "--data-dir", tmp_path / "new")):
         result = run(*command, tmp_path / "none")
         assert result.exit_code == 1
@@ -199,7 +199,7 @@ def test_a_missing_file(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
-def test_restore(file: Path, tmp_path: Path) -> None:
+def test_a_snapshot_is_restored(file: Path, tmp_path: Path) -> None:
     (tmp_path / "new" / "lost+found").mkdir(parents=True)
     args = ("restore", file, "--data-dir", tmp_path / "new", "--name", "n")
     assert run(*args).exit_code == 0
@@ -213,7 +213,7 @@ def test_restore(file: Path, tmp_path: Path) -> None:
     assert f'data-dir "{tmp_path / "new"}" not empty' in again.output
 
 
-def test_either_format_is_exported_as_the_same_snapshot(file: Path, tmp_path: Path) -> None:
+def test_both_formats_export_the_same_snapshot(file: Path, tmp_path: Path) -> None:
     exported = tmp_path / "exported"
     assert CliRunner().invoke(main, ["utl", "export", str(file), str(exported)]).exit_code == 0
     assert run("status", exported, "-w", "json").output == (
@@ -243,7 +243,7 @@ def test_restore_resolves_urls_to_compare_them(file: Path, tmp_path: Path) -> No
     assert not (tmp_path / "other").exists()
 
 
-def test_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) -> None:
+def test_restoring_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
     result = run("restore", file, "--data-dir", tmp_path / "new")
     assert result.exit_code == 1
@@ -261,7 +261,7 @@ def test_a_damaged_file_creates_nothing(file: Path, tmp_path: Path) -> None:
         (META_CLUSTER_VERSION, b"\xff"),
     ],
 )
-def test_an_intact_non_member_file_is_rejected(tmp_path: Path, key: bytes, value: bytes) -> None:
+def test_a_valid_file_without_member_data_is_rejected(tmp_path: Path, key: bytes, value: bytes) -> None:
     engine = MemoryEngine()
     engine.write([(key, value)])
     stream = b"".join(write_engine(engine))
@@ -286,7 +286,7 @@ def test_a_name_that_is_not_utf8_is_reported(tmp_path: Path, bucket: bytes) -> N
 
 
 @pytest.mark.parametrize("has_keys", [True, False])
-def test_a_snapshot_reports_a_revision_that_no_key_has(tmp_path: Path, has_keys: bool) -> None:
+def test_a_snapshot_reports_its_revision_even_if_no_key_has_it(tmp_path: Path, has_keys: bool) -> None:
     """Version 0.2.0 recorded a bumped revision only as the compact revision."""
     put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1))
     meta = [(b"scheduledCompactRev", RECORD_KEY.pack(109, b"_", 0))]

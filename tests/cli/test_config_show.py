@@ -37,7 +37,7 @@ def test_the_output_is_a_configuration_file(tmp_path: Path) -> None:
     assert again == member_config(gather(flags, {"ETCD_MAX_WALS": "7"}))
 
 
-def test_secrets_are_omitted_and_problems_exit_1() -> None:
+def test_secrets_are_omitted_and_invalid_settings_exit_1() -> None:
     result = CliRunner().invoke(main, ["config", "show", "--discovery-password", "hidden", "--max-txn-ops=0"])
     assert result.exit_code == 1
     assert "hidden" not in result.output

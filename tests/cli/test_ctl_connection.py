@@ -28,7 +28,7 @@ def run(*line: str) -> Result:
     return CliRunner().invoke(main, line)
 
 
-def test_a_token_takes_the_place_of_a_password(server: MemoryServer) -> None:
+def test_a_token_can_be_used_instead_of_a_password(server: MemoryServer) -> None:
     at = f"--endpoints={server.endpoints[0]}"
     for line in (["user", "add", "root:secret"], ["auth", "enable"]):
         assert run(at, *line).exit_code == 0
@@ -49,7 +49,7 @@ def test_endpoints_are_found_by_srv_records(server: MemoryServer, monkeypatch: p
 
 
 @pytest.mark.parametrize("flag", ["--interactive=false", "--interactive=F", "--interactive false"])
-def test_a_boolean_may_have_a_value(server: MemoryServer, flag: str) -> None:
+def test_a_boolean_flag_accepts_an_explicit_value(server: MemoryServer, flag: str) -> None:
     line = [
         "--insecure-transport",
         "user",
@@ -62,7 +62,7 @@ def test_a_boolean_may_have_a_value(server: MemoryServer, flag: str) -> None:
     assert CliRunner().invoke(main, line, input="secret\n").stdout == "User ann created\n"
 
 
-def test_passwords_may_come_through_a_pipe(server: MemoryServer) -> None:
+def test_passwords_can_be_read_from_a_pipe(server: MemoryServer) -> None:
     at = f"--endpoints={server.endpoints[0]}"
     added = CliRunner().invoke(main, ["user", "add", "eve", at], input="secret\r\nsecret\n")
     assert (added.stdout, added.stderr) == ("User eve created\n", "")
@@ -89,7 +89,7 @@ def test_exit_codes_match_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
     assert run("--nope", "get", "k").exit_code == 1
 
 
-def test_a_cluster_without_a_majority_is_named_as_the_cause() -> None:
+def test_the_error_names_a_lost_quorum_as_the_cause() -> None:
     with MemoryServer(3) as server:
         server.kill(1)
         server.kill(2)

@@ -63,7 +63,7 @@ def test_a_watch_prints_events_and_runs_a_command(server: Server) -> None:
     assert end(process) != 0
 
 
-def test_a_lock_is_held_until_a_signal_and_by_a_command(server: Server) -> None:
+def test_a_lock_is_held_until_a_signal_arrives_or_its_command_exits(server: Server) -> None:
     holder = start(server, "lock", "l")
     (key, _) = lines(holder, 2)
     assert key.startswith("l/")
@@ -77,7 +77,7 @@ def test_a_lock_is_held_until_a_signal_and_by_a_command(server: Server) -> None:
     assert run(server, "get", "--prefix", "l/") == ""
 
 
-def test_an_election_is_led_and_observed(server: Server) -> None:
+def test_elect_campaigns_and_observes(server: Server) -> None:
     leader = start(server, "elect", "e", "me")
     assert lines(leader, 2)[1] == "me"
     observer = start(server, "elect", "-l", "e")
@@ -87,7 +87,7 @@ def test_an_election_is_led_and_observed(server: Server) -> None:
     assert run(server, "get", "--prefix", "e/") == ""
 
 
-def test_a_mirror_copies_and_follows(server: Server, tmp_path: Path) -> None:
+def test_a_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
     target = lone_member("trioetcd", tmp_path)
     with running(target):
         run(server, "put", "m/a", "1")
@@ -109,7 +109,7 @@ def test_a_snapshot_is_saved_intact_and_owner_only(server: Server, tmp_path: Pat
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
-def test_an_unreachable_server_is_named(server: Server) -> None:
+def test_the_error_names_an_unreachable_server(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)
     assert process.returncode == 1
@@ -172,7 +172,7 @@ def test_a_lease_id_keeps_its_leading_zeros(server: Server, tmp_path: Path) -> N
     assert "000000000000001f" in run(server, "lease", "list").split()
 
 
-def test_a_wrong_line_is_named_before_anything_is_written(server: Server, tmp_path: Path) -> None:
+def test_an_invalid_line_is_reported_before_anything_is_written(server: Server, tmp_path: Path) -> None:
     path = tmp_path / "keys.jsonl"
     path.write_text('{"key": "wrong/1", "value": "1"}\n{"key": "wrong/2"}\n')
     process = start(server, "import", str(path))
@@ -227,7 +227,7 @@ def test_tables_are_printed_only_to_a_terminal(server: Server, monkeypatch: pyte
 
 @pytest.mark.parametrize("line", ["make-mirror --command-timeout=100ms 127.0.0.1:1", "lock l no-such-command"])
 @pytest.mark.slow
-def test_a_failure_in_a_concurrent_command_is_one_line(server: Server, line: str) -> None:
+def test_a_failure_in_a_concurrent_command_prints_one_line(server: Server, line: str) -> None:
     run(server, "put", "some", "key")
     process = start(server, *line.split())
     _, errors = process.communicate(timeout=60)

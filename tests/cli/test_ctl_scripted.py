@@ -55,7 +55,7 @@ def test_a_lease_is_kept_alive_while_members_are_down(monkeypatch: pytest.Monkey
     assert "nobody is there" in run("lease", "keep-alive", "1f").stderr
 
 
-def test_an_observer_prints_what_was_proclaimed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_observer_prints_proclaimed_values(monkeypatch: pytest.MonkeyPatch) -> None:
     class Leaders:
         header = m.ResponseHeader(revision=9)
 
@@ -93,7 +93,7 @@ def test_a_warning_does_not_count_towards_the_deadline(
     assert clock.current_time() >= 2
 
 
-def test_typing_does_not_count_towards_the_deadline(server: MemoryServer, clock: MockClock) -> None:
+def test_time_spent_typing_does_not_count_towards_the_deadline(server: MemoryServer, clock: MockClock) -> None:
     class Slow(io.BytesIO):
         def read(self, size: int | None = -1) -> bytes:
             clock.jump(60)

@@ -100,7 +100,7 @@ async def found_by_srv(config: MemberConfig) -> MemberConfig:
     return await discover(config, log=null_logger())
 
 
-async def test_members_are_named_by_their_records(nameserver: Nameserver) -> None:
+async def test_member_names_come_from_srv_records(nameserver: Nameserver) -> None:
     nameserver.records[SRV] = ["0 0 2380 localhost.", "0 0 2381 127-0-0-1.test."]
     nameserver.records[f"_etcd-server-ssl._tcp.{DOMAIN}."] = ["0 0 2382 LOCALHOST."]
     nameserver.records[f"_etcd-server-other._tcp.{DOMAIN}."] = ["0 0 2399 localhost."]
@@ -130,7 +130,7 @@ async def test_members_are_named_by_their_records(nameserver: Nameserver) -> Non
         ),
     ],
 )
-async def test_missing_records(
+async def test_missing_srv_records_are_reported(
     nameserver: Nameserver, monkeypatch: pytest.MonkeyPatch, records: dict[str, list[str]], reason: str
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.discovery.srv.WAIT_SECONDS", 0.2)
@@ -149,7 +149,7 @@ async def test_search_domains_apply_unless_the_domain_ends_in_a_dot(system_dns: 
         await look_up(config_of(discovery_srv="etcd.").discovery)
 
 
-async def test_a_record_with_the_target_dot_is_not_a_member(system_dns: Nameserver) -> None:
+async def test_an_srv_record_whose_target_is_a_dot_is_ignored(system_dns: Nameserver) -> None:
     system_dns.records[f"_etcd-server-ssl._tcp.{DOMAIN}."] = ["0 0 0 ."]
     with pytest.raises(StartRefused, match="declared unavailable"):
         await look_up(SrvDiscovery(DOMAIN))
@@ -184,7 +184,7 @@ def test_secure_discovery_uses_the_tls_options_of_the_command(system_dns: Namese
         assert "trusted CA" in CliRunner().invoke(main, put_key).stderr
 
 
-async def test_a_proxy_finds_members_whose_certificates_are_good(nameserver: Nameserver, tmp_path: Path) -> None:
+async def test_a_proxy_discovers_members_with_valid_certificates(nameserver: Nameserver, tmp_path: Path) -> None:
     authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
     pair = authority.issue("localhost")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -257,7 +257,7 @@ def member_of(registry: Server, token: str, number: int) -> MemberConfig:
 
 
 @pytest.mark.process
-async def test_members_meet_under_a_token(registry: Server) -> None:
+async def test_members_discover_each_other_through_a_token(registry: Server) -> None:
     found: dict[int, MemberConfig] = {}
 
     async def meet(number: int) -> None:
@@ -278,7 +278,7 @@ async def test_members_meet_under_a_token(registry: Server) -> None:
 
 
 @pytest.mark.process
-async def test_a_token_without_a_size(registry: Server) -> None:
+async def test_a_discovery_token_without_a_cluster_size_is_rejected(registry: Server) -> None:
     with pytest.raises(
         StartRefused, match=r"there is no key /_etcd/registry/t2/_config/size; set the cluster size .* put"
     ):
@@ -299,6 +299,6 @@ async def test_a_token_without_a_size(registry: Server) -> None:
         ({"discovery_token": "a", "discovery_endpoints": "b", "discovery_cert": "c"}, "must be used together"),
     ],
 )
-def test_conflicting_settings(flags: dict[str, Any], reason: str) -> None:
+def test_conflicting_discovery_settings_are_rejected(flags: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         config_of(**flags)

@@ -28,7 +28,7 @@ def run(line: str, **variables: str) -> Result:
     return CliRunner().invoke(main, args, prog_name=program, env=variables, catch_exceptions=False)
 
 
-def test_etcd_serves_with_only_variables(served: list[MemberConfig]) -> None:
+def test_the_etcd_command_starts_from_environment_variables_only(served: list[MemberConfig]) -> None:
     assert run("etcd", ETCD_NAME="m1").exit_code == 0
     assert [(config.name, config.data_dir) for config in served] == [("m1", Path("m1.etcd"))]
     assert run("etcd --version").output.startswith("etcd Version: ")
@@ -36,7 +36,7 @@ def test_etcd_serves_with_only_variables(served: list[MemberConfig]) -> None:
     assert "Usage: etcd gateway start" in run("etcd gateway start --help").output
 
 
-def test_etcdctl_never_serves(served: list[MemberConfig]) -> None:
+def test_the_etcdctl_command_never_starts_a_server(served: list[MemberConfig]) -> None:
     assert "Usage: etcdctl" in run("etcdctl", NOTIFY_SOCKET="notify").output
     assert run("etcdctl --name=m1").exit_code
     assert served == []
@@ -61,7 +61,7 @@ def test_repeated_feature_gates_accumulate(served: list[MemberConfig]) -> None:
     assert config.compact_hash_check_interval_seconds is None
 
 
-def test_a_short_progress_interval_is_raised(served: list[MemberConfig]) -> None:
+def test_a_short_progress_interval_is_raised_to_the_minimum(served: list[MemberConfig]) -> None:
     run("trioetcd serve --watch-progress-notify-interval=10ms --log-outputs=log")
     assert served[0].watch_progress_notify_interval_seconds == 0.1
     assert "--watch-progress-notify-interval=10ms is below the minimum" in Path("log").read_text()

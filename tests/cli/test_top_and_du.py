@@ -30,7 +30,7 @@ def survivor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_top_as_json_without_quorum(survivor: str) -> None:
+def test_top_prints_json_without_a_quorum(survivor: str) -> None:
     up, down = json.loads(CliRunner().invoke(main, ["top", survivor, "--interval=10ms", "-w=json"]).stdout)
     assert (up["name"], down["name"], down["role"]) == ("m1", "m2", "down")
     assert up["memory_bytes"] > 0
@@ -49,7 +49,7 @@ def test_top_fits_80_columns(survivor: str) -> None:
     assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "DATABASE"} <= set(lines[0].split())
 
 
-def test_du_as_json() -> None:
+def test_du_prints_json() -> None:
     with MemoryServer() as server:
         with server.connect() as client:
             for key in (b"a/1", b"a/2", b"\xff"):

@@ -139,7 +139,7 @@ def test_completed_words_reach_the_command_unchanged(shell: str, endpoint: str, 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 @pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
-def test_completion_inside_a_command_substitution(
+def test_completion_is_safe_inside_a_command_substitution(
     shell: str, before: str, after: str, endpoint: str, tmp_path: Path
 ) -> None:
     require(shell)
@@ -149,7 +149,9 @@ def test_completion_inside_a_command_substitution(
             assert not (tmp_path / "RAN").exists(), typed
 
 
-def test_shells_that_do_not_quote_get_no_keys(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_not_completed_in_shells_that_do_not_quote_them(
+    endpoint: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Click can also generate a script for PowerShell, which inserts candidates as they are."""
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)
     environment = {
@@ -165,7 +167,7 @@ def test_shells_that_do_not_quote_get_no_keys(endpoint: str, monkeypatch: pytest
     ("shell", "typed", "offered"),
     [("bash", "plain/", ""), ("bash", "val", "plain,value"), ("zsh", "plain/", ""), ("zsh", "val", "plain\nvalue\n_")],
 )
-def test_a_saved_script_of_an_earlier_release_gets_only_plain_words(
+def test_a_completion_script_from_an_earlier_release_gets_only_safe_words(
     endpoint: str, shell: str, typed: str, offered: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trioetcd.cli.ctl.key_completion._SECONDS_MAX", 60)

@@ -23,7 +23,7 @@ import trioetcd.client, trioetcd.client.aio, trioetcd.client.blocking
 """
 
 
-def test_the_client_needs_only_the_packages_that_are_named() -> None:
+def test_the_client_imports_only_its_declared_dependencies() -> None:
     found = re.search(r"^\$ pip install (trio .*)$", PAGE.read_text(), re.MULTILINE)
     assert found is not None
     named = set(found[1].split())

@@ -38,7 +38,7 @@ async def alice(cluster: MemoryCluster, password: str = "apw", *, name: str = "a
         yield client
 
 
-async def test_a_token_is_renewed_when_it_is_no_longer_valid(autojump_clock: MockClock) -> None:
+async def test_an_invalid_token_is_renewed(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
         with pytest.raises(etcd.PermissionDenied):
@@ -56,7 +56,7 @@ async def test_a_token_is_renewed_when_it_is_no_longer_valid(autojump_clock: Moc
 
 
 @pytest.mark.slow
-async def test_a_snapshot_begins_with_a_token_that_is_no_longer_valid(autojump_clock: MockClock) -> None:
+async def test_a_snapshot_renews_an_invalid_token(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         await root.put("k", "v")
         await trio.sleep(3 * TOKEN_SECONDS)
@@ -68,7 +68,7 @@ async def test_a_snapshot_begins_with_a_token_that_is_no_longer_valid(autojump_c
 
 
 @pytest.mark.slow
-async def test_a_watch_begins_with_a_token_that_is_no_longer_valid(autojump_clock: MockClock) -> None:
+async def test_a_watch_renews_an_invalid_token(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
         await trio.sleep(3 * TOKEN_SECONDS)
@@ -79,9 +79,7 @@ async def test_a_watch_begins_with_a_token_that_is_no_longer_valid(autojump_cloc
         assert event.kv.value == b"1"
 
 
-async def test_a_watch_begins_with_a_token_from_before_a_change_of_users(
-    autojump_clock: MockClock, tmp_path: Path
-) -> None:
+async def test_a_watch_renews_a_token_issued_before_an_auth_change(autojump_clock: MockClock, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"k" * 32)
     signed = JwtTokens("HS256", tmp_path / "key", None, 300.0)
     async with guarded_cluster(auth_token=signed) as cluster, alice(cluster) as client, alice(cluster) as other:
@@ -110,7 +108,7 @@ async def test_a_lock_needs_permission_on_its_prefix(autojump_clock: MockClock) 
         assert (await client.get("a/lock/", prefix=True)).kvs == []
 
 
-async def test_the_servers_locks_ask_for_permissions(autojump_clock: MockClock) -> None:
+async def test_server_side_locks_check_permissions(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         for name in (b"a/l", b"l"):
             with pytest.raises(etcd.EtcdError, match="user name is empty"):

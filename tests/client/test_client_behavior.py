@@ -40,7 +40,7 @@ def cluster() -> Iterator[MemoryServer]:
 
 
 @for_each_client
-async def test_keys_watches_and_recipes(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_keys_watches_and_recipes_work_in_every_client(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as root:
         client = root.namespace("app/")
         async with client.watch("k", prefix=True) as watch:
@@ -74,7 +74,7 @@ async def test_a_lost_lease_interrupts_a_waiting_call(flavor: Flavor, etcd: Memo
 
 
 @for_each_client
-async def test_nothing_is_written_after_waiting_for_the_loss(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_nothing_is_written_after_the_lease_loss_is_observed(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         with pytest.raises(LeaseLost):
             async with client.lease(2) as lease:
@@ -102,7 +102,7 @@ async def test_nothing_is_written_after_a_stall_past_the_ttl(
 
 @pytest.mark.parametrize("block", TURNS)
 @for_each_client
-async def test_holders_can_fence_their_writes(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
+async def test_lock_holders_can_fence_their_writes(flavor: Flavor, etcd: MemoryServer, block: str) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         async with TURNS[block](client) as first:
             assert (await client.get(first.key)).kvs[0].lease == first.lease.id
@@ -132,7 +132,7 @@ async def test_writes_skip_an_endpoint_that_accepts_and_closes(
 
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
-async def test_a_timeout_moves_on_from_a_paused_member(flavor: Flavor, cluster: MemoryServer, wire: str) -> None:
+async def test_a_timeout_fails_over_from_a_paused_member(flavor: Flavor, cluster: MemoryServer, wire: str) -> None:
     leader = cluster.leader()
     async with flavor.connect([cluster.endpoints[leader - 1], cluster.endpoints[leader]], transport=wire) as client:
         await client.put("k", "v")
@@ -143,7 +143,7 @@ async def test_a_timeout_moves_on_from_a_paused_member(flavor: Flavor, cluster: 
 
 
 @for_each_client
-async def test_a_copy_of_a_mirror_has_one_revision(flavor: Flavor, etcd: MemoryServer) -> None:
+async def test_a_copy_of_a_mirror_is_consistent_at_one_revision(flavor: Flavor, etcd: MemoryServer) -> None:
     async with flavor.connect(etcd.endpoints) as client:
         await client.txn(success=[put_op("k/a", "1"), put_op("k/b", "1"), put_op("k/c", "1")])
         async with client.mirror("k/", prefix=True) as mirror:

@@ -99,7 +99,7 @@ async def test_server_errors_map_to_etcd_error_subclasses(kind: ErrorKind, error
     assert (refusal.value.code, refusal.value.message) == kind.value
 
 
-def test_a_learners_refusal_is_unavailable_with_the_codes_of_all_releases() -> None:
+def test_a_learners_rejection_maps_to_unavailable_for_all_etcd_releases() -> None:
     _, text = ErrorKind.NOT_SUPPORTED_FOR_LEARNER.value
     for code in (Code.UNAVAILABLE, Code.FAILED_PRECONDITION):
         assert type(error_of(code, text)) is etcd.Unavailable
@@ -120,7 +120,7 @@ async def test_down_members_are_skipped_and_the_working_one_is_reused(
         assert trio.current_time() < 3
 
 
-async def test_unavailable_lists_each_endpoints_failure(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_unavailable_error_lists_each_endpoints_failure(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         raise AssertionError("nobody is there")
 
@@ -171,7 +171,7 @@ async def test_a_no_leader_error_retries_reads_but_not_writes() -> None:
         assert members == ["two"], "the member without a leader must no longer be preferred"
 
 
-async def test_a_token_is_fetched_once_and_again_when_it_is_refused() -> None:
+async def test_a_token_is_fetched_once_and_refetched_when_rejected() -> None:
     tokens: list[bytes] = []
 
     async def handle(call: Call) -> None:
@@ -197,7 +197,7 @@ async def test_an_exception_in_the_block_propagates_unchanged() -> None:
             raise KeyError
 
 
-async def test_a_closed_client_does_not_connect_again() -> None:
+async def test_a_closed_client_does_not_reconnect() -> None:
     async with etcd.connect(["http://one:2379"]) as client:
         pass
     with pytest.raises(RuntimeError, match="this client is closed"):
@@ -210,7 +210,7 @@ def test_comparison_operators_build_guards() -> None:
 
 
 @pytest.mark.parametrize("endpoints", [[], "http://one:2379", ["ftp://one"], ["http://"], ["http://one/path"]])
-async def test_endpoints_are_checked(endpoints: list[str]) -> None:
+async def test_endpoints_are_validated(endpoints: list[str]) -> None:
     with pytest.raises(ValueError, match="endpoint"):
         async with etcd.connect(endpoints):
             pass
@@ -225,12 +225,12 @@ async def test_only_unary_requests_can_be_called() -> None:
 
 
 @pytest.mark.parametrize(("prefix", "end"), [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff\xff", b"\0"), (b"", b"\0")])
-def test_the_end_of_a_prefix(prefix: bytes, end: bytes) -> None:
+def test_the_range_end_of_a_prefix_is_computed(prefix: bytes, end: bytes) -> None:
     assert etcd.prefix_end(prefix) == end
 
 
 @pytest.mark.parametrize("cause", [trio.BrokenResourceError(), ServerGone("gone"), Untouched("not looked at")])
-async def test_a_snapshot_whose_connection_breaks_is_unavailable(cause: Exception) -> None:
+async def test_a_snapshot_raises_unavailable_when_its_connection_breaks(cause: Exception) -> None:
     class Messages:
         async def receive(self) -> None:
             raise cause

@@ -29,7 +29,7 @@ def etcd():
 
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
-async def test_leaving_the_block_ends_the_loops_of_other_readers(flavor, etcd, stream):
+async def test_leaving_the_block_ends_iteration_in_other_readers(flavor, etcd, stream):
     block, iterate = STREAMS[stream]
 
     async def read():
@@ -65,7 +65,7 @@ async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):
 
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
-async def test_a_slow_reader_ends_its_loop_even_if_the_client_has_closed_too(flavor, etcd, stream):
+async def test_a_slow_reader_stops_iterating_even_if_the_client_has_closed_too(flavor, etcd, stream):
     block, iterate = STREAMS[stream]
     async with flavor.connect(etcd.endpoints) as client, block(client) as value:
         items = iterate(value)
@@ -91,7 +91,7 @@ async def test_an_observer_sees_leaders_elected_before_its_first_read(flavor, et
 
 
 @for_each_client
-async def test_a_closed_snapshot_does_not_look_complete(flavor, etcd):
+async def test_a_closed_snapshot_stream_is_not_mistaken_for_a_complete_one(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         async with client.snapshot() as chunks:
             pass

@@ -72,7 +72,7 @@ async def test_a_refused_stream_is_retried_elsewhere_even_for_a_write() -> None:
     assert members == ["one", "two"]
 
 
-async def test_an_unread_watch_is_bounded_and_blocks_no_other(autojump_clock: MockClock) -> None:
+async def test_an_unread_watch_is_bounded_and_does_not_block_others(autojump_clock: MockClock) -> None:
     values = [b"%d" % number * 30_000 for number in range(100, 200)]
     async with MemoryCluster(1) as cluster, grpc_client(cluster) as client:
         async with client.watch("k") as slow, client.watch("k") as quick, client.watch("other") as other:
@@ -90,7 +90,7 @@ async def test_an_unread_watch_is_bounded_and_blocks_no_other(autojump_clock: Mo
         assert hub.status()[:2] == (0, 0)
 
 
-async def test_watches_come_and_go_in_one_stream(autojump_clock: MockClock) -> None:
+async def test_watches_are_created_and_canceled_on_one_stream(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, grpc_client(cluster) as client, client.watch("all") as first:
 
         async def follow(number: int) -> None:
@@ -245,7 +245,7 @@ def grpc_client(cluster: MemoryCluster) -> AbstractAsyncContextManager[etcd.Clie
     return open_client(cluster.network, [cluster.members[0].client_url], Random(1), transport="grpc")
 
 
-async def test_messages_may_exceed_flow_control_windows(autojump_clock: MockClock) -> None:
+async def test_messages_may_be_larger_than_flow_control_windows(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, max_request_bytes=4_000_000) as cluster, grpc_client(cluster) as client:
         value = bytes(range(256)) * 5_000
         async with trio.open_nursery() as nursery:

@@ -115,7 +115,7 @@ async def test_an_event_has_type_key_and_value(autojump_clock: MockClock) -> Non
     assert (deleted.type is etcd.EventType.DELETE, deleted.is_delete, deleted.key) == (True, True, b"k")
 
 
-def test_use_under_asyncio_points_to_the_aio_client() -> None:
+def test_using_the_trio_client_under_asyncio_suggests_the_aio_client() -> None:
     async def main() -> None:
         async with etcd.connect(["host"]):
             pass

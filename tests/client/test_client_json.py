@@ -67,7 +67,7 @@ async def test_a_silent_server_is_dropped_but_a_slow_one_is_not(
             await client.put("k", "v")
 
 
-async def test_a_watch_leaves_a_server_that_falls_silent(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_fails_over_from_a_silent_server(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(2))
@@ -84,7 +84,7 @@ async def test_a_watch_leaves_a_server_that_falls_silent(autojump_clock: trio.te
             assert await revisions_of(watch, 1) == [3]
 
 
-async def test_a_connection_that_has_been_idle_for_long_is_not_used_again(
+async def test_a_long_idle_connection_is_not_reused(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async def handle(call: Call) -> None:
@@ -97,7 +97,7 @@ async def test_a_connection_that_has_been_idle_for_long_is_not_used_again(
         assert cluster.dials == ["one", "one"]
 
 
-async def test_calls_over_the_limit_wait() -> None:
+async def test_calls_over_the_concurrency_limit_wait() -> None:
     busy = most = 0
 
     async def handle(call: Call) -> None:
@@ -126,7 +126,7 @@ async def answer_once(call: Call) -> None:
     await call.hang_up()
 
 
-async def test_a_kept_connection_that_the_server_closed_is_not_used_again() -> None:
+async def test_a_pooled_connection_that_the_server_closed_is_not_reused() -> None:
     async with cluster_of(answer_once) as (client, cluster):
         cluster.make_streams = sockets
         for _ in range(3):
@@ -135,7 +135,7 @@ async def test_a_kept_connection_that_the_server_closed_is_not_used_again() -> N
         assert cluster.dials == ["one"] * 3
 
 
-async def test_a_read_on_a_kept_connection_that_breaks_is_sent_again_to_the_same_member() -> None:
+async def test_a_read_on_a_broken_pooled_connection_is_retried_on_the_same_member() -> None:
     async with cluster_of(answer_once) as (client, cluster):  # these streams cannot be polled for EOF
         cluster.down.update({"two", "three"})
         for _ in range(3):
@@ -146,7 +146,7 @@ async def test_a_read_on_a_kept_connection_that_breaks_is_sent_again_to_the_same
         assert cluster.dials == ["one"] * 3
 
 
-async def test_lines_may_be_cut_anywhere() -> None:
+async def test_response_lines_may_be_split_at_any_byte() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         lines = [created(1), batch(2), batch(3)]
@@ -198,7 +198,7 @@ async def test_a_slow_reader_applies_backpressure() -> None:
             assert await revisions_of(watch, 98) == list(range(2, 100))
 
 
-async def test_the_end_of_the_block_closes_the_connection_and_lets_exceptions_through() -> None:
+async def test_leaving_the_block_closes_the_connection_and_propagates_exceptions() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(1))
@@ -228,7 +228,7 @@ async def test_an_invalid_watch_response_is_reported() -> None:
 
 
 @pytest.mark.parametrize("retry_seconds", [0, 30])
-async def test_a_call_that_outlives_its_client_is_unavailable(autojump_clock, retry_seconds) -> None:
+async def test_a_call_that_outlives_its_client_raises_unavailable(autojump_clock, retry_seconds) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
 
     async def open_stream(_: object) -> trio.abc.Stream:

@@ -33,7 +33,7 @@ async def test_a_lease_lives_as_long_as_its_block(autojump_clock: MockClock) -> 
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_lease_outlives_leaders(autojump_clock: MockClock) -> None:
+async def test_a_lease_survives_leader_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, cluster.client.lease(5) as lease:
         await cluster.client.put("k", "v", lease=lease.id)
         for _ in range(3):
@@ -45,7 +45,7 @@ async def test_a_lease_outlives_leaders(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_block_is_cancelled_when_its_lease_is_gone(autojump_clock: MockClock) -> None:
+async def test_a_block_is_cancelled_when_its_lease_is_lost(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lease(6, lease_id=0x42) as lease:
             kept.append(lease)
@@ -111,7 +111,7 @@ async def test_a_cancelled_block_revokes_its_lease(autojump_clock: MockClock) ->
         assert (await cluster.client.leases()).leases == []
 
 
-async def test_a_grant_that_is_cancelled_before_its_answer_is_revoked(autojump_clock: MockClock) -> None:
+async def test_a_grant_cancelled_before_its_response_is_revoked(autojump_clock: MockClock) -> None:
     granted: list[int] = []
     revoked: list[int] = []
 
@@ -175,7 +175,7 @@ async def test_the_ttl_starts_when_the_lease_is_granted(autojump_clock: MockCloc
             assert (await client.get(lock.key)).count == 1
 
 
-async def test_a_lease_that_was_granted_late_is_renewed_at_once(autojump_clock: MockClock) -> None:
+async def test_a_slowly_granted_lease_is_renewed_immediately(autojump_clock: MockClock) -> None:
     renewed_at: list[float] = []
 
     async def handle(call: Call) -> None:
@@ -195,9 +195,7 @@ async def test_a_lease_that_was_granted_late_is_renewed_at_once(autojump_clock: 
     assert renewed_at == pytest.approx([8, 11], abs=0.1)
 
 
-async def test_a_client_that_is_cancelled_as_a_whole_still_revokes_its_leases(
-    autojump_clock: MockClock, transport: str
-) -> None:
+async def test_cancelling_the_whole_client_still_revokes_its_leases(autojump_clock: MockClock, transport: str) -> None:
     async with MemoryCluster(1) as cluster:
         with trio.move_on_after(7):
             async with (
@@ -209,7 +207,7 @@ async def test_a_client_that_is_cancelled_as_a_whole_still_revokes_its_leases(
         assert (await cluster.client.leases()).leases == []
 
 
-async def test_low_level_lease_calls_and_member_list(autojump_clock: MockClock) -> None:
+async def test_low_level_lease_calls_and_member_list_work(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         granted = await client.lease_grant(20, lease_id=7)

@@ -29,7 +29,7 @@ def connect(etcd):
     return client, thread
 
 
-def test_a_dropped_client_warns_and_stops_its_thread(etcd):
+def test_a_garbage_collected_client_warns_and_stops_its_thread(etcd):
     client, thread = connect(etcd)
     with pytest.warns(ResourceWarning, match="was not closed"):  # noqa: PT031 # either statement may free it
         del client
@@ -47,7 +47,7 @@ def test_a_dropped_client_warns_and_stops_its_thread(etcd):
     ],
     ids=["namespace", "within", "queue"],
 )
-def test_an_object_keeps_its_dropped_client_open(etcd, derive):
+def test_a_dependent_object_keeps_an_unreferenced_client_open(etcd, derive):
     client, thread = connect(etcd)
     derived = derive(client)
     del client
@@ -105,7 +105,7 @@ for start in (use_blocking, embed("data").__enter__, lambda: asyncio.run(use_asy
     [("", ""), ("import trioetcd.client.blocking", ""), ("", "thread=False"), ("", "aggressive=False")],
     ids=["worker", "preloaded", "real-threads", "real-epoll"],
 )
-def test_the_error_under_gevent_explains_the_limit(before, options, tmp_path):
+def test_the_error_under_gevent_explains_the_limitation(before, options, tmp_path):
     command = [sys.executable, "-c", UNDER_GEVENT.format(before=before, options=options)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert done.stdout.count("gthread") == 3, done.stderr

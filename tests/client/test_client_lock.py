@@ -89,7 +89,7 @@ async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) ->
         assert await line(cluster) == 1
 
 
-async def test_a_lock_that_is_lost_ends_its_block(autojump_clock: MockClock) -> None:
+async def test_losing_a_lock_exits_its_block(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lock("l", ttl=6) as lock:
             await client.lease_revoke(lock.lease.id)
@@ -145,7 +145,7 @@ async def test_client_and_server_locks_exclude_each_other(autojump_clock: MockCl
             assert await line(cluster) == 1
 
 
-async def test_an_election(autojump_clock: MockClock) -> None:
+async def test_an_election_is_observed_through_a_sequence_of_leaders(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         election = cluster.client.election("e")
         assert await election.leader() is None

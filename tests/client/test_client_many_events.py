@@ -77,7 +77,7 @@ async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Ran
 
 
 @pytest.mark.slow
-async def test_ten_thousand_events(autojump_clock: MockClock) -> None:
+async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -> None:
     random = Random(7)
     async with MemoryCluster(3, seed=7) as cluster:
         urls = [member.client_url for member in cluster.members]

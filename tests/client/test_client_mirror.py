@@ -35,7 +35,7 @@ async def test_a_scan_reads_all_pages_at_one_revision(autojump_clock: MockClock)
             client.scan("k", page_size=0)
 
 
-async def test_conditional_writes_say_whether_they_happened(autojump_clock: MockClock) -> None:
+async def test_conditional_writes_report_whether_they_succeeded(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         assert await client.get_value("k") is None

@@ -109,7 +109,7 @@ def test_a_program_exits_with_a_block_still_open() -> None:
 
 
 @pytest.mark.process
-def test_the_cli_writes_past_an_endpoint_that_accepts_and_closes() -> None:
+def test_a_cli_write_skips_an_endpoint_that_accepts_and_closes() -> None:
     with MemoryServer(3) as etcd:
         etcd.kill(0)
         etcd.leader()

@@ -41,7 +41,7 @@ def client_of(request: pytest.FixtureRequest) -> Connect:
     return connect
 
 
-async def test_calls(members: list[Server], client_of: Connect) -> None:
+async def test_basic_calls_work_against_etcd(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client:
         first = await client.put("calls/a", b"\xff\x00")
         second = await client.put("calls/b", "\u00e9", prev_kv=True)
@@ -94,9 +94,7 @@ async def test_a_watch_sees_new_writes_and_history(members: list[Server], client
             await client.get("watch/a", revision=start)
 
 
-async def test_a_lock_has_one_holder_at_a_time_and_an_election_a_leader(
-    members: list[Server], client_of: Connect
-) -> None:
+async def test_locks_and_elections_have_one_holder_at_a_time(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client:
         holders: list[int] = []
         turns: list[int] = []
@@ -224,7 +222,7 @@ async def test_no_event_is_lost_behind_a_proxy_that_cuts_connections(members: li
 
 
 @pytest.mark.parametrize("kind", ["etcd", "trioetcd"])
-async def test_grpc_over_tls(kind: str, tmp_path: Path) -> None:
+async def test_grpc_works_over_tls(kind: str, tmp_path: Path) -> None:
     if kind == "etcd" and etcd_binary() is None:
         pytest.skip("no etcd to talk to")
     member, files = lone_member(kind, tmp_path), Certificates(tmp_path)

@@ -62,7 +62,7 @@ async def test_caller_and_client_deadlines_both_stop_retries(autojump_clock: Moc
         assert trio.current_time() == pytest.approx(12)
 
 
-async def test_a_write_that_a_member_refused_is_not_sent_again(autojump_clock: MockClock) -> None:
+async def test_a_rejected_write_is_not_retried(autojump_clock: MockClock) -> None:
     seen: list[str] = []
 
     async def handle(call: Call) -> None:
@@ -104,7 +104,7 @@ class Guard:
             await call.answer(m.PutResponse())
 
 
-async def test_one_login_serves_all_calls_that_need_it(autojump_clock: MockClock) -> None:
+async def test_concurrent_calls_share_one_login(autojump_clock: MockClock) -> None:
     guard = Guard()
     async with cluster_of(guard.answer, credentials=CREDENTIALS) as (client, _):
         for logins in (1, 2):  # the initial login, then another after the token expires
@@ -115,7 +115,7 @@ async def test_one_login_serves_all_calls_that_need_it(autojump_clock: MockClock
             guard.valid = b""
 
 
-async def test_a_cancelled_login_is_taken_over(autojump_clock: MockClock) -> None:
+async def test_another_caller_takes_over_a_cancelled_login(autojump_clock: MockClock) -> None:
     guard, done = Guard(), []
 
     async def put(seconds: float) -> None:
@@ -147,7 +147,7 @@ async def test_a_rejected_login_fails_all_its_waiters(autojump_clock: MockClock)
     assert (len(refused), guard.logins) == (5, 1)
 
 
-async def test_credentials_are_kept_for_when_auth_is_turned_on(autojump_clock: MockClock) -> None:
+async def test_credentials_are_kept_until_auth_is_enabled(autojump_clock: MockClock) -> None:
     is_on = False
     tokens: list[bytes | None] = []
 

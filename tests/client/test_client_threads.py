@@ -29,7 +29,7 @@ def client(etcd: MemoryServer) -> Iterator[blocking.Client]:
         client.delete("", prefix=True)
 
 
-def test_blocking_calls_and_streams(client: blocking.Client) -> None:
+def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
     client.put("k/1", "a")
     assert client.get_value("k/1") == b"a"
     assert [pair.key for pair in client.scan("k/", prefix=True)] == [b"k/1"]
@@ -49,7 +49,7 @@ def test_blocking_calls_and_streams(client: blocking.Client) -> None:
     assert client.namespace("k/").get_value("1") == b"b"
 
 
-def test_blocking_recipes(client: blocking.Client) -> None:
+def test_blocking_recipes_work(client: blocking.Client) -> None:
     with client.lock("l") as lock, client.read_lock("rw"), client.register("s", "1") as registration:
         assert client.txn(compare=[lock.guard], success=[core.put_op("done", "1")]).succeeded
         registration.update("2")
@@ -79,7 +79,7 @@ def test_blocking_recipes(client: blocking.Client) -> None:
     assert client.transact(add) == 6
 
 
-def test_a_deadline_leaves_nothing_behind(client: blocking.Client) -> None:
+def test_an_expired_deadline_leaks_no_resources(client: blocking.Client) -> None:
     with client.lock("l"):
         with pytest.raises(TimeoutError, match="no response within"), client.within(0.1).lock("l"):
             raise AssertionError("two hold it")
@@ -106,7 +106,7 @@ def thread() -> Iterator[TrioThread]:
     thread.stop()
 
 
-def test_a_result_that_comes_with_the_deadline_is_returned(thread: TrioThread) -> None:
+def test_a_result_that_arrives_at_the_deadline_is_returned(thread: TrioThread) -> None:
     assert blocking_runner.Runner(thread, 0.001).run(answer_when_cancelled) == "came"
 
 
@@ -255,7 +255,7 @@ def run(test: Callable[[aio.Client], Awaitable[None]], etcd: MemoryServer) -> No
     asyncio.run(main(), debug=True)
 
 
-def test_calls_and_streams_of_asyncio(etcd: MemoryServer) -> None:
+def test_asyncio_calls_and_streams_work(etcd: MemoryServer) -> None:
     async def test(client: aio.Client) -> None:
         await asyncio.gather(*(client.put(f"k/{number}", str(number)) for number in range(20)))
         assert len([pair async for pair in client.scan("k/", prefix=True, page_size=7)]) == 20
@@ -277,7 +277,7 @@ def test_calls_and_streams_of_asyncio(etcd: MemoryServer) -> None:
     run(test, etcd)
 
 
-def test_a_cancelled_task_leaves_nothing_behind(etcd: MemoryServer) -> None:
+def test_a_cancelled_task_leaks_no_resources(etcd: MemoryServer) -> None:
     async def hold(client: aio.Client, entered: asyncio.Event) -> None:
         async with client.lock("l"):
             entered.set()
@@ -302,7 +302,7 @@ def test_a_cancelled_task_leaves_nothing_behind(etcd: MemoryServer) -> None:
     run(test, etcd)
 
 
-def test_a_lost_lease_ends_its_block_on_asyncio_too(etcd: MemoryServer) -> None:
+def test_a_lost_lease_exits_its_block_under_asyncio_too(etcd: MemoryServer) -> None:
     async def test(client: aio.Client) -> None:
         async def lose() -> None:
             async with client.lease(2) as lease:

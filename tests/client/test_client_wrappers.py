@@ -19,7 +19,7 @@ KEYS = [b"k/%03d" % number for number in range(100)]
 
 
 @pytest.mark.parametrize("module", ["aio", "blocking"])
-def test_the_generated_module_is_current(module):
+def test_the_generated_module_is_up_to_date(module):
     is_current = wrappers.path_of(module).read_text() == wrappers.generate(module)
     assert is_current, "run `.venv/bin/python -m tests.client.wrappers`"
 
@@ -71,7 +71,7 @@ def crossings(monkeypatch):
 
 
 @for_each_client
-async def test_a_backlog_of_watch_responses_is_one_batch(flavor, etcd, crossings):
+async def test_a_backlog_of_watch_responses_is_delivered_as_one_batch(flavor, etcd, crossings):
     async with flavor.connect(etcd.endpoints) as root:
         client = root.namespace("live/")
         async with client.watch("k", prefix=True) as watch, client.watch("end") as end:

@@ -92,7 +92,7 @@ def documented_modules() -> set[str]:
     return modules | set(re.findall(r"^from (trioetcd\S*) import", text, re.MULTILINE))
 
 
-def test_every_public_module_declares_its_names() -> None:
+def test_every_public_module_declares_its_exports() -> None:
     released = released_names()
     problems = []
     for name in sorted({"trioetcd", "trioetcd.testing", *released, *documented_modules()}):

@@ -8,13 +8,13 @@ from trioetcd.config import ConfigError, MemberConfig
 from trioetcd.config.auth import SIMPLE, JwtTokens, NoTokens, parse_auth_token
 
 
-def test_simple_tokens_and_none() -> None:
+def test_simple_and_disabled_tokens_are_parsed() -> None:
     assert parse_auth_token("simple") == SIMPLE
     assert parse_auth_token("simple,x=y") == SIMPLE, "etcd ignores the options of simple tokens"
     assert parse_auth_token("") == NoTokens()
 
 
-def test_signed_tokens() -> None:
+def test_jwt_settings_are_parsed() -> None:
     assert parse_auth_token("jwt,sign-method=RS256,priv-key=a.key,pub-key=a.pub,ttl=1h30m") == JwtTokens(
         "RS256", Path("a.key"), Path("a.pub"), 5400.0
     )
@@ -36,12 +36,12 @@ def test_signed_tokens() -> None:
         ("jwt,sign-method=RS256,priv-key=a,ttl=0", "ttl must be 1s or more"),
     ],
 )
-def test_invalid_settings(text: str, reason: str) -> None:
+def test_invalid_token_settings_are_rejected(text: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         parse_auth_token(text)
 
 
 @pytest.mark.parametrize(("cost", "reason"), [(3, "too small; expected 4 or more"), (32, "too large; expected 31")])
-def test_bcrypts_cost_has_bounds(cost: int, reason: str) -> None:
+def test_the_bcrypt_cost_is_bounded(cost: int, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         MemberConfig(bcrypt_cost=cost)

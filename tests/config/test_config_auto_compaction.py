@@ -26,13 +26,13 @@ from trioetcd.config.sources import gather
         ("revision", "1us", RevisionCompaction(1000)),  # etcd parses this as nanoseconds
     ],
 )
-def test_valid_settings(mode: str, retention: str, what: AutoCompaction | None) -> None:
+def test_valid_settings_are_accepted(mode: str, retention: str, what: AutoCompaction | None) -> None:
     assert parse_auto_compaction(mode, retention) == what
     settings = gather({"auto-compaction-mode": mode}, {"ETCD_AUTO_COMPACTION_RETENTION": retention})
     assert member_config(settings).auto_compaction == what
 
 
 @pytest.mark.parametrize("retention", ["", "-1", "-1h", "x", "5 m", "1ns", "\u0665"])
-def test_invalid_settings(retention: str) -> None:
+def test_invalid_settings_are_rejected(retention: str) -> None:
     with pytest.raises(ConfigError, match="--auto-compaction-retention="):
         parse_auto_compaction("periodic", retention)

@@ -11,7 +11,9 @@ from trioetcd.config.sources import gather
 @pytest.mark.parametrize(
     ("user", "password", "expected"), [("a:b:c", "", ("a", "b:c")), ("a", "p", ("a", "p")), ("a:b", "p", ("a:b", "p"))]
 )
-def test_the_user_is_split_only_without_a_password_flag(user: str, password: str, expected: tuple[str, str]) -> None:
+def test_user_is_split_at_the_colon_only_without_a_password_flag(
+    user: str, password: str, expected: tuple[str, str]
+) -> None:
     flags = {"endpoints": "h:1", "token": "t", "user": user, "password": password}
     settings = gather({f"discovery-{name}": value for name, value in flags.items()}, {})
     assert discovery_of(settings).credentials == expected

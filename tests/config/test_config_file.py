@@ -45,7 +45,7 @@ def read(content: bytes, **flags: str) -> Settings:
     return gather({"config-file": "etcd.yaml", **flags}, {}, read=lambda _: content)
 
 
-def test_a_whole_file() -> None:
+def test_a_complete_config_file_is_loaded() -> None:
     settings = read(WHOLE)
     assert settings.warnings == ()
     config = member_config(settings)
@@ -74,7 +74,7 @@ def test_a_file_overrides_flags_and_variables(tmp_path: Path) -> None:
     assert warning.endswith("is set, so these are ignored: --name, ETCD_SNAPSHOT_COUNT")
 
 
-def test_the_flag_of_the_file_wins_over_the_variable() -> None:
+def test_the_config_file_flag_overrides_its_environment_variable() -> None:
     names: list[str] = []
     gather(
         {"config-file": "flag"},
@@ -84,7 +84,7 @@ def test_the_flag_of_the_file_wins_over_the_variable() -> None:
     assert names == ["flag"]
 
 
-def test_an_unknown_key_is_a_warning() -> None:
+def test_an_unknown_key_logs_a_warning() -> None:
     settings = read(b"nmae: a\nconfig-file: b\n7: c\nsocket-options: {speed: 1}")
     assert settings.given() == {}
     assert settings.warnings == (
@@ -118,7 +118,7 @@ def test_an_unknown_key_is_a_warning() -> None:
         (b"log-level: DEBUG", "log-level", "debug"),
     ],
 )
-def test_values_are_what_they_look_like(content: bytes, name: str, text: str) -> None:
+def test_yaml_scalars_are_converted_to_flag_text(content: bytes, name: str, text: str) -> None:
     assert read(content).text(name) == text
 
 
@@ -154,7 +154,7 @@ def test_values_are_what_they_look_like(content: bytes, name: str, text: str) ->
         (b"proxy: readonly", "proxy in etcd.yaml=readonly is not supported"),
     ],
 )
-def test_invalid_files(content: bytes, reason: str) -> None:
+def test_invalid_files_are_rejected(content: bytes, reason: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         read(content)
     assert reason in str(refusal.value)
@@ -176,7 +176,7 @@ def test_invalid_files(content: bytes, reason: str) -> None:
         ("00", 0),
     ],
 )
-def test_integers_follow_yaml(text: str, number: int) -> None:
+def test_integers_follow_yaml_syntax(text: str, number: int) -> None:
     """The expected values match sigs.k8s.io/yaml, the parser that etcd uses."""
     assert read(f"quota-backend-bytes: {text}".encode()).text("quota-backend-bytes") == str(number)
 
@@ -201,12 +201,12 @@ x-newer: &newer {cert-file: b.crt}
         (b"{<<: {<<: *shared, cert-file: c.crt}}", "c.crt"),
     ],
 )
-def test_merge_keys_apply(group: bytes, certificate: str) -> None:
+def test_yaml_merge_keys_are_applied(group: bytes, certificate: str) -> None:
     settings = read(SHARED_TLS + b"client-transport-security: " + group)
     assert settings.given() == {"client-cert-auth": "true", "trusted-ca-file": "ca.crt", "cert-file": certificate}
 
 
-def test_keys_are_merged_at_the_top_and_in_feature_gates() -> None:
+def test_merge_keys_work_at_the_top_level_and_in_feature_gates() -> None:
     settings = read(
         b"<<: {initial-cluster-token: t, pre-vote: false}\nfeature-gates: {<<: {LeaseCheckpoint: true}}\npre-vote: true"
     )
@@ -218,7 +218,7 @@ def test_keys_are_merged_at_the_top_and_in_feature_gates() -> None:
     }
 
 
-def test_a_merge_after_a_key_replaces_it_with_a_warning() -> None:
+def test_a_later_merge_overrides_an_explicit_key_with_a_warning() -> None:
     """This matches etcd. The YAML specification would keep the explicit key."""
     settings = read(b"pre-vote: true\n<<: {pre-vote: false}")
     assert settings.text("pre-vote") == "false"
@@ -293,7 +293,7 @@ tls-max-version: 'TLS1.3'
 """The keys and values of the sample configuration in etcd's repository."""
 
 
-def test_etcds_sample_file() -> None:
+def test_etcds_sample_config_file_is_loaded() -> None:
     settings = read(ETCDS_SAMPLE)
     assert settings.warnings == ()
     config = member_config(settings)

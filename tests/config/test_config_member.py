@@ -14,7 +14,7 @@ def build(**flags: str) -> MemberConfig:
     return member_config(gather({name.replace("_", "-"): text for name, text in flags.items()}, {}))
 
 
-def test_without_a_flag_it_is_a_lone_member_on_etcds_ports() -> None:
+def test_the_default_is_a_single_member_on_etcds_ports() -> None:
     config = build()
     assert config == MemberConfig()
     assert config.data_dir == Path("default.trioetcd")
@@ -24,7 +24,7 @@ def test_without_a_flag_it_is_a_lone_member_on_etcds_ports() -> None:
     assert config.watch_progress_notify_interval_seconds == 600
 
 
-def test_the_name_names_the_data_directory_and_the_cluster_of_one() -> None:
+def test_the_name_sets_the_default_data_directory_and_initial_cluster() -> None:
     config = build(name="m1", initial_advertise_peer_urls="http://10.0.0.1:2380")
     assert config.data_dir == Path("m1.trioetcd")
     assert config.initial_members == (InitialMember("m1", parse_urls("http://10.0.0.1:2380")),)
@@ -37,7 +37,7 @@ def test_peers_may_listen_on_unix_sockets() -> None:
     )
 
 
-def test_every_flag_reaches_its_field() -> None:
+def test_every_flag_sets_its_config_field() -> None:
     config = build(
         name="a",
         data_dir="/d",
@@ -92,7 +92,7 @@ def test_every_flag_reaches_its_field() -> None:
         ({"log_outputs": "stderr", "enable_log_rotation": "true"}, "requires a single file in --log-outputs"),
     ],
 )
-def test_values_out_of_bounds(flags: dict[str, str], says: str) -> None:
+def test_out_of_range_values_are_rejected(flags: dict[str, str], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         build(**flags)
 
@@ -122,14 +122,14 @@ def test_listen_addresses_must_be_distinct_ips() -> None:
         ({"initial_cluster": "a="}, "expected NAME=http://HOST:PORT"),
     ],
 )
-def test_an_initial_cluster_that_cannot_be_read(flags: dict[str, str], says: str) -> None:
+def test_a_malformed_initial_cluster_is_rejected(flags: dict[str, str], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         build(**flags)
     settings = gather({"initial-cluster": flags["initial_cluster"], "data-dir": "/d"}, {})
     assert member_config(settings, has_log=lambda directory: directory == Path("/d/member/wal")).initial_cluster == ()
 
 
-def test_a_name_may_come_once_for_each_url() -> None:
+def test_a_member_name_may_repeat_with_different_urls() -> None:
     assert parse_initial_cluster("a=http://h:1, b=http://h:2 ,a=http://h:3") == (
         InitialMember("a", parse_urls("http://h:1,http://h:3")),
         InitialMember("b", parse_urls("http://h:2")),
@@ -137,7 +137,7 @@ def test_a_name_may_come_once_for_each_url() -> None:
 
 
 @pytest.mark.parametrize("change", [{"listen_client_urls": ()}, {"listen_peer_urls": ()}])
-def test_the_rules_hold_for_a_configuration_made_by_hand(change: dict[str, Any]) -> None:
+def test_a_config_built_in_code_is_validated_too(change: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="is empty"):
         MemberConfig(**change)
 
@@ -162,7 +162,7 @@ def test_persisting_checkpoints_requires_enabling_them() -> None:
         ({"listen-metrics-urls": "http://127.0.0.1:9"}, "listen_metrics_urls", (Url("http", "127.0.0.1", 9),)),
     ],
 )
-def test_cors_host_and_metrics_flags(flags: dict[str, str], field: str, value: object) -> None:
+def test_cors_host_and_metrics_flags_are_parsed(flags: dict[str, str], field: str, value: object) -> None:
     assert getattr(member_config(gather(flags, {})), field) == value
 
 
@@ -172,7 +172,7 @@ def test_an_invalid_origin_is_rejected(origins: str) -> None:
         member_config(gather({"cors": origins}, {}))
 
 
-def test_metrics_have_an_address_of_their_own() -> None:
+def test_metrics_can_have_a_separate_address() -> None:
     with pytest.raises(ConfigError, match="have the same address"):
         member_config(gather({"listen-metrics-urls": "http://127.0.0.1:2379"}, {}))
 

@@ -12,13 +12,13 @@ from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
-def test_the_page_matches_the_flags() -> None:
+def test_the_configuration_page_matches_the_flags() -> None:
     assert PAGE.read_text().endswith(tables()), "regenerate the page: python -m tests.config.flag_tables"
 
 
 @pytest.mark.conformance
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
-def test_every_flag_of_etcd_is_known(kind: str) -> None:
+def test_every_etcd_flag_is_recognized(kind: str) -> None:
     if kind == "etcd" and etcd_binary() is None:
         pytest.skip("no etcd whose flags could be asked for")
     done = subprocess.run([*command_of(kind), "--help"], capture_output=True, text=True, check=True)

@@ -18,7 +18,7 @@ def test_unset_flags_have_their_defaults() -> None:
     assert set(settings.values) == {name for name, flag in FLAGS.items() if flag.support is Support.SERVED}
 
 
-def test_every_default_is_a_value_that_its_flag_takes() -> None:
+def test_every_default_is_valid_for_its_flag() -> None:
     for flag in FLAGS.values():
         if flag.support is Support.SERVED:
             check(flag, flag.default)
@@ -41,22 +41,22 @@ def test_flags_override_trioetcd_and_etcd_variables_with_a_warning() -> None:
     assert settings.warnings == ("TRIOETCD_NAME=b overrides ETCD_NAME=a", "--name=flag overrides TRIOETCD_NAME=b")
 
 
-def test_the_same_value_twice_is_no_conflict() -> None:
+def test_a_flag_and_a_variable_with_the_same_value_do_not_conflict() -> None:
     assert gather({"name": "a"}, {"ETCD_NAME": "a"}).warnings == ()
 
 
-def test_an_empty_variable_is_unset() -> None:
+def test_an_empty_variable_counts_as_unset() -> None:
     assert gather({}, {"ETCD_NAME": ""}).given() == {}
 
 
-def test_an_unknown_variable_is_a_warning() -> None:
+def test_an_unknown_variable_logs_a_warning() -> None:
     settings = gather({}, {"ETCD_NMAE": "a"})
     assert settings.warnings == (
         "the environment variable ETCD_NMAE matches no flag and has no effect; did you mean ETCD_NAME?",
     )
 
 
-def test_a_variable_with_a_bad_value_is_refused_by_name() -> None:
+def test_an_invalid_variable_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match=r"^ETCD_HEARTBEAT_INTERVAL: 'x' is not a 64-bit integer"):
         gather({}, {"ETCD_HEARTBEAT_INTERVAL": "x"})
 
@@ -79,7 +79,7 @@ def test_an_unsupported_flag_may_be_set_to_its_default(flag: Flag) -> None:
 
 
 @pytest.mark.parametrize("flag", IGNORED, ids=lambda flag: flag.name)
-def test_an_ignored_flag_is_a_warning(flag: Flag) -> None:
+def test_an_ignored_flag_logs_a_warning(flag: Flag) -> None:
     (warning,) = gather({flag.names[-1]: asking(flag)}, {}).warnings
     assert warning == f"--{flag.names[-1]}={asking(flag)} has no effect. {flag.help}"
 
@@ -105,11 +105,11 @@ def test_surrounding_quotes_and_spaces_are_stripped(typed: str) -> None:
     assert gather({"name": typed}, {}).text("name") == "m1"
 
 
-def test_quotes_inside_a_value_stay() -> None:
+def test_quotes_inside_a_value_are_kept() -> None:
     assert gather({"initial-cluster-token": '"a" or "b"'}, {}).text("initial-cluster-token") == '"a" or "b"'
 
 
-def test_a_tilde_is_the_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_tilde_expands_to_the_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/people/someone")
     settings = gather({"data-dir": "~/data", "name": "~"}, {"ETCD_WAL_DIR": '"~"'})
     assert (settings.text("data-dir"), settings.text("wal-dir")) == ("/people/someone/data", "/people/someone")
@@ -121,13 +121,13 @@ def test_kubernetes_service_variables_are_ignored() -> None:
     assert gather({}, dict.fromkeys(names, "x")).warnings == ()
 
 
-def test_feature_gates_are_flags() -> None:
+def test_feature_gates_map_to_flags() -> None:
     settings = gather({"feature-gates": "LeaseCheckpoint=true, InitialCorruptCheck=false,FastLeaseKeepAlive=true"}, {})
     assert settings.values["experimental-enable-lease-checkpoint"] == ("true", "LeaseCheckpoint of --feature-gates")
     assert settings.text("experimental-initial-corrupt-check") == "false"
 
 
-def test_feature_gates_that_are_wrong() -> None:
+def test_invalid_feature_gates_are_rejected() -> None:
     gates = "LeaseCheckpoint,InitalCorruptCheck=true,SetMemberLocalAddr=true,Nothing=true,CompactHashCheck=maybe"
     with pytest.raises(ConfigError) as refusal:
         gather({}, {"ETCD_FEATURE_GATES": gates})

@@ -20,7 +20,7 @@ def configure(flags: dict[str, str] | None = None, environment: dict[str, str] |
     return member_config(gather(flags or {}, environment or {}))
 
 
-def test_flags_variables_and_a_file_say_the_same(tmp_path: Path) -> None:
+def test_flags_variables_and_a_config_file_are_equivalent(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yml"
     file.write_text(
         """
@@ -56,7 +56,7 @@ peer-transport-security:
         assert config.client_tls.own is None
 
 
-def test_a_file_is_named_by_its_flag_or_variable() -> None:
+def test_errors_name_the_flag_or_variable_that_gave_a_file() -> None:
     flags = configure(HTTPS | {"cert-file": "c", "key-file": "k"})
     assert flags.client_tls.own == KeyPair(NamedFile("--cert-file", Path("c")), NamedFile("--key-file", Path("k")))
     variables = configure(HTTPS, {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"})
@@ -99,7 +99,7 @@ def test_conflicting_settings_are_rejected_by_name(flags: dict[str, str], messag
         configure(flags)
 
 
-def test_unused_certificates_are_a_warning() -> None:
+def test_unused_certificates_log_a_warning() -> None:
     assert configure().warnings == ()
     given = {"cert-file": "c", "key-file": "k", "peer-cert-file": "c", "peer-key-file": "k"}
     client, peer = configure(given).warnings

@@ -17,7 +17,7 @@ from trioetcd.config import ConfigError, Url, parse_url, parse_urls, same_urls
         ("unix://localhost:1", Url("unix", "localhost:1", 0)),
     ],
 )
-def test_a_url_is_scheme_host_and_port(text: str, url: Url) -> None:
+def test_a_url_is_parsed_into_scheme_host_and_port(text: str, url: Url) -> None:
     assert parse_url(text) == url
     assert str(url) == text.strip()
 
@@ -46,7 +46,7 @@ def test_an_invalid_url_is_quoted_in_the_error(text: str) -> None:
     assert repr(text) in str(refusal.value)
 
 
-def test_which_schemes_ask_for_tls() -> None:
+def test_secure_schemes_require_tls() -> None:
     asks = {url: parse_url(url).is_secure for url in ("http://a:1", "https://a:1", "unix:///s", "unixs:///s")}
     assert list(asks.values()) == [False, True, False, True]
 
@@ -55,17 +55,17 @@ def test_a_trailing_slash_and_scheme_case_are_ignored() -> None:
     assert parse_url("HTTP://h:1/") == Url("http", "h", 1)
 
 
-def test_a_url_given_twice_counts_once() -> None:
+def test_duplicate_urls_are_merged() -> None:
     assert parse_urls("http://a:1,http://b:2,http://a:1/") == (Url("http", "a", 1), Url("http", "b", 2))
 
 
-def test_a_list_keeps_its_order_and_is_never_empty() -> None:
+def test_a_url_list_keeps_its_order_and_must_not_be_empty() -> None:
     assert [url.port for url in parse_urls("http://a:3,http://a:1,http://b:2")] == [3, 1, 2]
     with pytest.raises(ConfigError, match="empty"):
         parse_urls(" , ")
 
 
-def test_same_urls_knows_localhost_and_ignores_order_and_case() -> None:
+def test_url_comparison_resolves_localhost_and_ignores_order_and_case() -> None:
     left = parse_urls("http://localhost:1,http://HOST:2")
     assert same_urls(left, parse_urls("http://host:2,http://127.0.0.1:1"))
     assert not same_urls(left, parse_urls("http://host:2"))
@@ -74,7 +74,7 @@ def test_same_urls_knows_localhost_and_ignores_order_and_case() -> None:
     assert not same_urls(left, parse_urls("http://host:2,http://127.0.0.2:1"))
 
 
-def test_bindable_hosts() -> None:
+def test_only_ip_addresses_and_localhost_are_bindable() -> None:
     takes = {url: parse_url(url).is_bindable for url in ("http://localhost:1", "http://0.0.0.0:1", "http://[::]:1")}
     assert all(takes.values())
     assert not parse_url("http://example.com:1").is_bindable

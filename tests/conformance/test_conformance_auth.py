@@ -224,11 +224,11 @@ CLOSED = (
     [*RULES_OF_KEYS, *RULES_OF_ADMINISTRATION, *TOKENS, *WATCHES, *LEASES, *CONCURRENCY],
     ids=lambda case: case.name,
 )
-def test_auth(check: Callable[[Case], None], case: Case) -> None:
+def test_auth_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_off_and_on(check: Callable[[Case], None]) -> None:
+def test_disabling_and_reenabling_auth_matches_etcd(check: Callable[[Case], None]) -> None:
     """Disabling auth invalidates all tokens."""
     off = (ALICE, ROOT, *root(auth("disable")), auth("status"), get("secret"), auth("disable"), put("foo"))
     on = (auth("enable"), *alice(get("foo")), ALICE, *alice(get("foo")), ROOT, *root(auth("status")))

@@ -75,7 +75,7 @@ CASES = (
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_signed_tokens(check: Callable[[Case], None], case: Case) -> None:
+def test_signed_tokens_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 

@@ -38,5 +38,5 @@ AUTH = (
 
 
 @pytest.mark.parametrize("case", AUTH, ids=lambda case: case.name)
-def test_before_auth(check: Callable[[Case], None], case: Case) -> None:
+def test_requests_before_auth_is_enabled_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -207,20 +207,20 @@ ELECTIONS_THAT_WAIT = (
 
 
 @pytest.mark.parametrize("case", LOCKS, ids=lambda case: case.name)
-def test_locks(check: Callable[[Case], None], case: Case) -> None:
+def test_locks_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", LOCKS_THAT_WAIT, ids=lambda case: case.name)
-def test_locks_that_wait(check: Callable[[Case], None], case: Case) -> None:
+def test_contended_locks_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", ELECTIONS, ids=lambda case: case.name)
-def test_elections(check: Callable[[Case], None], case: Case) -> None:
+def test_elections_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", ELECTIONS_THAT_WAIT, ids=lambda case: case.name)
-def test_elections_that_wait(check: Callable[[Case], None], case: Case) -> None:
+def test_contended_elections_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

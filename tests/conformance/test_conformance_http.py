@@ -192,20 +192,20 @@ FRAMING = (
 
 
 @pytest.mark.parametrize("case", METHODS, ids=lambda case: case.name)
-def test_method(check: Callable[[Case], None], case: Case) -> None:
+def test_http_methods_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", PATHS, ids=lambda case: case.name)
-def test_path(check: Callable[[Case], None], case: Case) -> None:
+def test_http_paths_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", HEADERS, ids=lambda case: case.name[:40])
-def test_header(check: Callable[[Case], None], case: Case) -> None:
+def test_http_headers_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", FRAMING, ids=lambda case: case.name)
-def test_framing(check: Callable[[Case], None], case: Case) -> None:
+def test_http_framing_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -185,26 +185,26 @@ COMPACTION = (
 
 
 @pytest.mark.parametrize("case", PUT, ids=lambda case: case.name)
-def test_put(check: Callable[[Case], None], case: Case) -> None:
+def test_put_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", RANGE, ids=lambda case: case.name)
-def test_range(check: Callable[[Case], None], case: Case) -> None:
+def test_range_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", DELETE, ids=lambda case: case.name)
-def test_delete(check: Callable[[Case], None], case: Case) -> None:
+def test_delete_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", COMPACTION, ids=lambda case: case.name)
-def test_compaction(check: Callable[[Case], None], case: Case) -> None:
+def test_compaction_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_many_keys_in_one_answer(check: Callable[[Case], None]) -> None:
+def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -> None:
     """The response is about 50 kB, and is requested with and without a limit."""
     fill = [put(f"many{number:04d}", "x" * 100, prev_kv=True) for number in range(200)]
     check(
@@ -215,7 +215,7 @@ def test_many_keys_in_one_answer(check: Callable[[Case], None]) -> None:
 
 
 @pytest.mark.parametrize("count", [8, 14, 45])
-def test_ties_in_a_sort(check: Callable[[Case], None], count: int) -> None:
+def test_the_order_of_sort_ties_matches_etcd(check: Callable[[Case], None], count: int) -> None:
     """Go's sort is unstable, so the order of ties depends on its algorithm and on the number of elements."""
     fill = [txn(success=tuple(op_put(f"s{number:02d}", "abc"[number % 3]) for number in range(count)))]
     again = [put(f"s{number:02d}", "b") for number in range(0, count, 4)]
@@ -241,9 +241,9 @@ STREAMED = (
 
 @pytest.mark.wires("newest")
 @pytest.mark.parametrize("case", STREAMED, ids=lambda case: case.name)
-def test_range_as_a_stream(check: Callable[[Case], None], case: Case) -> None:
+def test_range_stream_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_put_body_is_what_is_sent() -> None:
+def test_the_put_helper_builds_the_expected_body() -> None:
     assert put_body("a", "b", lease=1) == {"key": "YQ==", "value": "Yg==", "lease": 1}

@@ -100,19 +100,19 @@ EXPIRY = case(
 
 
 @pytest.mark.parametrize("case", GRANT, ids=lambda case: case.name)
-def test_grant(check: Callable[[Case], None], case: Case) -> None:
+def test_lease_grant_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", KEYS, ids=lambda case: case.name)
-def test_keys_of_leases(check: Callable[[Case], None], case: Case) -> None:
+def test_keys_attached_to_leases_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", LIFE, ids=lambda case: case.name)
-def test_life_of_leases(check: Callable[[Case], None], case: Case) -> None:
+def test_the_lease_lifecycle_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_expiry(check: Callable[[Case], None]) -> None:
+def test_lease_expiry_matches_etcd(check: Callable[[Case], None]) -> None:
     check(EXPIRY)

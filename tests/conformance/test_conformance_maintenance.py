@@ -266,17 +266,17 @@ def test_behavior_of_later_releases(check: Callable[[Case], None], case: Case) -
 
 
 @pytest.mark.parametrize("case", [*ALARMS, *LEADERSHIP, *OTHERS], ids=lambda case: case.name)
-def test_maintenance(check: Callable[[Case], None], case: Case) -> None:
+def test_maintenance_calls_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", DOWNGRADES, ids=lambda case: case.name)
-def test_downgrades(check: Callable[[Case], None], case: Case) -> None:
+def test_downgrades_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("request_body", [{}, {"x": 1}], ids=["nothing", "more than nothing"])
-def test_snapshots(check: Callable[[Case], None], request_body: dict[str, int]) -> None:
+def test_snapshots_match_etcd(check: Callable[[Case], None], request_body: dict[str, int]) -> None:
     """If both databases fit in one blob, the streams differ only in the blob contents."""
     hidden = Take(hide=("blob",))
     steps = (Open((request_body,), path="/v3/maintenance/snapshot"), Finish(), hidden, hidden, Take())
@@ -284,7 +284,7 @@ def test_snapshots(check: Callable[[Case], None], request_body: dict[str, int]) 
 
 
 @pytest.mark.wires("json")
-def test_a_snapshot_with_invalid_json(check: Callable[[Case], None]) -> None:
+def test_a_snapshot_request_with_invalid_json_matches_etcd(check: Callable[[Case], None]) -> None:
     check(
         case(
             "snapshot, no JSON", maintain("snapshot", b"x"), maintain("snapshot", b'{"a":'), maintain("snapshot", b"[]")

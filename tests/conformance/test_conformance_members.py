@@ -157,11 +157,11 @@ LEARNERS = (
 
 
 @pytest.mark.parametrize("case", [*REFUSED, *TAKEN, *MOVED, *LEARNERS], ids=lambda case: case.name)
-def test_members(check: Callable[[Case], None], case: Case) -> None:
+def test_membership_calls_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_a_second_voter_that_never_starts(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
+def test_adding_a_voter_that_never_starts_matches_etcd(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
     """The new voter counts toward the quorum and halts the cluster, so this test uses a throwaway pair."""
     keeper.close()
     check(

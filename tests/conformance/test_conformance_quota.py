@@ -48,5 +48,5 @@ FULL = case(
 )
 
 
-def test_a_quota(check: Callable[[Case], None]) -> None:
+def test_exceeding_the_quota_matches_etcd(check: Callable[[Case], None]) -> None:
     check(FULL)

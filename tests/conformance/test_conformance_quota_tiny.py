@@ -52,5 +52,5 @@ READS = case(
 
 
 @pytest.mark.parametrize("case", [FULL, READS], ids=lambda case: case.name)
-def test_a_quota_below_any_size(check: Callable[[Case], None], case: Case) -> None:
+def test_a_quota_smaller_than_an_empty_database_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

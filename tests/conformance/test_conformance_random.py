@@ -16,17 +16,17 @@ pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow(unless={"seed": 1})
-def test_random_sequence(keeper: PairKeeper, wire: Wire, seed: int) -> None:
+def test_a_random_sequence_matches_etcd(keeper: PairKeeper, wire: Wire, seed: int) -> None:
     difference = differs(Generator(seed, wire).sequence(300), subject_kind(), wire)
     assert difference is None, f"seed {seed}, 300 operations\n{difference}"
 
 
-def test_etcd_equals_itself(keeper: PairKeeper) -> None:
+def test_two_etcd_servers_compare_equal(keeper: PairKeeper) -> None:
     """This shows that normalization covers everything that varies between runs."""
     assert differs(Generator(1000).sequence(200), "etcd") is None
 
 
-def test_a_difference_is_found(keeper: PairKeeper) -> None:
+def test_the_comparison_detects_a_difference(keeper: PairKeeper) -> None:
     pair = keeper.pair()
     pair.difference(case("on one side only", put("k", "v")))
     pair.reference, reference = pair.subject, pair.reference
@@ -45,7 +45,7 @@ def test_a_watch_is_compared_by_its_events() -> None:
     assert len(events(apart)) == 3
 
 
-def test_a_watch_that_differs_is_found(keeper: PairKeeper) -> None:
+def test_the_comparison_detects_different_watch_events(keeper: PairKeeper) -> None:
     """The two servers have the same keys but different histories."""
     pair = keeper.pair()
     values = iter("ab")
@@ -59,12 +59,12 @@ def test_a_watch_that_differs_is_found(keeper: PairKeeper) -> None:
     assert "events" not in difference.expected[-1]
 
 
-def test_a_sequence_is_made_from_its_seed_alone() -> None:
+def test_a_sequence_depends_only_on_its_seed() -> None:
     assert Generator(5).sequence(50) == Generator(5).sequence(50)
     assert Generator(5).sequence(50) != Generator(6).sequence(50)
 
 
-def test_shrinking_keeps_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shrinking_keeps_the_steps_that_cause_the_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     sequence = [get(f"k{number}") for number in range(20)]
     culprits = {sequence[3].body["key"], sequence[17].body["key"]}
     monkeypatch.setattr(

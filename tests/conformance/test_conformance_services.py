@@ -38,11 +38,11 @@ SERVICES = (
 
 
 @pytest.mark.parametrize("case", SERVICES, ids=lambda case: case.name)
-def test_services(check: Callable[[Case], None], case: Case) -> None:
+def test_auxiliary_endpoints_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-def test_debug_vars(keeper: PairKeeper) -> None:
+def test_debug_vars_match_etcd(keeper: PairKeeper) -> None:
     """Names, layout and constant values match, except for Go's memory statistics, which we omit."""
     shapes = []
     for server in (keeper.pair().reference, keeper.pair().subject):

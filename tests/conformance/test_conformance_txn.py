@@ -191,10 +191,10 @@ OPERATIONS = (
 
 
 @pytest.mark.parametrize("case", COMPARE, ids=lambda case: case.name)
-def test_compare(check: Callable[[Case], None], case: Case) -> None:
+def test_compares_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
 @pytest.mark.parametrize("case", OPERATIONS, ids=lambda case: case.name)
-def test_operations(check: Callable[[Case], None], case: Case) -> None:
+def test_txn_operations_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

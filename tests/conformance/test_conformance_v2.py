@@ -367,21 +367,21 @@ PERMISSIONS = case(
 
 
 @pytest.mark.parametrize("name", KEYS)
-def test_keys(check: Callable[..., None], name: str) -> None:
+def test_v2_keys_match_etcd(check: Callable[..., None], name: str) -> None:
     check(case(name, *steps(KEYS[name])))
 
 
 @pytest.mark.parametrize("one", [EXPIRY, PATHS, *MEMBERS, USERS, ROLES, PERMISSIONS], ids=lambda one: one.name)
-def test_other_requests(check: Callable[..., None], one: Case) -> None:
+def test_other_v2_requests_match_etcd(check: Callable[..., None], one: Case) -> None:
     check(one)
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_random_sequence(check: Callable[..., None], seed: int) -> None:
+def test_a_random_v2_sequence_matches_etcd(check: Callable[..., None], seed: int) -> None:
     check(case(f"seed {seed}", *Generator(seed).sequence(200)))
 
 
-def test_members_come_and_go(check: Callable[..., None]) -> None:
+def test_v2_membership_changes_match_etcd(check: Callable[..., None]) -> None:
     """Adds a v3 learner, which a single voter can remove again.
 
     Runs last, because each change uses an index in etcd.

@@ -210,7 +210,7 @@ EVERYWHERE = (*LIVE, *IDS, *CANCEL, *HISTORY, *PROGRESS_CASES)
 
 
 @pytest.mark.parametrize("case", [*EVERYWHERE, *BAD, *ONE_BODY], ids=lambda case: case.name)
-def test_watch(check: Callable[[Case], None], case: Case) -> None:
+def test_watch_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
@@ -220,7 +220,7 @@ IN_ONE_BODY = [case for case in EVERYWHERE if not any(isinstance(step, Send | Fi
 
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", IN_ONE_BODY, ids=lambda case: case.name)
-def test_watch_in_one_body(check: Callable[..., None], case: Case) -> None:
+def test_watch_requests_in_a_single_body_match_etcd(check: Callable[..., None], case: Case) -> None:
     check(case, transport=BodyStream)
 
 
@@ -239,15 +239,15 @@ OVER_WEBSOCKET = [
 
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", OVER_WEBSOCKET, ids=lambda case: case.name)
-def test_watch_over_websocket(check: Callable[..., None], case: Case) -> None:
+def test_watch_over_websocket_matches_etcd(check: Callable[..., None], case: Case) -> None:
     check(case, transport=WebSocketStream)
 
 
-def test_compaction_while_watching(check: Callable[[Case], None]) -> None:
+def test_compaction_during_a_watch_matches_etcd(check: Callable[[Case], None]) -> None:
     steps = (Open((watch("w1"),)), CREATED, put("w1"), EVENT, compact("$REV"), put("w1"), EVENT)
     past = (Open((watch("w1", start_revision="$REV-1"),), stream="past"), Take(2, stream="past"))
     check(case("compaction while watching", *steps, *past))
 
 
-def test_fragments(check: Callable[[Case], None]) -> None:
+def test_watch_fragmentation_matches_etcd(check: Callable[[Case], None]) -> None:
     check(case("four values of 700 kB", *FRAGMENTS))

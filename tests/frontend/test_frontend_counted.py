@@ -22,7 +22,7 @@ def count_of(member: FakeMember, name: str) -> Count:
     return Count(calls.started_count, {code: calls.handled_counts[code] for code in Code if calls.handled_counts[code]})
 
 
-async def test_unary_calls(autojump_clock, serve, member: FakeMember) -> None:
+async def test_unary_calls_are_counted(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for body in (b'{"key":"YQ=="}', b"{bad", b'{"key":"YQ=="}'):
@@ -45,7 +45,7 @@ async def test_unary_calls(autojump_clock, serve, member: FakeMember) -> None:
         assert count_of(member, "Range") == (1, {})
 
 
-async def test_streams(autojump_clock, serve, member: FakeMember) -> None:
+async def test_streams_are_counted(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         async with server.client().stream("POST", "/v3/watch", body=b'{"create_request":{}}') as exchange:
             await exchange.receive_head()

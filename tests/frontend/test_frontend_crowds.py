@@ -99,7 +99,7 @@ async def until_all_ended(listener: ClientListener) -> None:
 
 
 @pytest.mark.parametrize("kind", OPENINGS)
-async def test_clients_leave_in_batches(member: FakeMember, kind: str) -> None:
+async def test_client_disconnects_are_processed_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):
         clients = await open_together(address, OPENINGS[kind])
         assert listener.status().connections == CONNECTIONS
@@ -122,7 +122,7 @@ async def test_clients_are_disconnected_in_batches(member: FakeMember, kind: str
         assert turns.most <= STEPS_A_TURN_MAX
 
 
-async def test_streams_that_have_yet_to_begin_end_with_their_connection(member: FakeMember) -> None:
+async def test_unstarted_streams_end_with_their_connection(member: FakeMember) -> None:
     async with serving(member) as (_, _, address):
         client = socket.create_connection(address)
         client.sendall(watches(CONNECTIONS))

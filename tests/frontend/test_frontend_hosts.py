@@ -43,7 +43,7 @@ async def ask(
         ("::2", "::2"),
     ],
 )
-async def test_hosts(autojump_clock: MockClock, host: str, name: str | None) -> None:
+async def test_the_host_whitelist_is_enforced(autojump_clock: MockClock, host: str, name: str | None) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
         for method, path in (("POST", "/v3/maintenance/status"), ("GET", "/health"), ("OPTIONS", "/x")):
             response = await ask(cluster, method, path, host=host)
@@ -61,7 +61,7 @@ async def test_hosts(autojump_clock: MockClock, host: str, name: str | None) -> 
                 assert b"access-control-allow-origin" not in response.headers
 
 
-async def test_origins(autojump_clock: MockClock) -> None:
+async def test_allowed_origins_are_enforced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
         for method, path in (("POST", "/v3/maintenance/status"), ("GET", "/version"), ("OPTIONS", "/x")):
             listed = await ask(cluster, method, path, host="etcd", Origin=ORIGIN)
@@ -88,7 +88,9 @@ async def test_origins(autojump_clock: MockClock) -> None:
         ("POST", "/v3/kv/range", 404),
     ],
 )
-async def test_the_metrics_listener(autojump_clock: MockClock, method: str, path: str, status: int) -> None:
+async def test_the_metrics_listener_serves_only_its_paths_and_ignores_hosts_and_origins(
+    autojump_clock: MockClock, method: str, path: str, status: int
+) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
         response = await ask(cluster, method, path, host="anyone", port=2381, Origin=ORIGIN)
         assert response.status == status

@@ -29,7 +29,7 @@ def request(name: str) -> Any:
     return SimpleNamespace(name=name)
 
 
-async def test_calls_beyond_the_limit_wait_for_their_turn(nursery: trio.Nursery) -> None:
+async def test_calls_over_the_concurrency_limit_are_queued(nursery: trio.Nursery) -> None:
     slow, running = Slow(), trio.Semaphore(2)
     one, other = (LimitedHandler(slow, running=running) for _ in range(2))
     nursery.start_soon(one.handle, None, request("first"), None)

@@ -36,7 +36,7 @@ async def test_connections_over_the_limit_wait_while_none_is_idle(autojump_clock
             assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
 
 
-async def test_a_new_connection_replaces_the_one_that_was_idle_the_longest(autojump_clock, serve) -> None:
+async def test_a_new_connection_evicts_the_longest_idle_one(autojump_clock, serve) -> None:
     async with serve(connections_max=3) as server:
         active, idle, newer = server.client(), server.stream(), server.client()
         assert (await active.request("GET", "/version")).status == 200
@@ -92,7 +92,7 @@ async def test_a_stop_cancels_requests_after_the_grace_period(
         assert trio.current_time() == pytest.approx(6, abs=1e-6)
 
 
-async def test_real_sockets(member: FakeMember) -> None:
+async def test_the_listener_serves_real_sockets(member: FakeMember) -> None:
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
     host, port = listeners[0].socket.getsockname()
     listener = ClientListener(

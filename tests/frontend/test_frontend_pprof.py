@@ -23,7 +23,7 @@ async def busy_with_one_thing() -> None:
         await trio.lowlevel.checkpoint()
 
 
-async def test_stacks_come_from_the_event_loop() -> None:
+async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
     before = signal.getsignal(signal.SIGPROF)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(busy_with_one_thing)
@@ -48,7 +48,7 @@ async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
     assert b"busy_with_one_thing" in report.stdout
 
 
-async def test_one_profile_at_a_time() -> None:
+async def test_only_one_profile_runs_at_a_time() -> None:
     profiler = Profiler()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(profiler.sample, 0.05)
@@ -58,7 +58,7 @@ async def test_one_profile_at_a_time() -> None:
     await profiler.sample(0.01)
 
 
-async def test_the_pages(autojump_clock, serve) -> None:
+async def test_pprof_pages_are_served(autojump_clock, serve) -> None:
     asked: list[float] = []
 
     async def sample(seconds: float) -> dict[tuple[CodeLocation, ...], int]:

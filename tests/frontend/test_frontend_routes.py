@@ -52,7 +52,7 @@ TEXT = b"text/plain; charset=utf-8"
         ("GET", "/debug/tasks?json", 200, b'{"tasks":[]}', {}),
     ],
 )
-async def test_paths_and_methods(
+async def test_requests_are_routed_by_path_and_method(
     autojump_clock, serve, method: str, target: str, status: int, body: bytes, fields: dict[bytes, bytes]
 ) -> None:
     async with serve() as server:
@@ -62,7 +62,7 @@ async def test_paths_and_methods(
 
 
 @pytest.mark.parametrize("target", ["/v3beta/kv/put", "/v3/kv%2Fput", "/v3/kv/%70ut", "/v3/kv/put?pretty=true"])
-async def test_other_spellings_of_a_path(autojump_clock, serve, target: str) -> None:
+async def test_non_canonical_paths_are_handled(autojump_clock, serve, target: str) -> None:
     async with serve() as server:
         response = await server.client().request("POST", target, body=b'{"key":"YQ=="}')
     assert response.status == 200
@@ -75,21 +75,21 @@ async def test_broken_percent_encoding_is_rejected(autojump_clock, serve) -> Non
     assert answer.endswith(b"\r\n\r\n400 Bad Request")
 
 
-async def test_head_gets_no_body(autojump_clock, serve) -> None:
+async def test_a_head_response_has_no_body(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(b"HEAD /version HTTP/1.1\r\nHost: a\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 405 ")
     assert answer.endswith(b"\r\n\r\n")
 
 
-async def test_version(autojump_clock, serve) -> None:
+async def test_the_version_endpoint_reports_the_versions(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/version")
     assert response.headers[b"content-type"] == b"application/json"
     assert json.loads(response.body) == {"etcdserver": "3.7.4", "etcdcluster": "3.5.0"}
 
 
-async def test_debug_vars(autojump_clock, serve, member: FakeMember) -> None:
+async def test_the_debug_vars_endpoint_is_served(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/debug/vars")
     assert response.body.startswith(b'{\n"cmdline": ["trioetcd","serve"],\n')
@@ -111,7 +111,9 @@ async def test_debug_vars(autojump_clock, serve, member: FakeMember) -> None:
         ),
     ],
 )
-async def test_health(autojump_clock, serve, member: FakeMember, query: str, body: bytes) -> None:
+async def test_the_health_endpoint_reports_the_members_state(
+    autojump_clock, serve, member: FakeMember, query: str, body: bytes
+) -> None:
     async with serve() as server:
         response = await server.client().request("GET", "/health" + query)
     assert (response.status, response.body) == (200 if b"true" in body else 503, body)
@@ -141,18 +143,20 @@ async def test_health(autojump_clock, serve, member: FakeMember, query: str, bod
         (FakeMember(learner=True), "/readyz/non_learner", 503, b"[-]non_learner failed: not supported for learner\n\n"),
     ],
 )
-async def test_checks(autojump_clock, serve, member: FakeMember, target: str, status: int, body: bytes) -> None:
+async def test_livez_and_readyz_report_their_checks(
+    autojump_clock, serve, member: FakeMember, target: str, status: int, body: bytes
+) -> None:
     async with serve() as server:
         response = await server.client().request("GET", target)
     assert (response.status, response.body) == (status, body)
 
 
-def test_every_rpc_has_its_row() -> None:
+def test_every_rpc_has_a_route() -> None:
     routes = build_routes(member=FakeMember(), max_request_bytes=1)
     assert {path for rpc in RPCS for path in rpc.http_paths} <= set(routes.paths)
 
 
-def test_listed_origins() -> None:
+def test_listed_origins_are_allowed() -> None:
     cors = Cors(["http://good"])
     assert cors.fields({}) == ()
     assert cors.fields({b"origin": b"http://bad"}) == ()

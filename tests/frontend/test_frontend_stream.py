@@ -62,7 +62,7 @@ async def test_nothing_is_sent_before_the_first_message(autojump_clock, serve) -
         assert await server.exchange(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}") == b""
 
 
-async def test_the_end_of_the_requests_does_not_end_a_watch(
+async def test_ending_the_request_stream_does_not_end_a_watch(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE) as exchange:
@@ -73,7 +73,7 @@ async def test_the_end_of_the_requests_does_not_end_a_watch(
         assert json.loads(await exchange.receive_some())["result"]["canceled"] is True
 
 
-async def test_a_client_that_leaves_ends_its_watch_at_once(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_client_disconnect_ends_its_watch_immediately(autojump_clock, serve, member: FakeMember) -> None:
     for closing in ("before the answer", "after it"):
         member.services.watch.sessions.clear()
         async with serve() as server:
@@ -89,7 +89,9 @@ async def test_a_client_that_leaves_ends_its_watch_at_once(autojump_clock, serve
             assert server.client_listener.status().connections == 0
 
 
-async def test_an_error_before_the_first_message_has_its_own_status(autojump_clock, serve, member: FakeMember) -> None:
+async def test_an_error_before_the_first_message_sets_the_http_status(
+    autojump_clock, serve, member: FakeMember
+) -> None:
     member.services.watch.refusal = ApiError.of(ErrorKind.NO_LEADER)
     async with serve() as server:
         response = await server.client().request("POST", "/v3/watch", body=CREATE)
@@ -97,7 +99,7 @@ async def test_an_error_before_the_first_message_has_its_own_status(autojump_clo
     assert json.loads(response.body) == NO_LEADER
 
 
-async def test_an_error_later_is_the_last_chunk(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_later_error_is_sent_as_the_last_chunk(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, server.client().stream("POST", "/v3/watch", body=CREATE) as exchange:
         assert (await exchange.receive_head())[0] == 200
         await exchange.receive_some()
@@ -110,7 +112,9 @@ async def test_an_error_later_is_the_last_chunk(autojump_clock, serve, member: F
     ("path", "status", "code"),
     [("/v3/watch", 500, 2), ("/v3/lease/keepalive", 500, 2), ("/v3/maintenance/snapshot", 400, 3)],
 )
-async def test_invalid_json_in_the_first_request(autojump_clock, serve, path: str, status: int, code: int) -> None:
+async def test_invalid_json_in_the_first_request_is_rejected(
+    autojump_clock, serve, path: str, status: int, code: int
+) -> None:
     text = "invalid character 'b' looking for beginning of object key string"
     async with serve() as server:
         response = await server.client().request("POST", path, body=b"{bad")
@@ -126,7 +130,7 @@ async def test_invalid_json_in_a_later_request_only_stops_reading(autojump_clock
         assert b"canceled" in await exchange.receive_some()
 
 
-async def test_keep_alives_are_answered_one_by_one_until_their_end(autojump_clock, serve) -> None:
+async def test_each_keep_alive_gets_a_response_until_the_request_stream_ends(autojump_clock, serve) -> None:
     async with serve() as server:
         client = server.client()
         async with client.stream("POST", "/v3/lease/keepalive") as exchange:
@@ -147,7 +151,7 @@ async def test_keep_alives_are_answered_one_by_one_until_their_end(autojump_cloc
 @pytest.mark.parametrize(
     "body", [b'{"ID":"7"}', b'{"ID":"-1"}', b" {} \n", b'{"ID":7}{"ID":8}', b'{"ID":7}x', b"null", b"x"]
 )
-async def test_a_complete_keep_alive_gets_the_same_response(
+async def test_a_keep_alive_in_a_complete_body_gets_the_same_response(
     serve, version: bytes, body: bytes, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with serve(date=DateField(lambda: 0.0)) as server:
@@ -159,16 +163,14 @@ async def test_a_complete_keep_alive_gets_the_same_response(
     assert answers[0] == answers[1]
 
 
-async def test_keep_alives_that_arrive_together_are_answered_in_their_order(
-    serve, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_batched_keep_alives_get_responses_in_order(serve, autojump_clock: trio.testing.MockClock) -> None:
     request = b'POST /v3/lease/keepalive HTTP/1.1\r\nHost: a\r\nContent-Length: 8\r\n\r\n{"ID":%d}'
     async with serve() as server:
         received = await server.exchange(b"".join(request % number for number in (1, 2, 3)))
     assert [line[:13] for line in received.split(b'"ID":')[1:]] == [b'"%d","TTL":"5"' % one for one in (1, 2, 3)]
 
 
-async def test_a_client_that_leaves_cancels_its_only_keep_alive(
+async def test_a_client_disconnect_cancels_its_pending_keep_alive(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     member.services.lease.keeping = trio.sleep_forever
@@ -181,7 +183,7 @@ async def test_a_client_that_leaves_cancels_its_only_keep_alive(
         assert calls.handled_counts[Code.CANCELED] == 1
 
 
-async def test_one_request_with_many_answers(autojump_clock, serve) -> None:
+async def test_a_server_stream_sends_many_responses_to_one_request(autojump_clock, serve) -> None:
     async with serve() as server:
         client = server.client()
         for body in (b"", b"{}", b"{} ignored"):
@@ -195,14 +197,14 @@ async def test_one_request_with_many_answers(autojump_clock, serve) -> None:
             ]
 
 
-async def test_an_unimplemented_stream_is_refused_by_name(autojump_clock, serve) -> None:
+async def test_the_error_for_an_unimplemented_stream_names_the_rpc(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/election/observe", body=b"{}")
     assert response.status == 501
     assert json.loads(response.body)["error"]["message"] == "unknown method Observe for service v3electionpb.Election"
 
 
-async def test_the_deadline_of_a_stream(serve, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_stream_ends_at_its_deadline(serve, autojump_clock: trio.testing.MockClock) -> None:
     fields = [(b"Grpc-Timeout", b"2S")]
     async with serve() as server, server.client().stream("POST", "/v3/watch", fields, CREATE) as exchange:
         assert (await exchange.receive_head())[0] == 200
@@ -238,7 +240,7 @@ async def test_reading_pauses_for_a_client_that_does_not_read(autojump_clock, se
         assert len(session.requests) == 4
 
 
-async def test_a_client_that_does_not_read_makes_its_watch_wait(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_client_that_does_not_read_pauses_its_watch(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         stream = server.listener.connect(lockstep=True)
         await stream.send_all(

@@ -68,7 +68,7 @@ class MessageWire:
         self.told.append("finished")
 
 
-async def test_a_stream_runs_over_any_wire(member: FakeMember) -> None:
+async def test_a_stream_rpc_is_independent_of_its_transport(member: FakeMember) -> None:
     calls = member.rpc_calls(KEEP_ALIVE)
     stream_rpc = StreamRpc(rpc=KEEP_ALIVE, services=member.services, calls=calls)
     one, bad = m.LeaseKeepAliveRequest(ID=1), m.LeaseKeepAliveRequest(ID=-1)

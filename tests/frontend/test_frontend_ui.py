@@ -48,7 +48,7 @@ async def test_the_ui_is_off_by_default(autojump_clock: MockClock) -> None:
             assert (response.status, b"--enable-ui" in response.body) == (404, True)
 
 
-async def test_one_member_reports_on_all(autojump_clock: MockClock) -> None:
+async def test_one_member_reports_the_status_of_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.put("key", "value")
@@ -76,7 +76,7 @@ async def test_an_older_member_is_up_but_has_no_overview(autojump_clock: MockClo
         assert [one.get("is_silent", False) for one in overview["members"]] == [False, True, True]
 
 
-async def test_the_overview_is_for_users_while_auth_is_on(autojump_clock: MockClock) -> None:
+async def test_the_overview_requires_a_user_when_auth_is_enabled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_ui=True, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         for request in (

@@ -24,7 +24,7 @@ def without_framing(headers: Headers) -> Headers:
     return {name: value for name, value in headers.items() if name not in (b"date", b"content-length")}
 
 
-async def test_a_put_and_its_answer(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_put_returns_its_response(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":"YQ==","value":"Yg=="}')
     assert response.status == 200
@@ -38,7 +38,7 @@ async def test_a_put_and_its_answer(autojump_clock, serve, member: FakeMember) -
     assert (context.token, context.require_leader) == (None, False)
 
 
-async def test_an_error_of_the_service(autojump_clock, serve) -> None:
+async def test_a_service_error_becomes_an_error_response(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b"{}")
     assert response.status == 400
@@ -47,7 +47,7 @@ async def test_an_error_of_the_service(autojump_clock, serve) -> None:
     assert without_framing(response.headers) == CORS | {b"content-type": b"application/json"}
 
 
-async def test_bad_json(autojump_clock, serve) -> None:
+async def test_invalid_json_is_rejected(autojump_clock, serve) -> None:
     async with serve() as server:
         response = await server.client().request("POST", "/v3/kv/put", body=b'{"key":')
     assert response.status == 400
@@ -62,7 +62,7 @@ async def test_bad_json(autojump_clock, serve) -> None:
         ("/v3/lock/lock", "Lock", "v3lockpb.Lock"),
     ],
 )
-async def test_an_unimplemented_call_is_refused_by_name(
+async def test_the_error_for_an_unimplemented_call_names_the_rpc(
     autojump_clock, serve, path: str, rpc: str, service: str
 ) -> None:
     async with serve() as server:
@@ -72,7 +72,7 @@ async def test_an_unimplemented_call_is_refused_by_name(
     assert json.loads(response.body) == {"error": text, "code": 12, "message": text}
 
 
-async def test_token_and_leader_are_read_from_headers(autojump_clock, serve, member: FakeMember) -> None:
+async def test_token_and_require_leader_are_read_from_headers(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         client = server.client()
         for fields in (
@@ -86,7 +86,7 @@ async def test_token_and_leader_are_read_from_headers(autojump_clock, serve, mem
     assert [context.require_leader for context in contexts] == [False, False, True]
 
 
-async def test_timeouts(serve, member: FakeMember, autojump_clock: trio.testing.MockClock) -> None:
+async def test_timeout_headers_are_honored(serve, member: FakeMember, autojump_clock: trio.testing.MockClock) -> None:
     member.services.kv.ranging = trio.sleep_forever
     async with serve() as server:
         client = server.client()
@@ -106,7 +106,7 @@ async def test_timeouts(serve, member: FakeMember, autojump_clock: trio.testing.
         assert response.status == 200  # etcd's gateway treats a zero timeout as no timeout
 
 
-async def test_a_client_that_leaves_cancels_its_call(
+async def test_a_client_disconnect_cancels_its_call(
     serve, member: FakeMember, autojump_clock: trio.testing.MockClock
 ) -> None:
     cancelled = trio.Event()
@@ -159,7 +159,7 @@ async def test_others_are_served_while_a_large_body_is_decoded(
     assert answers[2:] == [("/v3/kv/put", 200)] * 5 + [(path, status)]
 
 
-async def test_bodies_beyond_the_limit(autojump_clock, serve, member: FakeMember) -> None:
+async def test_oversized_bodies_are_rejected(autojump_clock, serve, member: FakeMember) -> None:
     limit = OVERSIZED_BODY_BYTES_MAX
     text = f"grpc: received message larger than max ({limit + 1} vs. 2097152)"
     async with serve() as server:
@@ -200,7 +200,7 @@ async def test_a_programming_error_is_not_hidden(autojump_clock, serve, member: 
             await trio.sleep_forever()
 
 
-async def test_other_codes_have_their_status(autojump_clock, serve, member: FakeMember) -> None:
+async def test_grpc_codes_map_to_http_statuses(autojump_clock, serve, member: FakeMember) -> None:
     for error, status in ((ApiError.of(ErrorKind.NO_LEADER), 503), (ApiError(Code.INTERNAL, "x"), 500)):
 
         async def fail(error: ApiError = error) -> None:

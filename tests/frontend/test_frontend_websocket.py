@@ -18,7 +18,7 @@ HANDSHAKE = b"GET %b HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Up
 CREATED = (b'{"result":{"header":%b,"created":true}}' % HEADER_JSON).decode()
 
 
-async def test_frames_both_ways(autojump_clock, serve, member: FakeMember) -> None:
+async def test_frames_are_sent_in_both_directions(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message(CREATE)
@@ -34,7 +34,9 @@ async def test_frames_both_ways(autojump_clock, serve, member: FakeMember) -> No
 
 
 @pytest.mark.parametrize("by", ["subprotocol", "cookie"])
-async def test_the_token(autojump_clock, serve, member: FakeMember, by: str) -> None:
+async def test_the_token_is_read_from_a_subprotocol_or_cookie(
+    autojump_clock, serve, member: FakeMember, by: str
+) -> None:
     subprotocols = ["Bearer", "tok.1"] if by == "subprotocol" else None
     headers = [(b"cookie", b'version=2; a={"b": 1}; c=\xff; token=tok.1')] if by == "cookie" else None
     async with serve() as server, trio.open_nursery() as nursery:
@@ -46,7 +48,7 @@ async def test_the_token(autojump_clock, serve, member: FakeMember, by: str) -> 
         await websocket.aclose()
 
 
-async def test_an_error_is_a_last_frame(autojump_clock, serve, member: FakeMember) -> None:
+async def test_an_error_is_sent_as_the_last_frame(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message("{bad")
@@ -62,7 +64,7 @@ async def test_an_error_is_a_last_frame(autojump_clock, serve, member: FakeMembe
             await websocket.get_message()
 
 
-async def test_a_connection_that_breaks_ends_the_watch(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_broken_connection_ends_the_watch(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server:
         stream = server.stream()
         async with trio.open_nursery() as nursery:
@@ -77,7 +79,7 @@ async def test_a_connection_that_breaks_ends_the_watch(autojump_clock, serve, me
         assert server.client_listener.status().connections == 0
 
 
-async def test_an_idle_websocket_lives_on(serve, member: FakeMember, autojump_clock: trio.testing.MockClock) -> None:
+async def test_an_idle_websocket_stays_open(serve, member: FakeMember, autojump_clock: trio.testing.MockClock) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/watch")
         await websocket.send_message(CREATE)
@@ -97,7 +99,7 @@ async def test_an_oversized_message_closes_the_socket(autojump_clock, serve) -> 
         assert caught.value.reason.code == 1009
 
 
-async def test_invalid_handshakes(autojump_clock, serve) -> None:
+async def test_invalid_handshakes_are_rejected(autojump_clock, serve) -> None:
     upgrade = b"HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
     async with serve() as server:
         answer = await server.exchange(b"GET /v3/watch " + upgrade + b"\r\n")
@@ -117,7 +119,7 @@ async def test_invalid_handshakes(autojump_clock, serve) -> None:
         b"Connection: \xff",
     ],
 )
-async def test_fields_of_a_handshake(autojump_clock, serve, field: bytes) -> None:
+async def test_handshake_headers_are_handled(autojump_clock, serve, field: bytes) -> None:
     async with serve() as server:
         stream = server.stream()
         await stream.send_all(HANDSHAKE % b"/v3/watch" + (field + b"\r\n" if field else b"") + b"\r\n")
@@ -127,18 +129,18 @@ async def test_fields_of_a_handshake(autojump_clock, serve, field: bytes) -> Non
         await stream.aclose()
 
 
-async def test_an_unknown_path(autojump_clock, serve) -> None:
+async def test_an_unknown_path_is_rejected(autojump_clock, serve) -> None:
     async with serve() as server:
         answer = await server.exchange(HANDSHAKE % b"/v3/nope" + b"\r\n")
         assert answer.partition(b"\r\n\r\n")[2] == b"\x81\x09Not Found"
 
 
-async def test_a_client_that_does_not_wait_for_the_handshake(autojump_clock, serve) -> None:
+async def test_frames_sent_before_the_handshake_response_are_handled(autojump_clock, serve) -> None:
     async with serve() as server:
         assert await server.exchange(HANDSHAKE % b"/v3/watch" + b"\r\n\x81\x80\0\0\0\0") == b""
 
 
-async def test_a_unary_call_is_made_when_the_client_closes(autojump_clock, serve, member: FakeMember) -> None:
+async def test_a_unary_call_runs_when_the_client_closes(autojump_clock, serve, member: FakeMember) -> None:
     async with serve() as server, trio.open_nursery() as nursery:
         websocket = await wrap_client_stream(nursery, server.stream(), "test", "/v3/kv/put")
         await websocket.send_message('{"key":"YQ=="}')

@@ -40,12 +40,12 @@ async def read(data: bytes, *, message_bytes_max: int = 1 << 20) -> tuple[list[b
 
 
 @pytest.mark.parametrize("size", [0, 1, 125, 126, 65_535, 65_536])
-async def test_text_and_binary_messages(size: int) -> None:
+async def test_text_and_binary_messages_are_received(size: int) -> None:
     text, binary = "\u20ac".encode() * size, bytes(index % 251 for index in range(size))
     assert await read(frame(0x81, text) + frame(0x82, binary)) == ([text + b"\n", binary + b"\n"], b"", False)
 
 
-async def test_a_fragmented_message_with_a_ping_in_between() -> None:
+async def test_a_ping_may_interrupt_a_fragmented_message() -> None:
     data = frame(0x01, b"ab") + frame(0x89, b"?") + frame(0x00, b"c") * 5000 + frame(0x80, b"e")
     assert await read(data) == ([b"ab" + b"c" * 5000 + b"e\n"], b"\x8a\x01?", False)
 
@@ -74,7 +74,7 @@ async def test_a_protocol_error_closes_the_websocket(data: bytes, code: int) -> 
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x03\xe8", b"\x03\xe9bye", b"\x0f\xa0"])
-async def test_a_close_is_answered_with_its_code(payload: bytes) -> None:
+async def test_a_close_frame_is_echoed_with_its_code(payload: bytes) -> None:
     assert await read(frame(0x88, payload)) == ([], frame(0x88, payload[:2], mask=b""), True)
 
 

@@ -28,7 +28,7 @@ def mutate(sample: bytes, places: list[int], random: Random) -> bytes:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_damaged_input(name, tmp_path):
+def test_fuzzed_input_causes_no_unexpected_error(name, tmp_path):
     target, random = TARGETS[name](tmp_path), Random(name)
     for sample in target.samples:
         target.parse(sample)

@@ -35,7 +35,7 @@ def lines(tmp_path: Path) -> Lines:
     return Lines(tmp_path)
 
 
-def test_a_line_has_zaps_format(lines: Lines) -> None:
+def test_a_log_line_uses_the_zap_format(lines: Lines) -> None:
     lines.logger().bind(logger="raft", local_member_id="8e9e05c52164694d").info("elected leader", term=7)
     assert lines.take() == (
         '{"level":"info","ts":"2026-11-21T08:58:18.011Z","logger":"raft","msg":"elected leader",'
@@ -43,7 +43,7 @@ def test_a_line_has_zaps_format(lines: Lines) -> None:
     )
 
 
-def test_levels_have_zaps_names(lines: Lines) -> None:
+def test_levels_use_zap_names(lines: Lines) -> None:
     log = lines.logger(level="debug")
     log.debug("a")
     log.warning("b")
@@ -68,7 +68,7 @@ def test_every_value_is_serializable(lines: Lines) -> None:
     assert event["huge"] == 2**70
 
 
-def test_an_exception_is_one_field_of_one_line(lines: Lines) -> None:
+def test_an_exception_is_logged_as_one_field_on_one_line(lines: Lines) -> None:
     log = lines.logger()
     try:
         raise ValueError("bad")
@@ -78,7 +78,7 @@ def test_an_exception_is_one_field_of_one_line(lines: Lines) -> None:
     assert json.loads(line)["exception"].endswith("ValueError: bad")
 
 
-def test_console_format(lines: Lines) -> None:
+def test_the_console_format_is_rendered(lines: Lines) -> None:
     lines.logger(format="console").bind(logger="raft").warning(
         "lost leader", term=7, why="no answer", peers=[1], to="a"
     )
@@ -98,7 +98,7 @@ def test_a_line_that_cannot_be_written_is_counted(lines: Lines) -> None:
         os.close(reading)
 
 
-def test_an_output_that_cannot_be_opened_is_refused(tmp_path: Path) -> None:
+def test_an_output_that_cannot_be_opened_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be opened"):
         open_sink([str(tmp_path / "none" / "log")])
 
@@ -107,12 +107,12 @@ def test_a_log_file_is_owner_only(lines: Lines) -> None:
     assert lines.path.stat().st_mode & 0o777 == 0o600
 
 
-def test_the_null_logger_says_nothing(capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_null_logger_writes_nothing(capfd: pytest.CaptureFixture[str]) -> None:
     null_logger().error("x")
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_throttle_admits_one_in_an_interval_and_counts_the_rest() -> None:
+def test_a_throttle_allows_one_line_per_interval_and_counts_the_rest() -> None:
     now = 0.0
     throttle = Throttle(interval_seconds=10, clock=lambda: now)
     assert [throttle.admit("a"), throttle.admit("a"), throttle.admit("a"), throttle.admit("b")] == [0, None, None, 0]
@@ -123,7 +123,7 @@ def test_a_throttle_admits_one_in_an_interval_and_counts_the_rest() -> None:
     assert throttle.admit("a") is None
 
 
-def test_a_throttles_memory_is_bounded() -> None:
+def test_throttle_memory_is_bounded() -> None:
     throttle = Throttle(interval_seconds=10, clock=lambda: 0.0, keys_max=2)
     assert [throttle.admit(key) for key in "abc"] == [0, 0, 0]
     assert throttle.admit("c") is None

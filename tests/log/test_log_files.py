@@ -64,13 +64,13 @@ def test_old_files_expire_by_age(tmp_path: Path) -> None:
         ('{"compress": 1}', "compress is 1; expected true or false"),
     ],
 )
-def test_wrong_settings_are_named(text: str, reason: str) -> None:
+def test_invalid_rotation_settings_are_named_in_the_error(text: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         parse_rotation(text)
     assert parse_rotation('{"maxsize": 0, "compress": true}').size_mb == 100
 
 
-async def test_signals_reopen_files_and_log_the_tasks(tmp_path: Path) -> None:
+async def test_signals_reopen_log_files_and_dump_the_task_tree(tmp_path: Path) -> None:
     path = tmp_path / "log"
     sink = open_sink([str(path)])
     log = make_logger(LogConfig(format="auto"), sink=sink)

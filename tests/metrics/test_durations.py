@@ -14,7 +14,7 @@ def exported(name: str, histogram: Histogram) -> list[Sample]:
     return family.samples
 
 
-def test_fine_buckets_add_up_to_those_of_etcd() -> None:
+def test_fine_buckets_sum_to_etcds_buckets() -> None:
     histogram = Histogram(first_bound_seconds=0.001, bounds=3)
     for seconds in (0.00001, 0.0003, 0.001, 0.0012, 0.002, 0.003, 0.004, 0.1):
         histogram.observe(seconds)
@@ -22,7 +22,7 @@ def test_fine_buckets_add_up_to_those_of_etcd() -> None:
     assert samples == {"0.001": 3, "0.002": 5, "0.004": 7, "+Inf": 8}
 
 
-def test_a_family_may_have_another_unit() -> None:
+def test_a_metric_family_can_use_a_different_unit() -> None:
     histogram = Histogram(first_bound_seconds=0.1, bounds=2)
     histogram.observe(0.15)
     samples = {one.labels.get("le"): one.value for one in exported("name_milliseconds", histogram)}

@@ -57,7 +57,7 @@ def samples(metrics: Metrics) -> dict[str, float]:
     return found
 
 
-def test_whole_numbers_have_no_fraction(metrics: Metrics) -> None:
+def test_integers_are_printed_without_a_fraction(metrics: Metrics) -> None:
     lines = metrics.text().decode().splitlines()
     assert "etcd_server_has_leader 0" in lines
     assert 'etcd_cluster_version{cluster_version="3.5"} 1' in lines
@@ -91,11 +91,11 @@ RELIED_ON = [
 
 
 @pytest.mark.parametrize(("name", "kind"), RELIED_ON)
-def test_names_and_types_are_etcds(metrics: Metrics, name: str, kind: str) -> None:
+def test_names_and_types_match_etcd(metrics: Metrics, name: str, kind: str) -> None:
     assert f"# TYPE {name} {kind}\n" in metrics.text().decode()
 
 
-def test_values_are_current(metrics: Metrics, source: Source) -> None:
+def test_scraped_values_are_up_to_date(metrics: Metrics, source: Source) -> None:
     before = samples(metrics)
     assert before["etcd_server_has_leader"] == 0
     assert before["etcd_debugging_mvcc_compact_revision"] == -1
@@ -126,7 +126,7 @@ def test_a_duration_falls_into_its_bucket(metrics: Metrics) -> None:
     assert not any("_created" in sample for sample in found)
 
 
-def test_peers_are_labels(metrics: Metrics, source: Source) -> None:
+def test_peer_metrics_are_labelled_by_peer(metrics: Metrics, source: Source) -> None:
     counts = (0, 2, *(0 for _ in ROUND_TRIP_BOUNDS_SECONDS[2:]), 1)
     peer = PeerMetrics(peer_id=0xAB, is_active=True, sent_bytes=5, round_trip_counts=counts, round_trip_sum_seconds=9.5)
     source.network = NetworkMetrics(peers=(peer,))
@@ -153,14 +153,14 @@ def test_calls_are_counted_by_rpc_and_code(metrics: Metrics) -> None:
     assert found[f'grpc_server_handled_total{{grpc_code="OK",{labels}}}'] == 0
 
 
-def test_every_rpc_and_code_is_there_from_the_start(metrics: Metrics) -> None:
+def test_every_rpc_and_code_is_exported_from_startup(metrics: Metrics) -> None:
     lines = metrics.text().decode().splitlines()
     assert sum(line.startswith("grpc_server_handled_total{") for line in lines) == len(RPCS) * len(Code)
     kinds = {match[1] for line in lines if (match := re.search(r'grpc_method="Watch".*grpc_type="(\w+)"', line))}
     assert kinds == {"bidi_stream"}
 
 
-def test_members_in_one_process_do_not_mix(source: Source) -> None:
+def test_members_in_one_process_have_separate_metrics(source: Source) -> None:
     one, other = Metrics(source=source), Metrics(source=source)
     one.durations.wal_fsync.observe(1)
     assert samples(other)["etcd_disk_wal_fsync_duration_seconds_count"] == 0

@@ -121,7 +121,7 @@ async def test_anonymous_callers_can_only_log_in(autojump_clock: MockClock, memb
     assert member.digest() == before
 
 
-async def test_an_invalid_token_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_a_caller_with_an_invalid_token_can_only_log_in(autojump_clock: MockClock, member: MemoryMember) -> None:
     before = member.digest()
     found = {rpc.name: await refusal(member, rpc, "bogus.1") for rpc in RPCS}
     assert found.pop("Observe") == ENDED
@@ -141,7 +141,7 @@ async def test_a_user_without_roles_gets_only_unprivileged_rpcs(
     assert {word for name, word in found.items() if name not in ANY_USER} == {"permission denied"}
 
 
-async def test_root_is_refused_nothing(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_root_may_call_every_rpc(autojump_clock: MockClock, member: MemoryMember) -> None:
     token = await log_in(member, "root", "rpw")
     last = {"AuthDisable", "MemberAdd", "MoveLeader"}  # these disable auth or change the leader
     rpcs = [rpc for rpc in RPCS if rpc.name not in last and rpc.name not in {"Observe", "Leader"}]
@@ -216,7 +216,7 @@ async def test_a_learner_serves_only_local_requests(autojump_clock: MockClock) -
         assert {name for name, word in found.items() if not word} == {"Status", "Snapshot"}
 
 
-async def test_calls_that_ask_for_a_leader_need_one(autojump_clock: MockClock) -> None:
+async def test_require_leader_calls_fail_without_a_leader(autojump_clock: MockClock) -> None:
     """This includes inline calls."""
     async with MemoryCluster(1) as cluster:
         member = await cluster.wait_leader()

@@ -55,7 +55,7 @@ class Observer:
             self.error = error.message
 
 
-async def test_candidates_follow_each_other_while_leaders_fail(autojump_clock: MockClock) -> None:
+async def test_candidates_are_elected_in_order_while_raft_leaders_fail(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         raft_leader = await cluster.wait_leader()
         member, other, *_ = cluster.others(raft_leader)

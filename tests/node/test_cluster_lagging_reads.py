@@ -50,7 +50,7 @@ async def test_a_lagging_follower_catches_up_before_it_reads(autojump_clock, rea
 
 
 @pytest.mark.parametrize(("isolated_seconds", "seconds_max"), [(None, 0.01), (0, 1.01), (5, 1.01)])
-async def test_a_revision_that_the_member_cannot_get_is_refused(autojump_clock, read_at, isolated_seconds, seconds_max):
+async def test_a_read_at_an_unreachable_revision_is_rejected(autojump_clock, read_at, isolated_seconds, seconds_max):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
         if isolated_seconds is not None:

@@ -32,7 +32,7 @@ def keys_of(kvs: list[m.KeyValue]) -> list[bytes]:
     return [kv.key for kv in kvs]
 
 
-async def test_ranges(autojump_clock: MockClock, client: Client) -> None:
+async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client) -> None:
     got = await client.get("k", prefix=True)
     assert keys_of(got.kvs) == KEYS
     assert got.count == len(KEYS)
@@ -48,7 +48,7 @@ async def test_ranges(autojump_clock: MockClock, client: Client) -> None:
         await client.get("k", prefix=True, revision=999)
 
 
-async def test_read_only_transactions(autojump_clock: MockClock, client: Client) -> None:
+async def test_large_read_only_transactions_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
         answer = await client.txn(compare=compare, success=[everything, get_op("k07"), everything], failure=[])
@@ -57,7 +57,7 @@ async def test_read_only_transactions(autojump_clock: MockClock, client: Client)
         assert [keys_of(one.kvs) if one else None for one in found] == [KEYS, [b"k07"], KEYS]
 
 
-async def test_large_write_responses(autojump_clock: MockClock, client: Client) -> None:
+async def test_large_write_responses_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     answer = await client.txn(success=[put_op("k99", "new"), everything, delete_op("k2", prefix=True), everything])
     before, deleted, after = (answer.responses[place] for place in (1, 2, 3))
@@ -73,7 +73,7 @@ async def test_large_write_responses(autojump_clock: MockClock, client: Client) 
     assert (await client.get("k", prefix=True)).count == 0
 
 
-async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
+async def test_a_write_transaction_that_reads_too_much_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_READ_MAX", 29)
@@ -85,7 +85,7 @@ async def test_a_transaction_that_writes_and_has_too_much_to_read_is_refused(
         assert (await client.txn(compare=compare, success=ops)).succeeded
 
 
-async def test_a_transaction_that_writes_and_returns_too_much_is_refused(
+async def test_a_write_transaction_that_returns_too_much_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "KEYS_RETURNED_MAX", 29)
@@ -97,7 +97,7 @@ async def test_a_transaction_that_writes_and_returns_too_much_is_refused(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
-async def test_a_lease_with_many_keys(
+async def test_a_lease_with_many_keys_is_served(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lease = await client.lease_grant(60)

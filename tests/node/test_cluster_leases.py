@@ -182,7 +182,7 @@ async def test_a_deposed_leaders_lease_entries_are_rejected(autojump_clock: Mock
         await cluster.wait_converged()
 
 
-async def test_a_leader_that_is_cut_off_keeps_nothing_alive(autojump_clock: MockClock) -> None:
+async def test_an_isolated_leader_renews_no_lease(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
         await grant(old, 7, 60)

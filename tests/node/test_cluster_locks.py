@@ -100,7 +100,7 @@ async def test_locks_stay_fifo_while_leaders_fail(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-async def test_the_end_of_the_holders_lease_passes_the_lock_on(autojump_clock: MockClock) -> None:
+async def test_the_lock_passes_to_the_next_waiter_when_the_holders_lease_ends(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()
         here, there = cluster.others(leader)
@@ -179,7 +179,7 @@ async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock,
         await turns.expect(1, 3)
 
 
-async def test_leaving_the_queue_without_a_quorum_is_time_limited(autojump_clock: MockClock) -> None:
+async def test_leaving_the_queue_without_a_quorum_times_out(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
         turns = Turns(cluster, nursery)

@@ -56,9 +56,7 @@ def others_than(cluster: MemoryCluster, member: MemoryMember) -> list[int]:
 
 @pytest.mark.parametrize("cut", [cut_both_ways, cut_from, cut_to])
 @pytest.mark.parametrize("seed", range(2))
-async def test_a_leader_that_is_cut_off_never_answers_a_stale_read(
-    autojump_clock: MockClock, cut: Cut, seed: int
-) -> None:
+async def test_an_isolated_leader_never_serves_a_stale_read(autojump_clock: MockClock, cut: Cut, seed: int) -> None:
     async with MemoryCluster(3, seed=seed) as cluster:
         old = await cluster.wait_leader()
         await put(old, b"key", b"old")
@@ -121,7 +119,7 @@ async def test_a_minority_serves_only_serializable_reads_and_status(autojump_clo
         assert await message_of(lambda: read(lonely, b"key")) == ErrorKind.TIMEOUT.message
 
 
-async def test_a_write_without_a_leader_ends_with_the_deadline(autojump_clock: MockClock) -> None:
+async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         lonely, *rest = cluster.members
         for member in rest:
@@ -134,7 +132,7 @@ async def test_a_write_without_a_leader_ends_with_the_deadline(autojump_clock: M
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-async def test_a_write_lost_with_its_leader_is_repeated_or_reports_the_cause(autojump_clock, is_stalled):
+async def test_a_write_lost_with_its_leader_is_retried_or_reports_the_cause(autojump_clock, is_stalled):
     async def heal_when_another_leads():
         await cluster.wait_for(lambda: any(cluster.members[one].is_leader for one in others), "a new leader")
         for one in others:
@@ -157,7 +155,7 @@ async def test_a_write_lost_with_its_leader_is_repeated_or_reports_the_cause(aut
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-async def test_a_write_lost_in_transit_is_repeated_or_reports_the_cause(autojump_clock, is_stalled):
+async def test_a_write_lost_in_transit_is_retried_or_reports_the_cause(autojump_clock, is_stalled):
     async def lose_it():
         cluster.partition([number], [cluster.members.index(leader)], one_way=True)
         await trio.sleep(0.3)
@@ -181,7 +179,7 @@ async def test_a_write_lost_in_transit_is_repeated_or_reports_the_cause(autojump
         assert cluster.leader() is leader
 
 
-async def test_a_member_that_was_cut_off_does_not_disturb_the_others_when_it_is_back(
+async def test_a_member_rejoining_after_a_partition_does_not_disrupt_the_cluster(
     autojump_clock: MockClock,
 ) -> None:
     async with MemoryCluster(3) as cluster:

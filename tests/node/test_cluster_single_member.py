@@ -41,7 +41,7 @@ async def test_the_services_work_together(autojump_clock: MockClock) -> None:
         assert member.parts.machine.store.compaction.finished_revision == 4
 
 
-async def test_a_lease_takes_its_keys_along(autojump_clock: MockClock) -> None:
+async def test_a_lease_deletes_its_keys_when_it_ends(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         lease = await member.client.call(m.LeaseGrantRequest(TTL=60))
@@ -56,7 +56,7 @@ async def test_a_lease_takes_its_keys_along(autojump_clock: MockClock) -> None:
             await member.client.put("a", "1", lease=lease.ID)
 
 
-async def test_a_restart_keeps_everything(autojump_clock: MockClock) -> None:
+async def test_a_restart_preserves_all_state(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, snapshot_count=7, snapshot_catchup_entries=2) as cluster:
         (member,) = cluster.members
         for number in range(30):
@@ -117,7 +117,9 @@ async def test_a_crash_loses_no_acknowledged_write(
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
 @pytest.mark.slow(unless={"mode": CrashMode.TORN})
-async def test_a_crash_before_any_operation_on_the_disk(autojump_clock: MockClock, mode: CrashMode) -> None:
+async def test_acknowledged_writes_survive_a_crash_at_every_disk_operation(
+    autojump_clock: MockClock, mode: CrashMode
+) -> None:
     """Cut the power before the nth operation, for n = 1, 2, 3 and so on, including the operations of startup."""
     async with MemoryCluster(
         1, start=False, snapshot_count=4, snapshot_catchup_entries=1, wal_segment_bytes=4096

@@ -150,7 +150,7 @@ async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: 
         assert behind.parts.machine.store.index.live_count == 150
 
 
-async def test_entries_after_a_snapshot_in_transfer_are_kept_up_to_a_limit(autojump_clock: MockClock) -> None:
+async def test_entries_after_an_in_flight_snapshot_are_retained_up_to_a_limit(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, memory_budget_bytes=1_200_000) as cluster:
         leader = await cluster.wait_leader()
 
@@ -167,7 +167,7 @@ async def test_entries_after_a_snapshot_in_transfer_are_kept_up_to_a_limit(autoj
         assert await log_bytes_after(8) < 900_000
 
 
-async def test_watchers_of_the_member_live_through_the_snapshot(autojump_clock: MockClock) -> None:
+async def test_watchers_survive_a_snapshot_installation(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind), trio.open_nursery() as nursery:
         revision = behind.parts.machine.store.revision
         everything = m.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=1, prev_kv=True)
@@ -215,7 +215,9 @@ class CrashInInstallation:
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.SUBSET])
 @pytest.mark.slow
-async def test_a_crash_at_any_step_of_an_installation(autojump_clock: MockClock, mode: CrashMode) -> None:
+async def test_a_member_recovers_from_a_crash_at_any_step_of_a_snapshot_installation(
+    autojump_clock: MockClock, mode: CrashMode
+) -> None:
     async with one_far_behind() as (cluster, behind):
         crash = CrashInInstallation(behind, mode)
         for distance in range(1, 40):
@@ -233,7 +235,9 @@ async def test_a_crash_at_any_step_of_an_installation(autojump_clock: MockClock,
 
 
 @pytest.mark.parametrize("mode", CrashMode)
-async def test_a_crash_after_an_installation(autojump_clock: MockClock, mode: CrashMode) -> None:
+async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
+    autojump_clock: MockClock, mode: CrashMode
+) -> None:
     async with one_far_behind() as (cluster, behind):
         cluster.heal()
         await cluster.wait_converged()
@@ -242,7 +246,7 @@ async def test_a_crash_after_an_installation(autojump_clock: MockClock, mode: Cr
         await cluster.wait_converged()
 
 
-async def test_two_snapshots_in_quick_succession(autojump_clock: MockClock) -> None:
+async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
             cluster.heal()
@@ -254,7 +258,7 @@ async def test_two_snapshots_in_quick_succession(autojump_clock: MockClock) -> N
         await cluster.wait_converged()
 
 
-async def test_a_snapshot_that_got_stuck_is_sent_again_when_the_network_is_back(autojump_clock: MockClock) -> None:
+async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         behind = await follower_of(cluster)
         cluster.isolate(behind)
@@ -307,7 +311,7 @@ async def test_uninstalled_snapshots_are_removed_at_startup(autojump_clock: Mock
         assert [name for name in names if name.startswith("db")] == ["db"]
 
 
-async def test_an_obsolete_received_snapshot_is_removed_with_the_next(autojump_clock: MockClock) -> None:
+async def test_an_obsolete_received_snapshot_is_removed_when_the_next_arrives(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         await put_many(cluster, 3)
         member = await follower_of(cluster)

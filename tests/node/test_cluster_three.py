@@ -15,7 +15,7 @@ ELECTION_SECONDS = 1.0
 TICK_SECONDS = 0.1
 
 
-async def test_writes_through_each_member_are_read_through_each(autojump_clock: MockClock) -> None:
+async def test_writes_through_any_member_are_visible_on_all(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for writer in cluster.members:
             await writer.client.put("key", writer.name)
@@ -28,9 +28,7 @@ async def test_writes_through_each_member_are_read_through_each(autojump_clock: 
 
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.ZEROED])
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_killed_leader_is_replaced_and_comes_back(
-    autojump_clock: MockClock, mode: CrashMode, seed: int
-) -> None:
+async def test_a_killed_leader_is_replaced_and_rejoins(autojump_clock: MockClock, mode: CrashMode, seed: int) -> None:
     async with MemoryCluster(3, seed=seed) as cluster:
         await cluster.client.put("before", "1")
         old = await cluster.wait_leader()
@@ -57,7 +55,7 @@ async def test_a_graceful_stop_transfers_leadership(autojump_clock: MockClock) -
         await cluster.wait_converged()
 
 
-async def test_all_members_crash_at_once(autojump_clock: MockClock) -> None:
+async def test_the_cluster_recovers_when_all_members_crash_together(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
         for number in range(20):
             await cluster.client.put(f"{number}", "value")
@@ -137,7 +135,7 @@ async def test_the_cluster_version_and_the_members_are_published(autojump_clock:
         ]
 
 
-async def test_a_member_that_is_back_does_not_wait_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
+async def test_a_reconnected_member_does_not_wait_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, heartbeat_interval_ms=5_000, election_timeout_ms=50_000) as cluster:
         leader = await cluster.wait_leader()
         away = next(member for member in cluster.members if member is not leader)

@@ -82,7 +82,7 @@ async def test_keys_expire_after_their_ttl(autojump_clock: MockClock) -> None:
         await cluster.wait_converged()
 
 
-async def test_a_snapshot_ends_waits(autojump_clock: MockClock) -> None:
+async def test_installing_a_snapshot_ends_pending_waits(autojump_clock: MockClock) -> None:
     """The member does not know which events the watchers missed."""
     settings: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "enable_v2": True}
     async with MemoryCluster(3, **settings) as cluster, trio.open_nursery() as nursery:
@@ -118,14 +118,14 @@ async def test_a_stop_is_not_delayed_by_waiters(autojump_clock: MockClock) -> No
             assert trio.current_time() - start < 1
 
 
-async def test_without_the_flag_there_is_no_v2(autojump_clock: MockClock) -> None:
+async def test_the_v2_api_is_disabled_without_its_flag(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, connected(cluster, cluster.members[0]) as connection:
         for path in ("keys", "keys/a", "members", "stats/self", "auth/enable", "machines"):
             response = await connection.request("GET", f"/v2/{path}")
             assert (response.status, response.body) == (404, b"404 page not found\n")
 
 
-async def test_the_first_change_waits_for_all_members(autojump_clock: MockClock) -> None:
+async def test_the_first_v2_write_waits_for_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True, start=False) as cluster:
         first, second, third = cluster.members
         async with trio.open_nursery() as nursery:
@@ -140,7 +140,7 @@ async def test_the_first_change_waits_for_all_members(autojump_clock: MockClock)
         assert (await ask(cluster, second, "PUT", "keys/a", "value=2"))["action"] == "set"
 
 
-async def test_many_wait_for_one_key(autojump_clock: MockClock) -> None:
+async def test_many_clients_can_wait_on_one_key(autojump_clock: MockClock) -> None:
     count = 200
     async with MemoryCluster(1, enable_v2=True) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
@@ -154,7 +154,7 @@ async def test_many_wait_for_one_key(autojump_clock: MockClock) -> None:
         assert [event["node"]["value"] for event in found] == ["1"] * count
 
 
-async def test_a_certificate_names_a_user(autojump_clock: MockClock) -> None:
+async def test_a_certificate_identifies_a_user(autojump_clock: MockClock) -> None:
     """Over HTTP/1.1, the certificate identifies a user only for the v2 API."""
     async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
@@ -176,7 +176,7 @@ async def test_a_certificate_names_a_user(autojump_clock: MockClock) -> None:
         )
 
 
-async def test_an_unknown_user_costs_a_password_hash(autojump_clock: MockClock) -> None:
+async def test_a_password_is_hashed_even_for_an_unknown_user(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, enable_v2=True, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await ask(cluster, member, "PUT", "auth/users/root", json.dumps({"user": "root", "password": "p"}))

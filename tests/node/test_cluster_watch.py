@@ -12,7 +12,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.watch_recorder import WatchRecorder, what_was_told_wrong
 
 
-async def test_watchers_on_all_members_miss_nothing_across_a_leader_change(autojump_clock: MockClock) -> None:
+async def test_no_watcher_misses_an_event_across_a_leader_change(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         old = await cluster.wait_leader()
         followers = cluster.others(old)
@@ -85,7 +85,7 @@ async def test_history_is_compacted_on_all_members(autojump_clock: MockClock) ->
         await cluster.wait_converged()
 
 
-async def test_leases_and_their_keys_are_alike_on_all_members(autojump_clock: MockClock) -> None:
+async def test_leases_and_their_keys_match_on_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         lease = (await cluster.client.call(m.LeaseGrantRequest(TTL=60))).ID
         for number in range(5):

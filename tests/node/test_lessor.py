@@ -242,13 +242,13 @@ def test_a_renewed_lease_is_still_checkpointed() -> None:
     assert not world.lessor._clearing, "the lessor must not keep state for revoked leases"
 
 
-def test_without_checkpoints_nothing_is_recorded(world: World) -> None:
+def test_nothing_is_recorded_when_checkpoints_are_disabled(world: World) -> None:
     world.grant(1, 1000)
     world.now += 900
     assert world.record() == []
 
 
-def test_many_leases_that_come_and_go_leave_nothing_behind(world: World) -> None:
+def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     for number in range(1, 20_001):
         world.grant(number, 9_000_000_000)
         world.do(m.LeaseRevokeRequest(ID=number))

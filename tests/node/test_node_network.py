@@ -79,7 +79,7 @@ async def test_a_unix_socket_is_bound_and_removed(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-async def test_a_file_in_the_way_of_a_socket_stays(tmp_path: Path) -> None:
+async def test_a_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "etcd.sock"
     path.write_text("precious")
     for taken, number in ((path, errno.EADDRINUSE), (tmp_path / ("x" * 200), errno.ENAMETOOLONG)):
@@ -89,7 +89,7 @@ async def test_a_file_in_the_way_of_a_socket_stays(tmp_path: Path) -> None:
     assert path.read_text() == "precious"
 
 
-async def test_a_taken_port_is_named_and_nothing_stays_open() -> None:
+async def test_a_port_in_use_is_reported_and_no_socket_stays_open() -> None:
     network = TcpNetwork()
     (taken,) = await network.listen(parse_urls("http://127.0.0.1:0"))
     assert isinstance(taken, trio.SocketListener)

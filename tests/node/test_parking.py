@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from trioetcd.node.parking import Parked, Signal
 
 
-async def test_a_signal_that_was_set_before_lets_the_wait_return_at_once() -> None:
+async def test_waiting_on_a_set_signal_returns_immediately() -> None:
     signal = Signal()
     signal.set()
     signal.set()
@@ -79,7 +79,7 @@ async def test_a_wake_after_cancellation_is_ignored() -> None:
     parked.wake("value")
 
 
-async def test_a_value_may_come_before_the_wait() -> None:
+async def test_a_value_may_be_delivered_before_the_wait() -> None:
     parked = Parked()
     parked.wake("value")
     assert not parked.is_waiting

@@ -57,7 +57,7 @@ class DropsUpgrades:
         return stream
 
 
-async def test_both_members_name_a_proxy_that_drops_upgrades(autojump_clock, cluster) -> None:
+async def test_both_members_report_a_proxy_that_drops_websocket_upgrades(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2], dialer=DropsUpgrades(cluster.network.host("m1")))
     await trio.sleep(5)  # the first failure is a refused connection
     await cluster.add(2, peers=[1, 2])

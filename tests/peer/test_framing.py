@@ -48,7 +48,7 @@ def test_frames_round_trip(batch: list[Message]) -> None:
 
 @relaxed
 @given(st.lists(messages, min_size=1, max_size=2), st.data())
-def test_a_damaged_frame_is_refused_or_still_well_formed(batch: list[Message], data: st.DataObject) -> None:
+def test_a_damaged_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Message], data: st.DataObject) -> None:
     frame = bytearray(encode_frame(batch))
     frame[data.draw(st.integers(0, len(frame) - 1))] ^= data.draw(st.integers(1, 255))
     try:
@@ -65,7 +65,7 @@ def test_arbitrary_bytes_decode_or_raise_damaged_frame(data: bytes) -> None:
         decode_frame(data)
 
 
-def test_truncated_and_prolonged_frames_are_refused() -> None:
+def test_truncated_frames_and_trailing_bytes_are_rejected() -> None:
     frame = encode_frame([Message(MessageType.APP, 1, 2, entries=(Entry(1, 1, data=b"x" * 50),))])
     for end in range(len(frame)):
         with pytest.raises(DamagedFrame):
@@ -105,12 +105,12 @@ def fields(**changes: object) -> tuple[object, ...]:
         (b"\x92\x01" + b"\xdd\x00\x00\x00\x05" * 2000, "msgpack"),
     ],
 )
-def test_refusals_name_what_was_wrong(frame: bytes, reason: str) -> None:
+def test_frame_errors_name_the_problem(frame: bytes, reason: str) -> None:
     with pytest.raises(DamagedFrame, match=reason):
         decode_frame(frame)
 
 
-def test_a_frame_over_the_limit_is_refused_unread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_oversized_frame_is_rejected_without_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(framing, "FRAME_BYTES_MAX", 10)
     with pytest.raises(DamagedFrame, match="exceeds the limit of 10"):
         decode_frame(encode_frame([Message(MessageType.APP, entries=(Entry(1, 1, data=b"x" * 50),))]))
@@ -118,7 +118,7 @@ def test_a_frame_over_the_limit_is_refused_unread(monkeypatch: pytest.MonkeyPatc
 
 @relaxed
 @given(messages)
-def test_the_estimated_size_is_near_the_real_one(message: Message) -> None:
+def test_the_size_estimate_is_close_to_the_encoded_size(message: Message) -> None:
     real = len(encode_frame([message]))
     assert framing.message_size(message) >= real / 3
 

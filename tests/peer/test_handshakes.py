@@ -89,13 +89,13 @@ async def test_a_response_with_bare_line_feeds_is_rejected() -> None:
     assert "do not end with CR LF CR LF" in str(failure)
 
 
-async def test_an_interim_answer_is_a_refusal() -> None:
+async def test_an_informational_response_fails_the_handshake() -> None:
     got, failure = await talk(lambda request: [b"HTTP/1.1 100 Continue\r\n\r\n" + upgraded(request)])
     assert got == []
     assert isinstance(failure, PeerRefused)
 
 
-async def test_an_endless_refusal_is_cut_off() -> None:
+async def test_an_endless_error_response_is_cut_off() -> None:
     """The input uses bounded memory and time, however fast it arrives."""
     sent = [0]
 
@@ -111,7 +111,7 @@ async def test_an_endless_refusal_is_cut_off() -> None:
     assert sent[0] < 200_000
 
 
-async def test_a_server_reads_what_comes_with_the_request() -> None:
+async def test_the_server_reads_data_that_arrives_with_the_upgrade_request() -> None:
     """The reader of a stream must not send any data."""
     ours, theirs = trio.testing.memory_stream_pair()
     got: list[bytes] = []

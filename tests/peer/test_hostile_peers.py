@@ -52,7 +52,7 @@ RAW_ANSWERS = [
 
 
 @pytest.mark.parametrize(("answer", "reason"), RAW_ANSWERS)
-async def test_a_handshake_that_fails_is_tried_again(autojump_clock, cluster, nursery, answer, reason) -> None:
+async def test_a_failed_handshake_is_retried(autojump_clock, cluster, nursery, answer, reason) -> None:
     listener = cluster.network.host("m2").listen(cluster.url(2))
     nursery.start_soon(serve, listener, lambda stream: raw(stream, answer))
     one = await cluster.add(1, peers=[1, 2])
@@ -117,7 +117,7 @@ async def test_a_damaged_frame_ends_the_stream_with_the_reason(
 
 
 @pytest.mark.parametrize("cut", range(0, 400, 23))
-async def test_a_stream_that_breaks_anywhere_is_dialled_again(autojump_clock, cluster, nursery, make, cut) -> None:
+async def test_a_stream_that_breaks_at_any_byte_reconnects(autojump_clock, cluster, nursery, make, cut) -> None:
     """The proxy between the members resets the first connections after `cut` bytes from the server."""
     two = await cluster.add(2, peers=[1, 2])
     proxy = cluster.network.host("proxy")
@@ -203,7 +203,7 @@ async def test_a_frame_over_the_limit_ends_the_stream_before_it_is_complete(monk
         await FrameStream(stream, side=CLIENT, response_headers={}, received=b"").receive()
 
 
-async def test_frames_that_come_with_the_handshake_are_not_lost(autojump_clock, cluster, nursery, make) -> None:
+async def test_frames_that_arrive_with_the_handshake_are_not_lost(autojump_clock, cluster, nursery, make) -> None:
     """Frames may arrive together with the upgrade response, or be split at any byte."""
     good = [make.beat(number, to=1, from_=2) for number in range(3)]
 
@@ -269,7 +269,7 @@ async def test_a_newer_stream_replaces_the_older(autojump_clock, cluster, make) 
     assert got == [make.app(1)]
 
 
-async def test_a_bug_in_the_handler_ends_the_member(autojump_clock, start_cluster, make) -> None:
+async def test_a_bug_in_the_handler_stops_the_member(autojump_clock, start_cluster, make) -> None:
     """Only errors caused by peers are tolerated. An error in the member itself stops it."""
 
     def process(_) -> None:

@@ -48,7 +48,9 @@ class Ends:
             await self.nursery.start(transport.run)
 
 
-async def test_streams_and_snapshots_over_sockets(nursery, start_cluster, new_handler, make, tmp_path) -> None:
+async def test_streams_and_snapshots_work_over_real_sockets(
+    nursery, start_cluster, new_handler, make, tmp_path
+) -> None:
     ends = Ends(start_cluster(nursery), nursery)
     await ends.start(new_handler, tmp_path)
     with trio.fail_after(20):
@@ -69,7 +71,7 @@ async def test_streams_and_snapshots_over_sockets(nursery, start_cluster, new_ha
     nursery.cancel_scope.cancel()
 
 
-async def test_urls_that_cannot_be_dialled() -> None:
+async def test_invalid_urls_fail_to_dial() -> None:
     dialer = TcpDialer()
     with pytest.raises(OSError, match="needs TLS"):
         await dialer.dial("https://127.0.0.1:1")
@@ -80,7 +82,7 @@ async def test_urls_that_cannot_be_dialled() -> None:
             await dialer.dial(f"http://{host}:1")
 
 
-async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch) -> None:
+async def test_a_host_is_down_only_if_all_of_its_addresses_refuse_connections(monkeypatch) -> None:
     NameServer({"host": ["10.0.0.1", "10.0.0.2"]})
     errors = dict.fromkeys(("10.0.0.1", "10.0.0.2"), ConnectionRefusedError("nobody listens"))
 
@@ -108,7 +110,7 @@ async def test_a_host_is_gone_only_where_all_of_its_addresses_refuse(monkeypatch
         "http://\udcff:1",
     ],
 )
-async def test_unresolvable_urls(url: str) -> None:
+async def test_unresolvable_urls_fail_to_dial(url: str) -> None:
     """Adding or updating a member accepts any URL, and every member dials it after every start."""
     with pytest.raises(OSError, match=r"cannot be dialed|the DNS lookup of .* failed"):
         await TcpDialer().dial(url)

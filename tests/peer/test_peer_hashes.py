@@ -8,7 +8,7 @@ from trioetcd.node.protocols import PeerHash
 from trioetcd.peer.hashes import decode_hash
 
 
-def test_a_valid_response() -> None:
+def test_a_valid_hash_response_is_parsed() -> None:
     body = b'{"header":{"revision":61},"hash":3432716368,"compact_revision":41}'
     assert decode_hash(body) == PeerHash(hash=3432716368, revision=61, compact_revision=41)
 
@@ -23,5 +23,5 @@ def test_a_valid_response() -> None:
         b'{"header":{"revision":"6"},"hash":1,"compact_revision":2}',
     ],
 )
-def test_invalid_responses(body: bytes) -> None:
+def test_invalid_hash_responses_are_rejected(body: bytes) -> None:
     assert decode_hash(body) is None

@@ -109,7 +109,7 @@ async def test_messages_and_snapshots_are_refused_with_the_reason(
     assert one.handler.sinks == []
 
 
-async def test_refusals_are_counted_each_and_logged_at_a_bounded_rate(autojump_clock, cluster, one) -> None:
+async def test_every_rejection_is_counted_and_logging_is_rate_limited(autojump_clock, cluster, one) -> None:
     for _ in range(50):
         await ask_stream(cluster, {"X-Etcd-Cluster-ID": "c2"})
     assert one.listener.refused_requests == 50
@@ -118,14 +118,14 @@ async def test_refusals_are_counted_each_and_logged_at_a_bounded_rate(autojump_c
     assert entry["detail"].startswith("the peer is in cluster c2, not c1: one of the two has")
 
 
-async def test_a_good_post_is_stepped(autojump_clock, cluster, one, make) -> None:
+async def test_a_valid_posted_message_is_delivered_to_raft(autojump_clock, cluster, one, make) -> None:
     message = make.beat(1, to=1, from_=2)
     response = await ask(cluster, "POST", "/raft", GOOD, encode_frame([message]))
     assert (response.status, response.body) == (204, b"")
     assert one.handler.received == [message]
 
 
-async def test_a_damaged_post_is_refused(autojump_clock, cluster, one) -> None:
+async def test_a_damaged_posted_message_is_rejected(autojump_clock, cluster, one) -> None:
     response = await ask(cluster, "POST", "/raft", GOOD, b"\x92\x01\xc0")
     assert (response.status, response.body) == (400, b"error unmarshalling raft message\n")
     assert one.transport.counters()[0].received_failures == 1
@@ -142,7 +142,7 @@ def with_length(frame: bytes, length: int | None = None) -> bytes:
     return (len(frame) if length is None else length).to_bytes(8, "big") + frame
 
 
-async def test_bodies_of_snapshots_are_checked(autojump_clock, cluster, one, make) -> None:
+async def test_snapshot_bodies_are_validated(autojump_clock, cluster, one, make) -> None:
     frame = encode_frame([make.snap(to=1, from_=2)])
     cases = {
         b"": (400, b"error unmarshalling raft message\n"),
@@ -175,7 +175,9 @@ async def test_a_large_snapshot_rejected_early_still_gets_a_response(autojump_cl
     assert entry["reason"].startswith("refused with status 412: cluster ID mismatch; ")
 
 
-async def test_other_paths(autojump_clock, cluster, one) -> None:
+async def test_the_peer_port_serves_version_members_and_probing_but_no_client_paths(
+    autojump_clock, cluster, one
+) -> None:
     assert (await ask(cluster, "GET", "/")).body == b"404 page not found\n"
     assert (await ask(cluster, "GET", "/v3/kv/put")).status == 404
     assert (await ask(cluster, "GET", "/members/")).status == 404
@@ -189,7 +191,7 @@ async def test_other_paths(autojump_clock, cluster, one) -> None:
     assert probe.body == b'{"OK":true,"Now":"2023-11-14T22:13:20Z"}\n'
 
 
-async def test_hash_kv(autojump_clock, cluster, one) -> None:
+async def test_hash_kv_is_served_to_peers(autojump_clock, cluster, one) -> None:
     response = await ask(cluster, "GET", "/members/hashkv", body=b'{"revision":41}')
     assert json.loads(response.body) == {"header": {"revision": 61}, "hash": 42, "compact_revision": 41}
     for body in (b"", b"[]", b'{"revision":"41"}', b'{"revision":true}', b"[" * 60_000):
@@ -224,7 +226,7 @@ async def test_a_silent_connection_is_closed(autojump_clock, cluster, one) -> No
     assert await stream.receive_some() == b""
 
 
-async def test_two_clusters_never_talk(autojump_clock, cluster, one, make) -> None:
+async def test_members_of_different_clusters_reject_each_other(autojump_clock, cluster, one, make) -> None:
     stranger = await cluster.add(2, peers=[1, 2], cluster_id=0xC2)
     one.transport.send([make.beat(1)])
     stranger.transport.send([make.beat(1, to=1, from_=2)])
@@ -273,14 +275,14 @@ def listening(one, listener, lines=None, **other) -> PeerListener:
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ECONNABORTED, errno.EPROTO])
-async def test_a_peer_that_was_not_accepted_does_not_end_the_listener(autojump_clock, nursery, one, number) -> None:
+async def test_a_failed_accept_does_not_stop_the_listener(autojump_clock, nursery, one, number) -> None:
     listener = Listener(*[OSError(number, "not now")] * 3)
     await nursery.start(listening(one, listener).run)
     await trio.sleep(1)
     assert not listener.coming
 
 
-async def test_a_defect_ends_one_connection_of_a_peer(autojump_clock, nursery, one) -> None:
+async def test_an_unexpected_exception_closes_only_one_peer_connection(autojump_clock, nursery, one) -> None:
     def fail() -> None:
         raise KeyError("of this request")
 
@@ -294,7 +296,7 @@ async def test_a_defect_ends_one_connection_of_a_peer(autojump_clock, nursery, o
     assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
-async def test_a_defect_in_a_handshake_ends_one_connection_of_a_peer(nursery, one) -> None:
+async def test_an_unexpected_handshake_exception_closes_only_one_peer_connection(nursery, one) -> None:
     lines = LogCapture()
     client, server = await connected()
     listener = TlsListener(Listener(server), DefectiveTls())
@@ -304,7 +306,7 @@ async def test_a_defect_in_a_handshake_ends_one_connection_of_a_peer(nursery, on
     assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]
 
 
-async def test_a_listener_that_is_broken_ends_the_member(autojump_clock, one) -> None:
+async def test_a_broken_listener_stops_the_member(autojump_clock, one) -> None:
     with pytest.RaisesGroup(pytest.RaisesExc(OSError, match="gone"), flatten_subgroups=True):
         await listening(one, Listener(OSError(errno.EBADF, "gone"))).run()
 

@@ -20,7 +20,7 @@ async def test_without_streams_messages_are_posted(autojump_clock, cluster, make
     assert one.handler.unreachable == []
 
 
-async def test_a_sender_that_is_not_known_yet_is_answered(autojump_clock, cluster, make) -> None:
+async def test_an_unknown_sender_can_be_replied_to(autojump_clock, cluster, make) -> None:
     one, two = await remote_pair(cluster)
     one.transport.send([make.app(1)])
     await two.handler.wait_received(1)
@@ -30,7 +30,7 @@ async def test_a_sender_that_is_not_known_yet_is_answered(autojump_clock, cluste
     assert len(cluster.messages(2, "a member that is not yet known")) == 1
 
 
-async def test_a_full_pipeline_drops_and_reports(autojump_clock, cluster, make) -> None:
+async def test_a_full_pipeline_drops_messages_and_reports_it(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     cluster.network.host("m2").listen(cluster.url(2))  # an address that never responds
     one.transport.send([make.beat(index) for index in range(PIPELINE_QUEUE_CAPACITY + WORKERS + 5)])

@@ -35,7 +35,7 @@ async def test_a_peer_without_a_member_list_is_skipped(autojump_clock, cluster, 
     assert (asked.cluster_id, asked.version) == (0xC1, None)
 
 
-async def test_no_peer_responds(autojump_clock, cluster) -> None:
+async def test_fetching_the_cluster_fails_if_no_peer_responds(autojump_clock, cluster) -> None:
     began = trio.current_time()
     cluster.network.host("m1").listen(cluster.url(1))  # accepts connections but never responds
     urls = [cluster.url(1), cluster.url(2)]

@@ -5,7 +5,7 @@ import trio
 from trioetcd.peer.snapshot import SnapshotSlots
 
 
-async def test_a_snapshot_is_installed_whole_and_then_stepped(autojump_clock, cluster, make) -> None:
+async def test_a_snapshot_is_fully_received_before_it_is_delivered_to_raft(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     one.transport.send([make.snap()])
     [message] = await two.handler.wait_received(1)
@@ -36,7 +36,7 @@ async def test_a_damaged_snapshot_is_dropped_and_reported(autojump_clock, cluste
     await two.handler.wait_received(1)
 
 
-async def test_a_snapshot_that_stops_in_the_middle_is_dropped(autojump_clock, cluster, make) -> None:
+async def test_a_truncated_snapshot_is_dropped(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
 
     def state():
@@ -73,7 +73,7 @@ async def test_only_one_snapshot_is_queued_per_peer(autojump_clock, cluster, mak
     assert one.handler.snapshots == [(2, False)] * 3
 
 
-def test_slots_are_bounded() -> None:
+def test_concurrent_snapshot_transfers_are_limited() -> None:
     slots = SnapshotSlots(slots=1)
     assert slots.take()
     assert not slots.take()

@@ -76,9 +76,7 @@ async def test_a_message_queued_during_a_heartbeat_follows_it(autojump_clock, cl
     assert one.is_active(2)
 
 
-async def test_a_stream_that_broke_is_reported_once_and_not_within_the_round_that_sends(
-    autojump_clock, cluster, make
-) -> None:
+async def test_a_broken_stream_is_reported_once_and_outside_the_sending_round(autojump_clock, cluster, make) -> None:
     one, _ = await cluster.pair()
     cluster.network.drop_connections("m1", "m2")
     one.transport.send([large(1), large(2), make.app(3)])
@@ -150,7 +148,7 @@ async def test_a_blocking_stream_keeps_message_order(autojump_clock, link, nurse
     assert reader.frames > len(sent) // 2
 
 
-async def test_a_frame_of_many_megabytes_passes_in_slices(autojump_clock, cluster) -> None:
+async def test_a_multi_megabyte_frame_is_sent_in_slices(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     message = Message(MessageType.APP, 2, 1, term=1, index=1, entries=(Entry(1, 2, data=bytes(60_000_000)),))
     one.transport.send([message])

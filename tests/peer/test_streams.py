@@ -25,7 +25,7 @@ async def test_messages_arrive_in_order_and_a_burst_is_one_frame(autojump_clock,
     assert await one.handler.wait_received(1) == [make.beat(7, to=1, from_=2)]
 
 
-async def test_peers_without_the_right_certificates_are_dialled_once_a_second(autojump_clock, cluster) -> None:
+async def test_peers_with_rejected_certificates_are_dialled_once_per_second(autojump_clock, cluster) -> None:
     dials = []
 
     class Refused:
@@ -78,7 +78,7 @@ async def test_an_idle_stream_is_kept_alive(autojump_clock, cluster) -> None:
     assert not cluster.messages(1, "inactive")
 
 
-async def test_a_lost_connection_is_dialled_again_within_a_tenth_of_a_second(autojump_clock, cluster, make) -> None:
+async def test_a_lost_connection_is_redialled_within_100_ms(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.drop_connections("m1", "m2")
     await trio.sleep(0.15)
@@ -90,7 +90,7 @@ async def test_a_lost_connection_is_dialled_again_within_a_tenth_of_a_second(aut
         assert len(cluster.messages(member, "became active")) == 2
 
 
-async def test_a_silent_peer_becomes_inactive_once_and_active_again(autojump_clock, cluster, make) -> None:
+async def test_a_silent_peer_is_marked_inactive_once_and_can_become_active_again(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     cluster.network.partition("m1", "m2")
     await trio.sleep(60)
@@ -123,7 +123,7 @@ async def test_a_full_queue_reports_the_peer_unreachable(autojump_clock, cluster
     assert counters.dropped_messages == 10
 
 
-async def test_a_large_burst_is_cut_into_frames(autojump_clock, cluster) -> None:
+async def test_a_large_burst_is_split_into_frames(autojump_clock, cluster) -> None:
 
     one, two = await cluster.pair()
     entry = Entry(1, 1, data=bytes(300_000))
@@ -133,7 +133,7 @@ async def test_a_large_burst_is_cut_into_frames(autojump_clock, cluster) -> None
     assert two.handler.bursts == [3, 3, 3, 1]
 
 
-async def test_messages_for_others_are_not_stepped(autojump_clock, cluster, make) -> None:
+async def test_messages_addressed_to_other_members_are_dropped(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     due = []
     for message in (make.beat(1, to=3), make.beat(2, from_=9), make.beat(3)):
@@ -195,7 +195,7 @@ async def test_messages_to_unknown_peers_are_dropped_and_logged_once(autojump_cl
     assert one.handler.unreachable == []
 
 
-async def test_counters_are_kept(autojump_clock, cluster, make) -> None:
+async def test_peer_traffic_is_counted(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     before = one.transport.counters()[0].sent_bytes, two.transport.counters()[0].received_bytes
     one.transport.send([make.app(1)])
@@ -225,7 +225,7 @@ async def test_a_peer_that_reads_nothing_times_out(autojump_clock, cluster) -> N
     assert two.is_active(1)
 
 
-async def test_a_peer_whose_address_refuses_connections_is_gone(autojump_clock, cluster) -> None:
+async def test_a_peer_that_refuses_connections_is_reported_down(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     two.scope.cancel()
@@ -237,7 +237,7 @@ async def test_a_peer_whose_address_refuses_connections_is_gone(autojump_clock, 
     assert len(one.handler.gone) > seen, "the peer must be reported again while it remains down"
 
 
-async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster) -> None:
+async def test_a_partitioned_peer_is_not_reported_down(autojump_clock, cluster) -> None:
     one, _ = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     cluster.network.partition("m1", "m2")
@@ -247,7 +247,7 @@ async def test_a_peer_that_was_only_cut_off_is_not_gone(autojump_clock, cluster)
     assert not one.handler.gone
 
 
-async def test_a_peer_is_not_gone_if_only_one_address_refuses(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_reported_down_if_only_one_address_refuses(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     one.transport.reconcile([PeerInfo(2, (two.url, "http://m2:9999"))], ())
@@ -257,7 +257,7 @@ async def test_a_peer_is_not_gone_if_only_one_address_refuses(autojump_clock, cl
     assert not one.handler.gone
 
 
-async def test_a_peer_is_not_gone_while_its_stream_is_open(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_reported_down_while_its_stream_is_open(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
@@ -326,7 +326,7 @@ async def test_non_urgent_heartbeats_are_coalesced(autojump_clock, cluster, make
     assert two.handler.received[1:] == [make.beat(4)], "an urgent heartbeat must replace the delayed one"
 
 
-async def test_a_commit_for_a_peer_without_a_stream_is_posted_at_once(autojump_clock, cluster, make) -> None:
+async def test_a_commit_notice_for_a_peer_without_a_stream_is_posted_immediately(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2])
     listener = cluster.network.host("m2").listen(cluster.url(2))
     one.transport.send([make.commit(1)])
@@ -337,7 +337,7 @@ async def test_a_commit_for_a_peer_without_a_stream_is_posted_at_once(autojump_c
     assert requests[-1].startswith(b"POST /raft ")
 
 
-async def test_a_peer_is_not_gone_while_one_of_its_streams_is_open(autojump_clock, cluster) -> None:
+async def test_a_peer_is_not_reported_down_while_one_of_its_streams_is_open(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     one.handler.gone.clear()  # reported before it started listening
     cluster.network.close_listener(two.url)
@@ -357,7 +357,7 @@ async def test_a_commit_notice_is_not_replaced_by_entries_of_a_later_term(autoju
     assert await two.handler.wait_received(2) == [make.commit(1), later]
 
 
-async def test_silence_is_noticed_also_on_a_stream_that_was_heard_before(autojump_clock, cluster) -> None:
+async def test_silence_is_detected_on_a_previously_active_stream(autojump_clock, cluster) -> None:
     one, _ = await cluster.pair()
     await trio.sleep(10 * HEARTBEAT_SECONDS)
     cluster.network.partition("m1", "m2")
@@ -386,7 +386,7 @@ class Answers:
 
 
 @pytest.mark.parametrize("between", ["silence", "connected"])
-async def test_a_refusal_counts_until_its_address_is_tried_again(autojump_clock, cluster, between) -> None:
+async def test_a_refused_address_counts_as_down_until_it_is_retried(autojump_clock, cluster, between) -> None:
     """A peer is down if every address refused its last attempt. A timeout or a success resets that."""
     dialer = Answers()
     node = await cluster.add(1, peers=[1], dialer=dialer)

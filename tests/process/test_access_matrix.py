@@ -178,7 +178,7 @@ def expected(listener: Listener, route: Route, credential: Credential) -> Outcom
     return Outcome.SERVED if USERS.get(user, ANYONE) >= route.level else Outcome.DENIED
 
 
-async def test_the_table_has_every_route(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_access_table_covers_every_route(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     served = set(pprof_rows(sample=None, command_line=(), cors=Cors()))  # simulated members have no profiler
     for table in (Routes, Methods):
 
@@ -360,7 +360,7 @@ class Prober:
 @pytest.mark.process
 @pytest.mark.slow
 @pytest.mark.parametrize("listener", LISTENERS)
-async def test_access(deployment: Deployment, listener: str) -> None:
+async def test_every_route_enforces_its_access_rule(deployment: Deployment, listener: str) -> None:
     mismatches = [
         f"{route.method} {route.path} with {credential}: {outcome.name}, expected {wanted.name}"
         for credential in CREDENTIALS

@@ -85,7 +85,7 @@ def run(kind: str, directory: Path) -> list[Any]:
             process.wait(SECONDS_MAX)
 
 
-def test_both_servers_treat_one_config_file_alike(tmp_path: Path) -> None:
+def test_trioetcd_and_etcd_interpret_a_config_file_identically(tmp_path: Path) -> None:
     require("go")
     ours, theirs = (run(kind, tmp_path / kind) for kind in ("trioetcd", "newest-etcd"))
     assert ours == theirs

@@ -177,7 +177,7 @@ def first_difference(got: list[Event], expected: list[Event]) -> str:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_rolling_kills_lose_nothing(tmp_path: Path) -> None:
+def test_rolling_kills_lose_no_acknowledged_write(tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)
     with running(*servers), load(servers) as (writers, watchers):
         progress(writers, 20)

@@ -55,7 +55,7 @@ def get(host: str, port: int, path: str) -> int:
         connection.close()
 
 
-def test_the_image_runs_a_member_that_its_health_check_finds_healthy(tmp_path: Path) -> None:
+def test_the_image_runs_a_member_that_passes_its_health_check(tmp_path: Path) -> None:
     image = dockerfile()
     client_port, peer_port = free_ports(2)
     places = {"/var/lib/trioetcd": str(tmp_path / "data"), ":2379": f":{client_port}", "0.0.0.0": "127.0.0.1"}
@@ -106,7 +106,7 @@ def manifests() -> dict[str, Any]:
     return {f"{one['kind']} {one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
 
 
-def test_one_local_image_is_named_everywhere() -> None:
+def test_all_deployment_files_use_the_same_local_image_name() -> None:
     (container,) = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]["containers"]
     assert (container["image"], container.get("imagePullPolicy")) == (IMAGE, "Never")
     texts = [
@@ -118,7 +118,7 @@ def test_one_local_image_is_named_everywhere() -> None:
     assert all(f" {IMAGE}" in line for line in texts[0].splitlines() if "docker run" in line)
 
 
-def test_the_image_and_the_pod_agree() -> None:
+def test_the_image_matches_the_pod_spec() -> None:
     pod = manifests()["StatefulSet trioetcd"]["spec"]["template"]["spec"]
     image = dockerfile()
     assert image["USER"] == [str(pod["securityContext"]["runAsUser"])]

@@ -141,7 +141,7 @@ def v2(server: Server, path: str, body: str | None = None, *, method: str = "GET
         return json.loads(re.sub(rb'"ttl":\d+,', b"", answer.read()))
 
 
-def test_snapshots_go_to_and_from_etcd(etcd: Server, tmp_path: Path) -> None:
+def test_snapshots_round_trip_through_etcd(etcd: Server, tmp_path: Path) -> None:
     """An etcd snapshot restores to trioetcd, and a snapshot of that member restores to etcd with etcd's tools."""
     member = imported(etcd.directory / "snapshot", tmp_path / "imported")
     with running(member):

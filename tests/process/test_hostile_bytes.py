@@ -192,7 +192,7 @@ def wait_until(holds: Callable[[], bool], seconds: float) -> bool:
 
 
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="memory and descriptors are read from /proc")
-def test_noise_at_both_ports_does_no_lasting_harm(tmp_path: Path) -> None:
+def test_the_server_survives_random_bytes_on_both_ports(tmp_path: Path) -> None:
     seed = 20
     random = Random(seed)
     server = lone_member("trioetcd", tmp_path)

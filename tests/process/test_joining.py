@@ -51,7 +51,7 @@ def members(server: Server) -> dict[str, bool]:
     return {one.get("name", ""): not one.get("isLearner", False) for one in listed}
 
 
-def test_a_joiner_that_cannot_start_is_not_added(tmp_path: Path) -> None:
+def test_a_member_that_cannot_start_is_not_added_to_the_cluster(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
     second.command = [*second.command, f"--listen-client-urls=http://127.0.0.1:{first.client_port}"]

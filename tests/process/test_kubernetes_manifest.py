@@ -135,7 +135,7 @@ def pods(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Pod]]:
 
 
 @pytest.mark.parametrize("pods", [[PodNetwork.NAME_SERVER]], indirect=True)
-def test_pods_form_a_cluster_and_return_with_new_addresses(pods: list[Pod]) -> None:
+def test_pods_form_a_cluster_and_rejoin_with_new_addresses(pods: list[Pod]) -> None:
     first, second, third = pods
     assert Path(f"/proc/{first.process.pid}").stat().st_uid == 65532
     third.delete()

@@ -82,7 +82,7 @@ def test_mismatched_folders_and_flags_are_rejected(tmp_path: Path, arguments: li
     assert (result.exit_code, reason in result.output) == (1, True), result.output
 
 
-def test_a_flag_that_is_wrong_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_an_invalid_flag_leaves_no_files_behind(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--max-wals=x"])
     assert (result.exit_code, "'x' is not a 64-bit integer" in result.output) == (1, True)
     assert not (tmp_path / "new").exists()
@@ -94,6 +94,6 @@ def test_the_same_command_can_be_repeated(tmp_path: Path) -> None:
         assert configure(3, tmp_path, flags, reserved) == configure(3, tmp_path, flags, reserved)
 
 
-def test_contradictory_flags_leave_nothing_behind(tmp_path: Path) -> None:
+def test_contradictory_flags_leave_no_files_behind(tmp_path: Path) -> None:
     assert CliRunner().invoke(main, ["cluster", "--folder", str(tmp_path / "new"), "--election-timeout=1"]).exit_code
     assert not (tmp_path / "new").exists()

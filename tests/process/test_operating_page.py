@@ -77,7 +77,7 @@ def remove(page: Page, *names: str) -> None:
         assert page.members.pop(name).wait(60) == 0
 
 
-def test_one_member_grows_to_five_and_back(page: Page, first: Server) -> None:
+def test_a_cluster_grows_from_one_member_to_five_and_shrinks_again(page: Page, first: Server) -> None:
     page.start(alone(page))
     page.wait_serving(alone(page))
     joining = page.blocks("Growing a cluster")
@@ -160,7 +160,7 @@ def fill(server: Server) -> int:
     raise AssertionError("it is never full")
 
 
-def test_a_full_database_takes_writes_again(page: Page, first: Server) -> None:
+def test_a_full_database_accepts_writes_again_after_recovery(page: Page, first: Server) -> None:
     page.start(f"{alone(page).strip()} --quota-backend-bytes 16000000 --quota-alarm-auto-disarm=false")
     page.wait_serving(alone(page))
     last = fill(first)
@@ -170,7 +170,7 @@ def test_a_full_database_takes_writes_again(page: Page, first: Server) -> None:
     put(first, "history", "more")
 
 
-def test_a_snapshot_is_restored_where_the_old_member_was(page: Page, first: Server) -> None:
+def test_a_snapshot_is_restored_in_place_of_the_old_member(page: Page, first: Server) -> None:
     save, restore = page.blocks("Backup and restore")
     page.start(alone(page))
     page.wait_serving(alone(page))

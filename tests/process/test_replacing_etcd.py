@@ -124,7 +124,7 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_a_token(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_import_refuses_to_guess_what_depends_on_the_patch_release(tmp_path: Path) -> None:
+def test_import_rejects_data_whose_meaning_depends_on_the_etcd_patch_release(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
         enable_auth(etcd)
@@ -231,7 +231,7 @@ def test_a_cluster_restored_by_etcdutl_is_converted(kind: str, tmp_path: Path) -
 
 @each_etcd
 @pytest.mark.slow
-def test_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: Path) -> None:
+def test_converting_one_member_of_a_cluster_is_refused_unless_forced(kind: str, tmp_path: Path) -> None:
     cluster = cluster_of(kind, tmp_path, count=2, extra=WAL_ONLY)
     with running(*cluster):
         put(cluster[0], "a", "1")
@@ -331,7 +331,7 @@ def test_a_conversion_survives_a_crash_at_every_step(killed_etcd: Path, tmp_path
     assert step > 10
 
 
-def test_etcds_database_stays_locked_until_its_wal_is_out_of_reach(killed_etcd: Path, tmp_path: Path) -> None:
+def test_etcds_database_stays_locked_until_its_wal_is_moved_away(killed_etcd: Path, tmp_path: Path) -> None:
     """Otherwise an etcd that is already past its check of the directory could accept writes into the original files."""
     data_dir, checked = shutil.copytree(killed_etcd, tmp_path / "data"), []
 

@@ -61,7 +61,7 @@ def test_a_truncated_table_is_reported_at_exit_and_at_the_next_start(server: Ser
         server.stop()
 
 
-def test_a_hash_finds_a_short_table_before_it_is_read(server: Server) -> None:
+def test_hashing_detects_a_truncated_table_before_a_read_does(server: Server) -> None:
     try:
         server.spawn()
         server.wait_ready()

@@ -64,7 +64,7 @@ def started(server: Server) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_it_gracefully(server: Server, number: signal.Signals) -> None:
+def test_a_signal_stops_the_member_gracefully(server: Server, number: signal.Signals) -> None:
     with started(server):
         put(server, "a", "1")
         assert server.process is not None
@@ -75,7 +75,7 @@ def test_a_signal_stops_it_gracefully(server: Server, number: signal.Signals) ->
     assert "Traceback" not in log
 
 
-def test_a_signal_stops_it_while_clients_are_connected(server: Server) -> None:
+def test_a_signal_stops_the_member_while_clients_are_connected(server: Server) -> None:
     with started(server), contextlib.closing(open_watch(server, 1)):
         assert server.process is not None
         server.process.send_signal(signal.SIGTERM)
@@ -121,7 +121,7 @@ def test_data_survives_a_restart(filled: Server) -> None:
 
 
 @pytest.mark.slow
-def test_flags_of_the_first_start_do_not_matter_later(filled: Server) -> None:
+def test_initial_cluster_flags_are_ignored_after_the_first_start(filled: Server) -> None:
     filled.command = [
         *filled.command,
         *("--initial-cluster=gone=http://127.0.0.1:1,=", "--initial-cluster-state=existing"),
@@ -148,18 +148,18 @@ def last_segment(server: Server) -> Path:
     return max((server.data_dir / "member" / "wal").glob("*.wal"))
 
 
-def test_taken_client_port(server: Server) -> None:
+def test_startup_fails_if_the_client_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.client_port)):
         assert_refused(server, str(server.client_port))
 
 
-def test_taken_peer_port(server: Server) -> None:
+def test_startup_fails_if_the_peer_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.peer_port)):
         assert_refused(server, str(server.peer_port))
 
 
 @pytest.mark.slow
-def test_a_directory_that_is_in_use(server: Server, tmp_path: Path) -> None:
+def test_startup_fails_if_the_data_directory_is_in_use(server: Server, tmp_path: Path) -> None:
     with started(server):
         second = lone_member("trioetcd", tmp_path / "second")
         second.command = [
@@ -170,17 +170,17 @@ def test_a_directory_that_is_in_use(server: Server, tmp_path: Path) -> None:
         assert healthy(server.address)
 
 
-def test_a_directory_that_cannot_be_made(server: Server) -> None:
+def test_startup_fails_if_the_data_directory_cannot_be_created(server: Server) -> None:
     server.data_dir.write_text("a file is in the way")
     assert_refused(server, f"{server.data_dir} cannot be used", "File exists", "choose a --data-dir")
 
 
-def test_contradictory_flags(server: Server) -> None:
+def test_startup_fails_with_contradictory_flags(server: Server) -> None:
     server.command = [*server.command, "--heartbeat-interval=500", "--election-timeout=1000"]
     assert_refused(server, "election-timeout")
 
 
-def test_a_name_that_is_not_in_the_cluster(server: Server) -> None:
+def test_startup_fails_if_the_name_is_not_in_the_cluster(server: Server) -> None:
     server.command = [*server.command, "--name=somebody"]
     assert_refused(server, "somebody")
 
@@ -196,14 +196,14 @@ def damage(path: Path, share: float) -> None:
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6])
 @pytest.mark.slow
-def test_a_damaged_log(filled: Server, share: float) -> None:
+def test_startup_fails_with_a_damaged_wal(filled: Server, share: float) -> None:
     segment = last_segment(filled)
     damage(segment, share)
     assert_refused(filled, str(segment.name))
 
 
 @pytest.mark.slow
-def test_a_log_that_is_gone(filled: Server) -> None:
+def test_startup_fails_with_a_missing_wal(filled: Server) -> None:
     shutil.rmtree(filled.data_dir / "member" / "wal")
     assert_refused(filled, str(filled.data_dir))
 
@@ -221,7 +221,7 @@ def engine_files(server: Server) -> list[Path]:
     )
 
 
-def test_a_damaged_database(filled: Server) -> None:
+def test_a_damaged_database_is_never_served_as_older_state(filled: Server) -> None:
     """The WAL can no longer replay what is in the database, so corruption must not look like an older state."""
     files = engine_files(filled)
     assert files, sorted(filled.data_dir.rglob("*"))
@@ -232,7 +232,7 @@ def test_a_damaged_database(filled: Server) -> None:
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST"])
 @pytest.mark.slow
-def test_a_database_that_lost_a_file(filled: Server, name: str) -> None:
+def test_a_database_with_a_missing_file_is_recovered_or_rejected(filled: Server, name: str) -> None:
     member = filled.data_dir / "member"
     for path in [path for path in member.rglob(f"{name}*") if path.is_file()]:
         path.unlink()

@@ -103,7 +103,7 @@ async def test_a_down_member_is_skipped_until_it_returns(autojump_clock: MockClo
         ([Endpoint("a", 1, 0, 0), Endpoint("b", 1, 0, 3)], {"a": 10, "b": 990}),
     ],
 )
-def test_priorities_and_weights(endpoints: list[Endpoint], expected: dict[str, int]) -> None:
+def test_priorities_and_weights_are_honored(endpoints: list[Endpoint], expected: dict[str, int]) -> None:
     under_test = Gateway(endpoints=endpoints, dial=_nobody, retry_seconds=1, random=Random(1), log=null_logger())
     picked = Counter(one.host for _ in range(1000) if (one := under_test.pick()) is not None)
     assert set(picked) == set(expected)
@@ -115,7 +115,7 @@ async def _nobody(_host: str, _port: int) -> trio.abc.HalfCloseableStream:
 
 
 @pytest.mark.process
-def test_the_command() -> None:
+def test_the_gateway_command_relays_connections() -> None:
     (port,) = free_ports(1)
     command = [sys.executable, "-m", "trioetcd", "gateway", "start", f"--listen-addr=127.0.0.1:{port}"]
     with subprocess.Popen([*command, "--endpoints=http://127.0.0.1:1"], stderr=subprocess.PIPE) as process:

@@ -166,7 +166,7 @@ async def test_a_watch_with_an_expired_token_must_be_recreated(autojump_clock: M
             assert refused.cancel_reason == "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
 
 
-async def test_a_lease_is_renewed_once_for_all(autojump_clock: MockClock) -> None:
+async def test_one_lease_renewal_serves_all_clients(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services:
         await ask(services, "LeaseGrant", m.LeaseGrantRequest(ID=7, TTL=60))
         answers: list[Any] = []
@@ -181,7 +181,7 @@ async def test_a_lease_is_renewed_once_for_all(autojump_clock: MockClock) -> Non
         assert cluster.members[0].parts.lessor.status().renewed == 1
 
 
-async def test_serializable_reads_are_kept_for_a_second(autojump_clock: MockClock) -> None:
+async def test_serializable_reads_are_cached_for_a_second(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster) as services:
 
         async def read(*, serializable: bool = True) -> bytes:
@@ -213,7 +213,9 @@ class LaggingCluster:
 
 
 @pytest.mark.parametrize(("is_ordered", "revision", "asked"), [(False, 5, [True]), (True, 9, [True, False])])
-async def test_serializable_reads_in_order(is_ordered: bool, revision: int, asked: list[bool]) -> None:
+async def test_the_ordering_option_prevents_stale_serializable_reads(
+    is_ordered: bool, revision: int, asked: list[bool]
+) -> None:
     cluster: Any = LaggingCluster()
     async with trio.open_nursery() as nursery:
         services = ProxyServices(upstream=cluster, nursery=nursery, is_ordered=is_ordered)
@@ -258,7 +260,7 @@ async def test_clients_see_proxies_instead_of_members(autojump_clock: MockClock)
         nursery.cancel_scope.cancel()
 
 
-async def test_a_proxy_serves_while_it_cannot_be_registered(autojump_clock: MockClock) -> None:
+async def test_a_proxy_serves_even_if_registration_fails(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         alarm = m.AlarmRequest(memberID=cluster.members[0].id, alarm=m.AlarmType.NOSPACE)
         await cluster.client.call(replace(alarm, action=m.AlarmAction.ACTIVATE))
@@ -272,7 +274,7 @@ async def test_a_proxy_serves_while_it_cannot_be_registered(autojump_clock: Mock
         nursery.cancel_scope.cancel()
 
 
-async def test_a_namespace(autojump_clock: MockClock) -> None:
+async def test_a_namespace_prefixes_keys(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxy(cluster, namespace=b"ns/") as services:
         async with services.watches.open(ANYONE) as session:
             session.handle(create(b"\0", range_end=b"\0"))
@@ -312,7 +314,7 @@ def test_flags_that_need_tls_do_not_fall_back_to_plaintext(flag: str) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_clients_of_a_proxy_do_not_become_the_user_of_its_certificate(tmp_path: Path) -> None:
+def test_clients_do_not_inherit_the_identity_of_the_proxys_certificate(tmp_path: Path) -> None:
     authority = Authority(trustme.CA(), tmp_path)
     port, nobody = free_ports(2)
     command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--listen-addr=127.0.0.1:{port}"]
@@ -329,7 +331,7 @@ def test_clients_of_a_proxy_do_not_become_the_user_of_its_certificate(tmp_path: 
 
 
 @pytest.mark.process
-def test_members_with_unverified_certificates(tmp_path: Path) -> None:
+def test_the_proxy_can_skip_verifying_member_certificates(tmp_path: Path) -> None:
     port, secure = free_ports(2)
     member = lone_member("trioetcd", tmp_path)
     urls = f"{member.client_url},https://127.0.0.1:{secure}"
@@ -348,7 +350,7 @@ def test_members_with_unverified_certificates(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_the_command(tmp_path: Path) -> None:
+def test_the_proxy_command_serves_clients(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     member = lone_member("trioetcd", tmp_path)
     command = [sys.executable, "-m", "trioetcd", "grpc-proxy", "start", f"--listen-addr=127.0.0.1:{port}"]

@@ -44,7 +44,7 @@ async def test_a_watch_that_could_be_shared_is_still_authorized(autojump_clock: 
                 assert await drain(second) == []
 
 
-async def test_a_keep_alive_is_never_answered_from_an_earlier_one(autojump_clock: MockClock) -> None:
+async def test_a_keep_alive_never_reuses_an_earlier_response(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
         renew = m.LeaseKeepAliveRequest(ID=7)
         assert (await proxy.call(renew)).TTL == 0
@@ -110,7 +110,7 @@ async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_cloc
         assert sorted(response.watch_id for response in await drain(stream)) == list(range(3000))
 
 
-async def test_a_slow_client_catches_up_and_delays_no_other(autojump_clock: MockClock) -> None:
+async def test_a_slow_client_catches_up_without_delaying_others(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1) as cluster,
         proxied(cluster) as proxy,
@@ -144,7 +144,7 @@ async def test_a_progress_request_gets_the_current_revision(autojump_clock: Mock
         assert [(response.watch_id, response.header.revision) for response in await drain(stream)] == [(-1, 2)]
 
 
-async def test_progress_notifications_reach_watches_that_asked_and_were_idle(autojump_clock: MockClock) -> None:
+async def test_progress_notifications_reach_idle_watches_that_requested_them(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         stream.send(create(progress_notify=True))
         stream.send(create(progress_notify=True, filters=[int(m.FilterType.NOPUT)]))
@@ -157,7 +157,7 @@ async def test_progress_notifications_reach_watches_that_asked_and_were_idle(aut
             assert sorted(response.watch_id for response in await drain(stream)) == notified
 
 
-async def test_progress_never_goes_back_after_a_move_to_a_lagging_member(autojump_clock: MockClock) -> None:
+async def test_progress_never_regresses_after_failover_to_a_lagging_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxied(cluster) as proxy:
         first, lagging, last = cluster.members
         await (await cluster.wait_leader()).client.call(m.MoveLeaderRequest(targetID=last.id))
@@ -216,7 +216,7 @@ async def test_require_leader_is_honored(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("requires_leader", [False, True])
-async def test_watches_leave_a_partitioned_member(autojump_clock: MockClock, requires_leader: bool) -> None:
+async def test_watches_fail_over_from_a_partitioned_member(autojump_clock: MockClock, requires_leader: bool) -> None:
     async with (
         MemoryCluster(3) as cluster,
         proxied(cluster) as proxy,
@@ -275,7 +275,7 @@ async def test_an_oversized_watch_fails_only_its_own_stream(autojump_clock: Mock
         assert values(await drain(other)) == [b"1"]
 
 
-async def test_metrics_include_the_members(autojump_clock: MockClock) -> None:
+async def test_proxy_metrics_include_member_metrics(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster):
         text = (await http(cluster, "GET", "/metrics")).body
         families = [line.split()[2] for line in text.splitlines() if line.startswith(b"# TYPE")]

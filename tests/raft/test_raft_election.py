@@ -49,7 +49,7 @@ def test_timeouts_are_random_between_one_and_two_election_timeouts() -> None:
     assert set(stops) == {10}
 
 
-def test_same_seed_same_timeouts() -> None:
+def test_the_same_seed_gives_the_same_timeouts() -> None:
     def timeouts(seed: int) -> list[int]:
         member = TestMember(1, THREE, random=random.Random(seed))
         drawn = []
@@ -62,14 +62,14 @@ def test_same_seed_same_timeouts() -> None:
     assert all(10 <= timeout < 20 for timeout in timeouts(7))
 
 
-def test_candidate_that_hears_nothing_campaigns_again_in_a_later_term() -> None:
+def test_candidate_without_responses_campaigns_again_in_a_later_term() -> None:
     member = TestMember(1, THREE)
     for _ in range(20):
         member.node.tick()
     assert (member.core.term, member.core.vote, member.core.state) == (2, 1, StateType.CANDIDATE)
 
 
-def test_own_vote_counts_when_it_is_saved() -> None:
+def test_own_vote_counts_only_once_it_is_durable() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     assert member.core.state is StateType.CANDIDATE
@@ -78,7 +78,7 @@ def test_own_vote_counts_when_it_is_saved() -> None:
     assert member.storage.initial_state()[0] == HardState(1, 1, 1)
 
 
-def test_one_vote_per_term_is_repeated_to_the_same_candidate() -> None:
+def test_vote_is_granted_again_only_to_the_same_candidate_in_a_term() -> None:
     member = TestMember(1, THREE)
     answers = member.step(vote(frm=2, term=1), vote(frm=3, term=1), vote(frm=2, term=1))
     assert [(m.to, m.reject) for m in answers] == [(2, False), (3, True), (2, False)]
@@ -98,7 +98,7 @@ def test_no_vote_while_a_leader_of_the_term_is_known() -> None:
     assert answer.reject
 
 
-def test_two_rejections_of_three_end_a_campaign() -> None:
+def test_two_rejections_from_three_voters_end_a_campaign() -> None:
     member = TestMember(1, THREE)
     member.node.campaign()
     member.work()
@@ -107,7 +107,7 @@ def test_two_rejections_of_three_end_a_campaign() -> None:
     assert member.core.state is StateType.FOLLOWER
 
 
-def test_first_answer_of_a_voter_counts() -> None:
+def test_only_the_first_response_of_a_voter_counts() -> None:
     member = TestMember(1, ConfState(voters=(1, 2, 3, 4, 5)))
     member.node.campaign()
     member.work()
@@ -135,7 +135,7 @@ def test_pre_vote_rejection_from_a_later_term_advances_the_term() -> None:
     assert (member.core.term, member.core.state) == (5, StateType.FOLLOWER)
 
 
-def test_late_answers_of_the_other_kind_of_campaign_are_ignored() -> None:
+def test_late_vote_and_pre_vote_responses_are_not_confused() -> None:
     member = TestMember(1, THREE)
     member.node.campaign()
     member.work()
@@ -144,7 +144,7 @@ def test_late_answers_of_the_other_kind_of_campaign_are_ignored() -> None:
     assert set(member.core.tracker.votes) == {1}
 
 
-def test_pre_vote_of_an_earlier_term_is_answered_so_that_the_candidate_learns_the_term() -> None:
+def test_stale_pre_vote_gets_a_response_with_the_current_term() -> None:
     member = TestMember(1, THREE)
     member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=4))
     (answer,) = member.step(vote(frm=2, term=3, kind=MessageType.PRE_VOTE))
@@ -152,7 +152,7 @@ def test_pre_vote_of_an_earlier_term_is_answered_so_that_the_candidate_learns_th
 
 
 @pytest.mark.parametrize("setting", ["check_quorum", "pre_vote"])
-def test_leader_of_an_earlier_term_is_told_of_the_later_one(setting: str) -> None:
+def test_stale_leader_is_notified_of_the_current_term(setting: str) -> None:
     member = TestMember(1, THREE, **{setting: True})
     member.step(vote(frm=2, term=4))
     (answer,) = member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=2))
@@ -166,7 +166,7 @@ def test_leader_of_an_earlier_term_is_ignored_without_pre_vote_and_check_quorum(
     assert not member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=2))
 
 
-def test_lease_holds_votes_back_until_the_election_timeout() -> None:
+def test_leader_lease_blocks_votes_until_the_election_timeout() -> None:
     member = TestMember(1, THREE, check_quorum=True)
     member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1))
     assert not member.step(vote(frm=2, term=2))
@@ -178,7 +178,7 @@ def test_lease_holds_votes_back_until_the_election_timeout() -> None:
     assert not answer.reject
 
 
-def test_lease_does_not_hold_back_a_transfer() -> None:
+def test_leader_lease_does_not_block_a_transfer() -> None:
     member = TestMember(1, THREE, check_quorum=True)
     member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1))
     request = vote(frm=2, term=2)
@@ -186,7 +186,7 @@ def test_lease_does_not_hold_back_a_transfer() -> None:
     assert member.step(request)[0].type is MessageType.VOTE_RESP
 
 
-def test_check_quorum_makes_a_leader_that_hears_nobody_step_down() -> None:
+def test_check_quorum_makes_an_isolated_leader_step_down() -> None:
     group = TestGroup((1, 2, 3), check_quorum=True)
     leader = group.elect(1)
     group.cut_off(1)
@@ -200,7 +200,7 @@ def test_check_quorum_makes_a_leader_that_hears_nobody_step_down() -> None:
     assert (leader.core.state, leader.core.lead, leader.core.term) == (StateType.FOLLOWER, 0, 1)
 
 
-def test_check_quorum_keeps_a_leader_that_hears_a_majority_and_learners_do_not_count() -> None:
+def test_check_quorum_needs_a_majority_of_voters_and_ignores_learners() -> None:
     group = TestGroup((1, 2, 3), learners=(4,), check_quorum=True)
     leader = group.elect(1)
     group.cut_off(3)
@@ -215,7 +215,7 @@ def test_check_quorum_keeps_a_leader_that_hears_a_majority_and_learners_do_not_c
     assert leader.core.state is StateType.FOLLOWER
 
 
-def test_member_with_a_snapshot_on_its_way_or_no_vote_does_not_campaign() -> None:
+def test_non_voter_or_member_with_a_pending_snapshot_does_not_campaign() -> None:
     member = TestMember(1, THREE)
     snapshot = Snapshot(SnapshotMetadata(THREE, 5, 1))
     member.node.step(Message(MessageType.SNAP, to=1, from_=2, term=1, snapshot=snapshot))
@@ -265,7 +265,7 @@ def test_every_role_has_a_rule_for_every_message() -> None:
     assert set(HANDLERS) == set(StateType)
 
 
-def test_forgetting_a_leader_lets_a_follower_vote_but_not_under_leases() -> None:
+def test_forgetting_a_leader_lets_a_follower_vote_except_with_lease_reads() -> None:
     for option, lead in [(ReadOnlyOption.SAFE, 0), (ReadOnlyOption.LEASE_BASED, 3)]:
         member = TestMember(1, THREE, check_quorum=True, read_only_option=option)
         member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1))
@@ -273,7 +273,7 @@ def test_forgetting_a_leader_lets_a_follower_vote_but_not_under_leases() -> None
         assert member.core.lead == lead
 
 
-def test_transfer_campaigns_without_pre_vote() -> None:
+def test_transferee_campaigns_without_pre_vote() -> None:
     group = TestGroup((1, 2, 3), pre_vote=True, check_quorum=True)
     leader = group.elect(1)
     leader.node.transfer_leader(2)

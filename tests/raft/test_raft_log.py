@@ -71,7 +71,7 @@ def test_storage_append_overwrites_and_skips_compacted_entries() -> None:
         storage.append(entries(4, first=6))
 
 
-def test_storage_compacts_and_makes_snapshots() -> None:
+def test_storage_compacts_and_creates_snapshots() -> None:
     storage = stored(1, 2, 3)
     snapshot = storage.create_snapshot(4, ConfState((1, 2)), b"data")
     assert snapshot.metadata == SnapshotMetadata(ConfState((1, 2)), 4, 2)
@@ -116,7 +116,7 @@ def test_a_pending_snapshot_hides_earlier_entries() -> None:
         log.term(11)
 
 
-def test_append_replaces_from_its_first_entry_on_but_nothing_committed() -> None:
+def test_append_overwrites_conflicting_entries_but_never_committed_ones() -> None:
     log = RaftLog(storage=stored(1, 1, 1))
     log.commit_to(3)
     assert log.append([]) == 5
@@ -126,7 +126,7 @@ def test_append_replaces_from_its_first_entry_on_but_nothing_committed() -> None
         log.append(entries(2, first=3))
 
 
-def test_leaders_append_is_taken_if_the_logs_match_before_it() -> None:
+def test_append_is_accepted_if_the_preceding_entry_matches() -> None:
     log = RaftLog(storage=stored(1, 1, 1))
     assert log.maybe_append(5, 2, (), 5) is None
     assert log.maybe_append(9, 1, (), 5) is None
@@ -148,7 +148,7 @@ def test_leaders_append_is_taken_if_the_logs_match_before_it() -> None:
         (entries(3, first=6), 6),
     ],
 )
-def test_conflicts(given: list[Entry], conflict: int) -> None:
+def test_the_first_conflicting_entry_is_found(given: list[Entry], conflict: int) -> None:
     assert RaftLog(storage=stored(1, 2, 3)).find_conflict(given) == conflict
 
 
@@ -177,7 +177,7 @@ def test_commit_needs_the_current_term_and_never_decreases() -> None:
         log.commit_to(6)
 
 
-def test_applied_never_passes_committed_nor_falls() -> None:
+def test_applied_index_never_exceeds_committed_or_decreases() -> None:
     log = RaftLog(storage=stored(1, 1, 1))
     log.commit_to(4)
     log.applied_to(4)
@@ -206,7 +206,7 @@ def test_unstable_entries_are_applied_only_if_allowed() -> None:
     assert [e.index for e in log.next_committed(allow_unstable=True)] == [3, 4]
 
 
-def test_pending_snapshot_comes_before_entries() -> None:
+def test_pending_snapshot_is_applied_before_entries() -> None:
     log = RaftLog(storage=stored(1))
     log.commit_to(3)
     snapshot = Snapshot(SnapshotMetadata(ConfState((1,)), 9, 4))
@@ -227,7 +227,7 @@ def test_entries_out_of_range_are_refused() -> None:
     assert [e.index for e in log.scan(3, 5, 1)] == [3, 4]
 
 
-def test_stored_page_that_is_cut_is_not_continued_with_unsaved_entries() -> None:
+def test_truncated_page_of_stored_entries_is_not_extended_with_unstable_entries() -> None:
     log = RaftLog(storage=stored(1, 1))
     log.append(entries(1, 1, first=5))
     size = entry_size(Entry(1, 3))
@@ -242,7 +242,7 @@ def test_stored_page_that_is_cut_is_not_continued_with_unsaved_entries() -> None
 # -- Unstable -----------------------------------------------------------------------------------------------------
 
 
-def test_entries_are_handed_out_once() -> None:
+def test_entries_are_returned_only_once() -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, first=5))
     assert unstable.has_next
@@ -302,13 +302,13 @@ def test_sizes_match_the_encoding() -> None:
     assert payload_size(many) == 3
 
 
-def test_prefix_within_a_limit_has_one_entry_at_least() -> None:
+def test_size_limited_prefix_has_at_least_one_entry() -> None:
     many = entries(1, 1, 1, first=1)
     assert [len(limit_size(many, limit)) for limit in (0, 6, 12, 17, 18, NO_LIMIT)] == [1, 1, 2, 2, 3, 3]
     assert limit_size([], 0) == []
 
 
-def test_the_stored_log_knows_its_size() -> None:
+def test_the_stored_log_tracks_its_size() -> None:
     storage = MemoryStorage()
     storage.append([Entry(1, index, data=b"x" * 10) for index in range(1, 11)])
     assert storage.payload_bytes == 100

@@ -51,7 +51,7 @@ def tracker() -> Tracker:
 # -- the leader's checks, and the effects of a change ------------------------------------------------------------
 
 
-def test_change_takes_effect_where_it_is_applied() -> None:
+def test_change_takes_effect_when_it_is_applied() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose_conf_change(ConfChange(REMOVE, 3))
@@ -142,7 +142,7 @@ def test_auto_leave_waits_for_a_transfer_to_end() -> None:
     assert not leader.node.status().config.is_joint
 
 
-def test_removed_leader_stays_unless_configured_to_step_down() -> None:
+def test_removed_leader_keeps_leading_unless_configured_to_step_down() -> None:
     for step_down, state in ((False, StateType.LEADER), (True, StateType.FOLLOWER)):
         group = TestGroup((1, 2, 3), step_down_on_removal=step_down)
         leader = group.elect(1)
@@ -202,7 +202,7 @@ def test_change_covered_by_a_pending_snapshot_is_skipped() -> None:
     assert member.node.apply_conf_change(ConfChange(REMOVE, 3)) == ConfState((1, 2))
 
 
-def test_malformed_change_of_another_member_is_refused_before_anything_happens() -> None:
+def test_malformed_change_from_another_member_is_rejected_without_effect() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     bad = Entry(0, 0, EntryType.CONF_CHANGE_V2, b"\x08")
@@ -211,7 +211,7 @@ def test_malformed_change_of_another_member_is_refused_before_anything_happens()
     assert leader.core.log.last_index() == 2
 
 
-def test_restart_in_a_joint_configuration() -> None:
+def test_node_restarts_in_a_joint_configuration() -> None:
     state = ConfState((2, 1), (5,), (2, 3), (3,), auto_leave=True)
     configuration, progress = restore(tracker=tracker(), conf_state=state, last_index=7)
     assert configuration.conf_state() == ConfState((1, 2), (5,), (2, 3), (3,), auto_leave=True)
@@ -257,7 +257,7 @@ def test_invalid_configurations_are_detected(
         check_invariants(configuration, progress)
 
 
-def test_zero_id_changes_and_updates_do_nothing() -> None:
+def test_updates_and_changes_with_id_zero_are_no_ops() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     same = v2((ADD, 0))
@@ -269,7 +269,7 @@ def test_zero_id_changes_and_updates_do_nothing() -> None:
         Changer.of(t, 1).change(v2((REMOVE, 1)))
 
 
-def test_refused_change_changes_nothing() -> None:
+def test_rejected_change_has_no_effect() -> None:
     t = tracker()
     t.switch(*Changer.of(t, 1).simple([ConfChangeSingle(ADD, 1)]))
     with pytest.raises(ConfChangeRefused, match="removed all voters"):
@@ -301,7 +301,7 @@ def test_encoding_matches_etcd(change: ConfChange | ConfChangeV2, data: str) -> 
     assert decode_conf_change_entry(conf_change_entry(change)) == change
 
 
-def test_empty_bytes_are_an_empty_change_and_unknown_fields_are_skipped() -> None:
+def test_empty_bytes_decode_to_an_empty_change_and_unknown_fields_are_skipped() -> None:
     assert decode_conf_change_v2(b"") == ConfChangeV2()
     unknown = bytes.fromhex("280131" + "00" * 8 + "3d" + "00" * 4 + "420161")
     assert decode_conf_change(bytes.fromhex("10011807") + unknown) == ConfChange(REMOVE, 7)

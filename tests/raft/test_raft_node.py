@@ -54,7 +54,7 @@ def progress(**settings: Any) -> Progress:
         ({"read_only_option": ReadOnlyOption.LEASE_BASED}, "need check_quorum"),
     ],
 )
-def test_settings_that_contradict_each_other_are_refused(settings: dict[str, Any], reason: str) -> None:
+def test_contradictory_settings_are_rejected(settings: dict[str, Any], reason: str) -> None:
     sound: dict[str, Any] = {"id": 1, "election_tick": 10, "heartbeat_tick": 1}
     with pytest.raises(ConfigInvalid, match=reason):
         Config(storage=MemoryStorage(), random=Zero(), **{**sound, **settings})
@@ -69,7 +69,7 @@ def test_invariant_errors_are_not_raft_errors() -> None:
 
 
 @pytest.mark.parametrize("kind", [MessageType.HUP, MessageType.CHECK_QUORUM, MessageType.STORAGE_APPEND_RESP])
-def test_local_messages_are_not_taken_from_others(kind: MessageType) -> None:
+def test_local_messages_from_other_members_are_rejected(kind: MessageType) -> None:
     member = TestMember(1, THREE)
     with pytest.raises(StepLocalMessage, match=f"{kind.name} came from member 2"):
         member.node.step(Message(kind, to=1, from_=2))
@@ -102,7 +102,7 @@ def test_ready_and_advance_alternate() -> None:
         member.node.advance(ready)
 
 
-def test_leader_sends_while_it_saves_and_others_save_first() -> None:
+def test_leader_sends_while_persisting_and_followers_persist_first() -> None:
     group = TestGroup((1, 2, 3))
     group[1].node.campaign()
     ready = group[1].ready()
@@ -119,14 +119,14 @@ def test_leader_sends_while_it_saves_and_others_save_first() -> None:
     assert ready.must_sync
 
 
-def test_new_term_is_saved_before_its_leader_is_answered() -> None:
+def test_new_term_is_persisted_before_responding_to_its_leader() -> None:
     member = TestMember(2, THREE)
     member.node.step(Message(MessageType.HEARTBEAT, to=2, from_=1, term=3))
     ready = member.ready()
     assert (list(ready.messages_now), kinds(ready.messages_after_save)) == ([], [MessageType.HEARTBEAT_RESP])
 
 
-def test_snapshot_is_handed_out_once_and_applied_on_advance() -> None:
+def test_snapshot_is_returned_once_and_applied_on_advance() -> None:
     member = TestMember(2, THREE)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1), b"state")
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -184,7 +184,7 @@ def test_invalid_messages_are_not_sent(message: Message, reason: str) -> None:
 # -- asynchronous storage -------------------------------------------------------------------------------------------
 
 
-def test_asynchronous_snapshot_of_an_earlier_term_is_applied_all_the_same() -> None:
+def test_asynchronous_snapshot_from_an_earlier_term_is_still_applied() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1))
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -198,7 +198,7 @@ def test_asynchronous_snapshot_of_an_earlier_term_is_applied_all_the_same() -> N
     assert member.core.log.applied == 9
 
 
-def test_asynchronous_snapshot_is_applied_when_it_is_reported() -> None:
+def test_asynchronous_snapshot_is_applied_when_storage_reports_it() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     snapshot = Snapshot(SnapshotMetadata(THREE, 9, 1))
     member.node.step(Message(MessageType.SNAP, to=2, from_=1, term=1, snapshot=snapshot))
@@ -210,7 +210,7 @@ def test_asynchronous_snapshot_is_applied_when_it_is_reported() -> None:
     assert member.core.promotable()
 
 
-def test_late_report_without_a_snapshot_changes_nothing() -> None:
+def test_late_storage_report_without_a_snapshot_is_ignored() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     member.node.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=(Entry(1, 2),)))
     (append,) = member.node.ready().messages
@@ -219,13 +219,13 @@ def test_late_report_without_a_snapshot_changes_nothing() -> None:
     assert [entry.index for entry in member.core.log.unstable.entries] == [2]
 
 
-def test_report_of_nothing_applied_changes_nothing() -> None:
+def test_empty_apply_report_is_ignored() -> None:
     member = TestMember(2, THREE, async_storage_writes=True)
     member.node.step(Message(MessageType.STORAGE_APPLY_RESP, to=2, from_=LOCAL_APPLY_THREAD))
     assert member.core.log.applied == 1
 
 
-def test_advance_is_not_for_asynchronous_storage() -> None:
+def test_advance_is_rejected_with_asynchronous_storage() -> None:
     member = TestMember(1, THREE, async_storage_writes=True)
     member.node.campaign()
     with pytest.raises(RaftInvariantError, match="synchronous storage"):
@@ -235,7 +235,7 @@ def test_advance_is_not_for_asynchronous_storage() -> None:
 # -- progress and window --------------------------------------------------------------------------------------------
 
 
-def test_window_is_full_by_messages_or_by_bytes() -> None:
+def test_inflight_window_is_limited_by_messages_and_bytes() -> None:
     window = Inflights(messages_max=2, bytes_max=10)
     window.add(1, 3)
     assert not window.full
@@ -263,7 +263,7 @@ def test_rejection_while_replicating_resets_next_to_match() -> None:
     assert (p.maybe_decrease(6, 2), p.next) == (True, 5)
 
 
-def test_rejections_while_probing_must_be_of_the_last_probe() -> None:
+def test_rejections_while_probing_must_match_the_last_probe() -> None:
     p = progress(next_index=10)
     p.sent_entries(1, 1)
     assert p.paused
@@ -274,7 +274,7 @@ def test_rejections_while_probing_must_be_of_the_last_probe() -> None:
     assert not p.paused
 
 
-def test_nothing_is_sent_while_a_snapshot_is_under_way() -> None:
+def test_nothing_is_sent_while_a_snapshot_is_in_flight() -> None:
     p = progress()
     p.become_snapshot(8)
     assert (p.state, p.next, p.paused) == (ProgressState.SNAPSHOT, 9, True)
@@ -284,7 +284,7 @@ def test_nothing_is_sent_while_a_snapshot_is_under_way() -> None:
     assert p.next == 9
 
 
-def test_commit_index_is_sent_only_if_it_can_help() -> None:
+def test_commit_index_is_sent_only_if_it_can_advance_the_follower() -> None:
     p = progress(next_index=5)
     p.sent_commit = 3
     assert [p.can_bump_commit(index) for index in (3, 4, 9)] == [False, True, True]

@@ -24,7 +24,7 @@ def test_safe_read_takes_a_round_of_heartbeats() -> None:
     assert len(leader.reads) == 1
 
 
-def test_only_the_last_reads_confirmers_get_urgent_heartbeats() -> None:
+def test_only_followers_that_confirmed_the_last_read_get_urgent_heartbeats() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
 
@@ -62,7 +62,7 @@ def test_confirming_a_read_confirms_earlier_reads() -> None:
     assert [read.request_context for read in leader.reads] == [b"a", b"b"]
 
 
-def test_lost_confirmation_is_asked_for_again_by_the_next_beat() -> None:
+def test_lost_confirmation_is_requested_again_by_the_next_heartbeat() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(1)
@@ -74,7 +74,7 @@ def test_lost_confirmation_is_asked_for_again_by_the_next_beat() -> None:
     assert leader.reads == [ReadState(2, b"r")]
 
 
-def test_learner_confirms_nothing() -> None:
+def test_learner_cannot_confirm_a_read() -> None:
     group = TestGroup((1, 2, 3), learners=(4,))
     leader = group.elect(1)
     group.cut_off(2, 3)
@@ -124,7 +124,7 @@ def test_sole_voter_does_not_serve_a_stale_commit_index_after_a_crash() -> None:
     assert again.reads[0].index >= committed
 
 
-def test_read_by_lease_takes_no_round() -> None:
+def test_lease_read_needs_no_heartbeat_round() -> None:
     group = TestGroup((1, 2, 3), check_quorum=True, read_only_option=ReadOnlyOption.LEASE_BASED)
     leader = group.elect(1)
     leader.node.read_index(b"r")
@@ -132,7 +132,7 @@ def test_read_by_lease_takes_no_round() -> None:
     assert leader.reads == [ReadState(2, b"r")]
 
 
-def test_follower_forwards_and_gets_the_answer() -> None:
+def test_follower_forwards_a_read_and_gets_the_response() -> None:
     for settings in ({}, {"check_quorum": True, "read_only_option": ReadOnlyOption.LEASE_BASED}):
         group = TestGroup((1, 2, 3), **settings)
         group.elect(1)
@@ -151,7 +151,7 @@ def test_without_a_leader_a_read_is_dropped() -> None:
     assert MessageType.READ_INDEX not in kinds(group[2].work())
 
 
-def test_answer_without_its_context_is_ignored() -> None:
+def test_response_without_a_read_context_is_ignored() -> None:
     member = TestMember(2, ConfState(voters=(1, 2)))
     member.step(Message(MessageType.READ_INDEX_RESP, to=2, from_=1, term=1, index=9))
     assert not member.reads
@@ -169,7 +169,7 @@ def test_deposed_leader_drops_pending_reads() -> None:
     assert not leader.reads
 
 
-def test_queue_keeps_the_first_of_two_requests_with_one_context() -> None:
+def test_queue_keeps_the_first_of_two_requests_with_the_same_context() -> None:
     queue = ReadQueue()
     assert queue.last_context() == b""
     queue.add(3, read_request(b"a", from_=2))

@@ -17,7 +17,7 @@ def group_led_by_a_removed_member() -> tuple[TestGroup, TestMember, TestMember]:
     return group, removed, group[2]
 
 
-def test_a_removed_leader_does_not_answer_reads_by_itself() -> None:
+def test_a_removed_leader_does_not_confirm_reads_alone() -> None:
     """The only remaining voter is another member, which may have committed more entries as the next leader."""
     group, removed, voter = group_led_by_a_removed_member()
     group.cut_off(1)
@@ -30,7 +30,7 @@ def test_a_removed_leader_does_not_answer_reads_by_itself() -> None:
     assert removed.reads == []
 
 
-def test_a_removed_leader_answers_reads_that_the_voter_confirms() -> None:
+def test_a_removed_leader_serves_reads_that_the_voter_confirms() -> None:
     group, removed, _ = group_led_by_a_removed_member()
     removed.node.read_index(b"read")
     group.settle()

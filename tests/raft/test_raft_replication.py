@@ -30,7 +30,7 @@ def appended(messages: Sequence[Message], to: int) -> list[list[bytes]]:
     return [[e.data for e in m.entries] for m in messages if m.to == to and m.type is MessageType.APP]
 
 
-def test_entries_reach_all_in_order() -> None:
+def test_entries_reach_all_members_in_order() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     for number in range(20):
@@ -42,7 +42,7 @@ def test_entries_reach_all_in_order() -> None:
     assert [member.data() for member in group.members.values()] == [expected] * 3
 
 
-def test_a_follower_that_has_committed_more_is_not_counted() -> None:
+def test_a_follower_with_a_higher_commit_index_is_not_counted() -> None:
     """The follower has another cluster's data, so the leader continues with the others."""
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
@@ -59,7 +59,7 @@ def test_a_follower_that_has_committed_more_is_not_counted() -> None:
     assert leader.core.log.committed == last
 
 
-def test_leader_counts_its_own_entries_when_they_are_saved() -> None:
+def test_leader_counts_its_own_entries_once_they_are_durable() -> None:
     member = TestMember(1, ConfState(voters=(1,)))
     member.node.campaign()
     member.work()
@@ -69,7 +69,7 @@ def test_leader_counts_its_own_entries_when_they_are_saved() -> None:
     assert member.core.log.committed == 3
 
 
-def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
+def test_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() -> None:
     """Figure 8 of the paper: the entry is committed together with the first entry of the leader's own term."""
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
@@ -90,7 +90,7 @@ def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
     assert new.core.log.committed == old_index + 1
 
 
-def test_diverging_logs_are_reconciled_by_whole_terms() -> None:
+def test_diverging_logs_are_reconciled_one_term_at_a_time() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(1)
@@ -110,7 +110,7 @@ def test_diverging_logs_are_reconciled_by_whole_terms() -> None:
     assert sum(message.reject for message in sent) <= 2
 
 
-def test_old_messages_are_answered_with_the_commit_index() -> None:
+def test_stale_appends_get_the_commit_index_in_response() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     leader.node.propose(b"x")
@@ -120,7 +120,7 @@ def test_old_messages_are_answered_with_the_commit_index() -> None:
     assert (answer.index, answer.reject) == (3, False)
 
 
-def test_old_rejections_and_acknowledgements_change_nothing() -> None:
+def test_stale_rejections_and_acknowledgements_are_ignored() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     progress = leader.core.tracker.progress[2]
@@ -131,7 +131,7 @@ def test_old_rejections_and_acknowledgements_change_nothing() -> None:
     assert (progress.match, progress.next) == (2, 3)
 
 
-def test_window_bounds_messages_and_bytes() -> None:
+def test_inflight_window_bounds_messages_and_bytes() -> None:
     for settings in ({"max_inflight_msgs": 3}, {"max_inflight_bytes": 30, "max_size_per_msg": 10}):
         group = TestGroup((1, 2), **settings)
         leader = group.elect(1)
@@ -146,7 +146,7 @@ def test_window_bounds_messages_and_bytes() -> None:
         assert len(group[2].data()) == 9
 
 
-def test_messages_are_paged_by_size_but_carry_an_entry_at_least() -> None:
+def test_appends_are_limited_by_size_but_carry_at_least_one_entry() -> None:
     group = TestGroup((1, 2), max_size_per_msg=40)
     leader = group.elect(1)
     group.cut_off(2)
@@ -271,7 +271,7 @@ def lagging(state: ConfState = THREE) -> TestMember:
 HEARTBEAT_ANSWER = Message(MessageType.HEARTBEAT_RESP, to=1, from_=3, term=1)
 
 
-def test_reported_snapshot_is_probed_after_the_next_answer() -> None:
+def test_follower_is_probed_after_a_snapshot_once_it_responds() -> None:
     leader = lagging()
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
     progress = leader.core.tracker.progress[3]
@@ -303,14 +303,14 @@ def test_reports_for_non_members_or_other_states_are_ignored() -> None:
         leader.step(Message(kind, to=1, from_=2**64 - 1, term=1))
 
 
-def test_snapshot_goes_only_to_members_that_were_heard_from() -> None:
+def test_snapshot_is_sent_only_to_recently_active_members() -> None:
     leader = lagging()
     leader.core.tracker.progress[3].recent_active = False
     leader.node.propose(b"x")
     assert MessageType.SNAP not in kinds(leader.work())
 
 
-def test_snapshot_that_is_not_ready_is_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_snapshot_is_requested_again(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = lagging()
 
     def unavailable() -> Snapshot:
@@ -381,7 +381,7 @@ def test_commit_index_past_the_log_stops_the_member() -> None:
         member.node.step(Message(MessageType.HEARTBEAT, to=2, from_=1, term=1, commit=9))
 
 
-def test_heartbeat_commits_no_further_than_what_matches() -> None:
+def test_heartbeat_commit_index_does_not_exceed_the_match_index() -> None:
     group = TestGroup((1, 2, 3))
     leader = group.elect(1)
     group.cut_off(3)
@@ -418,7 +418,7 @@ def test_lost_entries_are_detected_at_startup() -> None:
         TestMember(1, THREE, storage=storage, applied=0)
 
 
-def test_commit_index_that_was_not_synced_may_lie_before_the_snapshot() -> None:
+def test_unsynced_commit_index_may_be_lower_than_the_snapshot_index() -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(SnapshotMetadata(THREE, 9, 2)))
     storage.set_hard_state(HardState(2, 1, 7))
@@ -426,7 +426,7 @@ def test_commit_index_that_was_not_synced_may_lie_before_the_snapshot() -> None:
     assert (member.core.log.committed, member.core.term, member.core.vote) == (9, 2, 1)
 
 
-def test_unlimited_and_limited_pages_of_stored_and_unsaved_entries() -> None:
+def test_stored_and_unstable_entries_are_paged_with_and_without_a_limit() -> None:
     member = TestMember(1, ConfState(voters=(1,)), max_size_per_msg=NO_LIMIT)
     member.node.campaign()
     member.work()

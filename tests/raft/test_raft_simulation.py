@@ -43,7 +43,7 @@ KINDS = (
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_every_rule_holds_in_every_run() -> None:
+def test_all_invariants_hold_in_every_run() -> None:
     summary = run_seeds(0, SEEDS, jobs=os.cpu_count() or 1)
     print(f"{summary.seeds} seeds, {summary.steps} steps, {dict(summary.counts)}")  # noqa: T201 (its numbers are a result: -rP shows them)
     assert [(failure.seed, str(failure.violation)) for failure in summary.failures] == []

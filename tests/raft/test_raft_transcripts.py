@@ -13,27 +13,27 @@ PATHS = list(transcripts([FOLDER]))
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: str(path.relative_to(FOLDER)))
-def test_transcript(path: Path) -> None:
+def test_transcript_matches(path: Path) -> None:
     failure = check(path)
     assert failure is None, str(failure)
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: str(path.relative_to(FOLDER)))
-def test_rewriting_a_transcript_that_holds_changes_nothing(path: Path, tmp_path: Path) -> None:
+def test_rewriting_a_passing_transcript_changes_nothing(path: Path, tmp_path: Path) -> None:
     copy = tmp_path / path.name
     copy.write_text(path.read_text())
     rewrite(copy)
     assert copy.read_text() == path.read_text()
 
 
-def test_log_lines_are_left_out_on_both_sides() -> None:
+def test_log_lines_are_ignored_in_expected_and_actual_output() -> None:
     case = Case(1, "campaign", (), "", "INFO 1 became leader\n> 1 handling Ready\n  DEBUG more")
     assert not compare(case, "> 1 handling Ready")
     assert compare(case, "> 2 handling Ready")
     assert without_log("INFO x") == without_log("ok") == "ok"
 
 
-def test_double_fences_and_continued_lines_are_read_and_written() -> None:
+def test_double_fences_and_continuation_lines_round_trip() -> None:
     text = "# head\nvote cfg=(1,\\\n 2) \n----\n----\nfirst\n\nlast\n----\n----\n\nvote\nin\n----\nout\n\n# tail\n"
     transcript = parse(text)
     assert [case.expected for case in transcript.cases] == ["first\n\nlast", "out"]
@@ -61,7 +61,7 @@ def test_runner_counts_and_locates_failures(
     assert main() == 0
 
 
-def test_rewrite_flag_writes_what_is_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewrite_flag_records_the_actual_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "spoiled.txt"
     path.write_text(SPOILED)
     monkeypatch.setattr("sys.argv", ["traces", "--rewrite", str(path)])

@@ -96,7 +96,7 @@ def test_an_entry_with_many_range_compares_is_applied_in_steps() -> None:
 
 
 @pytest.mark.parametrize("name", ["ranges", "nested", "puts with prev_kv", "delete with prev_kv"])
-def test_a_large_response_is_never_in_memory_as_a_whole(machine: StateMachine, name: str, monkeypatch) -> None:
+def test_a_large_response_is_never_held_in_memory_at_once(machine: StateMachine, name: str, monkeypatch) -> None:
     monkeypatch.setattr(sliced, "KEPT_BYTES_MAX", VALUE_BYTES)
     results = []
     machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))
@@ -126,7 +126,7 @@ def test_watchers_get_large_previous_values_after_apply(machine, name: str, prev
     assert all((event.prev_kv is not None) == prev_kv for event in delivery.events)
 
 
-def test_a_watcher_is_canceled_if_one_revision_has_too_many_previous_bytes(machine, monkeypatch) -> None:
+def test_a_watcher_is_canceled_if_one_revisions_previous_values_are_too_large(machine, monkeypatch) -> None:
     monkeypatch.setattr(watch_hub, "PREVIOUS_BYTES_MAX", 3 * VALUE_BYTES)
     start = machine.store.revision + 1
     do(machine, m.PutRequest(KEYS[0]), *ENTRIES["delete"])

@@ -35,7 +35,7 @@ def file(engine: MemoryEngine, tmp_path: Path) -> Path:
     return path
 
 
-def test_a_file_holds_the_whole_engine(file: Path, engine: MemoryEngine) -> None:
+def test_a_backup_file_contains_the_whole_engine(file: Path, engine: MemoryEngine) -> None:
     summary = summarize(file)
     assert summary.revision == 201
     assert summary.total_keys == len(list(engine.range(b"", None)))
@@ -81,7 +81,7 @@ def test_a_damaged_file_is_rejected(file: Path, check_hash: bool) -> None:
             summarize(file, check_hash=check_hash)
 
 
-def test_regroup_replaces_members_and_keeps_keys(engine: MemoryEngine) -> None:
+def test_regroup_replaces_the_members_and_keeps_the_keys(engine: MemoryEngine) -> None:
     machine = StateMachine.open(engine=engine)
     machine.members.replace([Member(id=1, name="old", peer_urls=("http://old:1",))])
     machine.members.set_cluster_version("3.5.0")

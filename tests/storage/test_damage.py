@@ -32,9 +32,7 @@ def test_an_undamaged_directory_is_served(directory: Directory, tmp_path: Path) 
     assert fault_of(directory, None, tmp_path / "copy") is None
 
 
-def test_a_manifest_that_lost_its_last_bytes_does_not_hide_a_part_of_the_keys(
-    directory: Directory, tmp_path: Path
-) -> None:
+def test_a_truncated_manifest_does_not_silently_hide_keys(directory: Directory, tmp_path: Path) -> None:
     """LevelDB by itself would open an older set of tables, and replay its newest log on top."""
     (manifest,) = directory.path.glob("member/db/MANIFEST-*")
     size = manifest.stat().st_size
@@ -43,13 +41,13 @@ def test_a_manifest_that_lost_its_last_bytes_does_not_hide_a_part_of_the_keys(
         assert fault_of(directory, damage, tmp_path / "copy") is None, length
 
 
-def test_every_file_may_be_missing_or_older_than_the_others(directory: Directory, tmp_path: Path) -> None:
+def test_any_missing_or_stale_file_is_tolerated_or_detected(directory: Directory, tmp_path: Path) -> None:
     for damage in all_damages(directory, stride=1 << 20):
         if damage.what.startswith(("missing", "as in")):
             assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-def test_bit_flips_and_truncations(directory: Directory, tmp_path: Path) -> None:
+def test_bit_flips_and_truncations_are_tolerated_or_detected(directory: Directory, tmp_path: Path) -> None:
     damages = [one for one in all_damages(directory, stride=10) if one.path.name != "LOG"]
     for damage in Random(SAMPLES).sample(damages, SAMPLES):
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage
@@ -81,7 +79,7 @@ def test_a_manifest_torn_by_a_crash_is_not_damage(tmp_path: Path) -> None:
     assert {one.file.name for one in cuts} == {manifest.name}
 
 
-def test_an_older_log_that_is_empty_leaves_no_hole(tmp_path: Path) -> None:
+def test_an_emptied_older_log_leaves_no_gap_in_the_data(tmp_path: Path) -> None:
     """Two log files are live during a memtable flush, and a crash may lose all of the first."""
     database = plyvel.DB(str(tmp_path / "db"), create_if_missing=True)
     database.put(b"a", b"1")
@@ -98,7 +96,7 @@ def test_an_older_log_that_is_empty_leaves_no_hole(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_damaged_table_is_named(tmp_path: Path) -> None:
+def test_the_error_names_a_damaged_table(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     for number in range(1000):
         engine.write([(b"%04d" % number, b"value%d" % number * 20)])

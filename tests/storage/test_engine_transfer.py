@@ -36,7 +36,7 @@ def read_engine(pieces: Iterable[bytes], engine: MemoryEngine) -> TransferTotal:
     return reader.finish()
 
 
-def test_a_leveldb_is_rebuilt_pair_by_pair(tmp_path: Path) -> None:
+def test_a_leveldb_is_rebuilt_from_transferred_pairs(tmp_path: Path) -> None:
     source = LevelEngine.open(tmp_path / "source", create=True)
     source.write(list(filled(3000).range(b"", None)))
     receiver = EngineReceiver(path=tmp_path / "copy")
@@ -61,7 +61,7 @@ def test_a_leveldb_is_rebuilt_pair_by_pair(tmp_path: Path) -> None:
 
 @given(pairs=st.dictionaries(st.binary(max_size=4), st.binary(max_size=100)), piece=st.integers(1, 300))
 @settings(deadline=None)
-def test_any_content_in_pieces_of_any_size(pairs: dict[bytes, bytes], piece: int) -> None:
+def test_any_content_transfers_in_chunks_of_any_size(pairs: dict[bytes, bytes], piece: int) -> None:
     source, copy = MemoryEngine(), MemoryEngine()
     source.write(list(pairs.items()))
     stream = b"".join(write_engine(source))
@@ -70,14 +70,14 @@ def test_any_content_in_pieces_of_any_size(pairs: dict[bytes, bytes], piece: int
     assert list(copy.range(b"", None)) == sorted(pairs.items())
 
 
-def test_a_value_larger_than_a_slice_is_a_slice_of_its_own() -> None:
+def test_a_value_larger_than_a_slice_gets_its_own_slice() -> None:
     source, copy = MemoryEngine(), MemoryEngine()
     source.write([(b"a", bytes(200_000)), (b"b", b"")])
     read_engine(write_engine(source), copy)
     assert list(copy.range(b"", None)) == list(source.range(b"", None))
 
 
-def test_every_flipped_byte_is_noticed() -> None:
+def test_every_flipped_byte_is_detected() -> None:
     stream = bytearray(b"".join(write_engine(filled(10, size=10))))
     for offset in range(len(stream)):
         stream[offset] ^= 0x01
@@ -86,7 +86,7 @@ def test_every_flipped_byte_is_noticed() -> None:
         stream[offset] ^= 0x01
 
 
-def test_every_shorter_stream_is_noticed() -> None:
+def test_every_truncation_is_detected() -> None:
     stream = b"".join(write_engine(filled(10, size=10)))
     for size in range(len(stream)):
         with pytest.raises(TransferDamage, match="stream is truncated"):
@@ -97,20 +97,20 @@ def test_every_shorter_stream_is_noticed() -> None:
         read_engine([stream, b"x"], MemoryEngine())
 
 
-def test_a_slice_lost_or_sent_twice_is_noticed() -> None:
+def test_a_lost_or_duplicated_slice_is_detected() -> None:
     pieces = list(write_engine(filled(3000)))
     for wrong in (pieces[:2] + pieces[3:], pieces[:3] + pieces[2:], [*pieces[:1], pieces[2], pieces[1], *pieces[3:]]):
         with pytest.raises(TransferDamage, match="checksum"):
             read_engine(wrong, MemoryEngine())
 
 
-def test_a_huge_length_is_refused_before_it_is_waited_for() -> None:
+def test_a_huge_length_is_rejected_without_waiting_for_its_data() -> None:
     stream = b"".join(write_engine(filled(1)))
     with pytest.raises(TransferDamage, match="invalid slice header"):
         read_engine([stream[:8] + b"\xff\xff\xff\xff" + stream[12:17]], MemoryEngine())
 
 
-def test_an_aborted_receiver_leaves_nothing(tmp_path: Path) -> None:
+def test_an_aborted_receiver_leaves_no_files(tmp_path: Path) -> None:
     receiver = EngineReceiver(path=tmp_path / "copy")
     pieces = list(write_engine(filled(2000)))
     receiver.feed(pieces[0] + pieces[1])

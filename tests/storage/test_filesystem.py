@@ -28,7 +28,7 @@ def fs(request: pytest.FixtureRequest) -> FileSystem:
     return {"os": OsFileSystem, "unsynced": UnsyncedFileSystem, "memory": MemoryFileSystem}[request.param]()
 
 
-def test_both_file_systems_behave_alike(fs: FileSystem, tmp_path: Path) -> None:
+def test_real_and_in_memory_file_systems_behave_the_same(fs: FileSystem, tmp_path: Path) -> None:
     directory = tmp_path / "a" / "b"
     assert fs.list_directory(directory) == []
     fs.make_directory(directory)
@@ -116,7 +116,7 @@ def test_a_killed_holder_releases_the_lock(tmp_path: Path) -> None:
             assert (tmp_path / "lock").read_text() == f"{os.getpid()}\n"
 
 
-def test_a_disk_failure_says_what_to_do() -> None:
+def test_a_disk_failure_suggests_a_remedy() -> None:
     full = DiskFailure(Path("/wal"), "writing", OSError(errno.ENOSPC, "No space left on device"))
     assert str(full) == (
         "writing /wal failed: No space left on device; writes have stopped; "
@@ -126,7 +126,7 @@ def test_a_disk_failure_says_what_to_do() -> None:
     assert "check the disk" in str(DiskFailure(Path("/wal"), "syncing", OSError(errno.EIO, "Input/output error")))
 
 
-def test_without_fsync_nothing_waits_for_the_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_disabling_fsync_skips_all_syncs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     synced: list[int] = []
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, synced.append)

@@ -76,7 +76,7 @@ def test_unsynced_batches_are_truncated_at_the_damage(
     assert abs(index_of(tmp_path / "db") - offset / 2550) < 2
 
 
-def test_a_torn_end_is_cut_off_at_every_byte_of_the_last_batches(tmp_path: Path) -> None:
+def test_a_torn_tail_is_truncated_at_any_byte_of_the_last_batches(tmp_path: Path) -> None:
     log = filled(tmp_path / "db", batches=3)
     size = log.stat().st_size
     for cut in range(1, 3000, 97):
@@ -153,7 +153,7 @@ def two_live_logs(path: Path) -> tuple[Path, Path]:
     return old, new
 
 
-def test_a_truncated_older_log_leaves_no_hole_unlike_in_plain_leveldb(tmp_path: Path) -> None:
+def test_a_truncated_older_log_leaves_no_gap_unlike_in_plain_leveldb(tmp_path: Path) -> None:
     old, new = two_live_logs(tmp_path / "db")
     shutil.copytree(tmp_path / "db", tmp_path / "whole")
     written = index_of(tmp_path / "whole")
@@ -180,7 +180,7 @@ def test_the_manifest_names_the_oldest_live_log(tmp_path: Path) -> None:
     assert int(log.stem) == second
 
 
-def test_a_record_that_crosses_its_block_is_invalid() -> None:
+def test_a_record_that_crosses_a_block_boundary_is_invalid() -> None:
     with pytest.raises(Broken):
         list(read_parts(b"\0\0\0\0\xff\xff\x01" + bytes(70_000)))
     assert list(read_parts(b"")) == []

@@ -40,9 +40,7 @@ def test_a_full_disk_is_still_reported(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("number", [errno.EPERM, errno.EOPNOTSUPP])
-def test_a_database_opens_if_its_modes_cannot_be_changed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
-) -> None:
+def test_a_database_opens_even_if_chmod_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
     monkeypatch.setattr(Path, "chmod", failing(number))
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         assert engine.get(b"key") is None

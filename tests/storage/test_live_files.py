@@ -90,7 +90,7 @@ def test_files_are_checked_after_enough_writes(tmp_path: Path, begun: list[tuple
     files.close()
 
 
-def test_a_table_removed_meanwhile_is_skipped(
+def test_a_concurrently_removed_table_is_skipped(
     tmp_path: Path, begun: list[tuple[str, int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live_files.os, "listdir", lambda _: ["000007.ldb"])
@@ -100,7 +100,7 @@ def test_a_table_removed_meanwhile_is_skipped(
     assert held(tmp_path) == []
 
 
-def test_removed_files_are_held_until_released(tmp_path: Path) -> None:
+def test_removed_files_are_held_open_until_released(tmp_path: Path) -> None:
     for name in ("000003.log", "000004.ldb", "CURRENT"):
         make(tmp_path / name)
     files = LiveFiles(tmp_path)
@@ -130,7 +130,7 @@ def test_a_file_created_in_the_same_mtime_tick_is_found(tmp_path: Path) -> None:
     files.close()
 
 
-def test_released_files_that_are_still_open_are_closed_at_the_end(tmp_path: Path) -> None:
+def test_released_files_that_are_still_open_are_closed_at_shutdown(tmp_path: Path) -> None:
     make(tmp_path / "000003.log")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
@@ -160,7 +160,7 @@ def test_running_out_of_descriptors_is_tolerated(tmp_path: Path, monkeypatch: py
         assert level.get(b"k") == b"w" * CHECK_INTERVAL_BYTES
 
 
-def test_compaction_output_is_held_without_another_write(tmp_path: Path) -> None:
+def test_compaction_output_is_held_open_without_another_write(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as level:
         level.write([(b"k", b"v" * 1_000)])
         level.compact()
@@ -170,7 +170,7 @@ def test_compaction_output_is_held_without_another_write(tmp_path: Path) -> None
         assert names <= set(held(tmp_path / "db"))
 
 
-def test_old_tables_are_held_while_leveldb_deletes_them(tmp_path: Path) -> None:
+def test_old_tables_are_held_open_while_leveldb_deletes_them(tmp_path: Path) -> None:
     """Otherwise LevelDB frees their blocks while it holds the mutex that every read needs."""
     directory = tmp_path / "db"
     with closing(LevelEngine.open(directory, create=True)) as level:
@@ -186,7 +186,7 @@ def test_old_tables_are_held_while_leveldb_deletes_them(tmp_path: Path) -> None:
     assert held(directory) == []
 
 
-def test_only_the_newest_files_are_held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_newest_files_are_held_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_files, "HELD_MAX", 32)
     files = LiveFiles(tmp_path)
     for number in range(999_990, 999_990 + 37):
@@ -203,7 +203,7 @@ def test_only_the_newest_files_are_held(tmp_path: Path, monkeypatch: pytest.Monk
     files.close()
 
 
-def test_a_directory_that_is_gone_leaves_nothing_held(tmp_path: Path) -> None:
+def test_no_files_stay_open_after_their_directory_is_removed(tmp_path: Path) -> None:
     directory = tmp_path / "db"
     directory.mkdir()
     make(directory / "000003.log")
@@ -231,7 +231,7 @@ def test_writeback_starts_for_tables_under_load(
     assert held(tmp_path / "db") == []
 
 
-def test_an_engine_that_is_received_holds_no_removed_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_received_engine_holds_no_removed_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(1)
     source = MemoryEngine()
     source.write([(b"r%06d" % number, random.randbytes(32 << 10)) for number in range(1_500)])

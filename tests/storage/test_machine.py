@@ -75,7 +75,7 @@ def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: Counting
     assert machine.applied == AppliedPosition(3, 1, ConfState())
 
 
-def test_a_refusal_does_not_retain_its_request(machine: StateMachine) -> None:
+def test_a_rejection_does_not_keep_its_request_in_memory(machine: StateMachine) -> None:
     told: list[object] = []
     proposal = Proposal(1, (RaftRequest(put(b"a", bytes(1_000_000), lease=7)),))
     machine.apply([Committed(1, 1, proposal)], on_results=lambda _, results: told.extend(results))
@@ -85,7 +85,7 @@ def test_a_refusal_does_not_retain_its_request(machine: StateMachine) -> None:
     assert refusal.__traceback__ is None, "its frames would hold the request until a garbage collection"
 
 
-def test_a_state_half_changed_by_a_bug_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
+def test_state_partially_modified_by_a_bug_is_not_written(machine: StateMachine, engine: CountingEngine) -> None:
     requests = (RaftRequest(put(b"a", b"new")), RaftRequest(object()))
     with pytest.raises(KeyError):
         machine.apply([Committed(1, 1, Proposal(1, requests))])
@@ -106,14 +106,14 @@ def test_a_legacy_position_key_is_migrated_by_the_next_batch(engine: CountingEng
     assert StateMachine.open(engine=engine).applied == AppliedPosition(2, 1, ConfState())
 
 
-def test_requests_of_one_batch_see_each_other(machine: StateMachine) -> None:
+def test_requests_see_earlier_writes_in_their_batch(machine: StateMachine) -> None:
     get = m.TxnRequest(success=[m.RequestOp(request_range=m.RangeRequest(key=b"a"))])
     results = do(machine, put(b"a", b"1"), m.PutRequest(key=b"a", ignore_value=True), m.DeleteRangeRequest(b"a"), get)
     assert revisions(results) == [2, 3, 4, 4]
     assert machine.store.range(m.RangeRequest(key=b"a", revision=3)).kvs == [m.KeyValue(b"a", 2, 3, 2, b"1", 0)]
 
 
-def test_entries_must_follow_each_other(machine: StateMachine) -> None:
+def test_entries_must_be_contiguous(machine: StateMachine) -> None:
     with pytest.raises(AssertionError, match="entry 2 of term 1 cannot be applied after entry 0"):
         machine.apply([Committed(2, 1, None)])
 
@@ -159,7 +159,7 @@ def test_nested_guards_do_not_see_what_the_outer_branch_writes(machine: StateMac
     )
 
 
-def test_a_lease_takes_its_keys_with_it_in_one_revision(machine: StateMachine, engine: CountingEngine) -> None:
+def test_revoking_a_lease_deletes_its_keys_in_one_revision(machine: StateMachine, engine: CountingEngine) -> None:
     assert do(machine, put(b"a", lease=5)) == [of(ErrorKind.LEASE_NOT_FOUND)]
     granted, *_ = do(machine, m.LeaseGrantRequest(ID=5, TTL=10), put(b"b", lease=5), put(b"a", lease=5))
     assert granted == m.LeaseGrantResponse(header=m.ResponseHeader(revision=1), ID=5, TTL=10)
@@ -188,7 +188,7 @@ def test_invalid_grants_are_rejected(machine: StateMachine) -> None:
     ) == [of(ErrorKind.LEASE_EXIST), of(ErrorKind.LEASE_NOT_FOUND), of(ErrorKind.LEASE_TTL_TOO_LARGE)]
 
 
-def test_leases_survive_with_ids_of_all_sizes(machine: StateMachine, engine: CountingEngine) -> None:
+def test_leases_with_ids_of_any_size_survive_a_restart(machine: StateMachine, engine: CountingEngine) -> None:
     ids = (-5, 1, 2**63 - 1, -(2**63))
     do(machine, *(m.LeaseGrantRequest(ID=one, TTL=60) for one in ids))
     checkpoints = [m.LeaseCheckpoint(ID=1, remaining_TTL=30), m.LeaseCheckpoint(ID=99, remaining_TTL=1)]
@@ -300,7 +300,7 @@ def test_the_barrier_is_a_synced_write(machine: StateMachine, engine: CountingEn
     assert engine.writes[-1] == (1, True)
 
 
-def test_a_view_is_of_one_position(machine: StateMachine) -> None:
+def test_a_view_is_consistent_at_one_applied_position(machine: StateMachine) -> None:
     do(machine, put(b"k"))
     position, view = machine.view()
     do(machine, put(b"k", b"later"))
@@ -388,7 +388,7 @@ def test_cached_reads_are_never_stale(machine: StateMachine, engine: CountingEng
     assert keys_and_values(machine) == [(b"b", b"3")]
 
 
-def test_a_range_asks_the_engine_once_for_each_version(machine: StateMachine, engine: CountingEngine) -> None:
+def test_a_range_reads_each_version_from_the_engine_once(machine: StateMachine, engine: CountingEngine) -> None:
     do(machine, put(b"a"), put(b"b"))
     keys_and_values(machine)
     asked = engine.gets

@@ -238,7 +238,7 @@ def test_many_small_deletions_are_split_into_steps() -> None:
     assert StateMachine.open(engine=machine.engine).digest() == machine.digest()
 
 
-def test_a_compaction_with_a_large_deletion_leaves_its_watchers_their_events() -> None:
+def test_watchers_get_the_events_of_a_large_deletion_despite_a_compaction() -> None:
     """Requests of several clients become one entry."""
     machine = machine_of(*PUTS)
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -309,7 +309,7 @@ def test_a_watcher_created_mid_entry_gets_the_remaining_events(is_behind: bool) 
     assert keys_told(stream) == [b"other"]
 
 
-def test_a_past_watch_is_served_while_a_large_deletion_is_written() -> None:
+def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> None:
     machine = machine_of(*PUTS)
     apply_whole(machine, Committed(2, 1, Proposal(2, (RaftRequest(DELETION),))))
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -369,7 +369,7 @@ def test_a_large_deletion_that_finishes_mid_entry_gets_its_result() -> None:
     assert [kv.key for kv in finish(results[0]).prev_kvs] == KEYS[:5]
 
 
-def test_a_revocation_leaves_the_keys_of_a_later_deletion_alone() -> None:
+def test_a_revocation_does_not_touch_the_keys_of_a_later_deletion() -> None:
     """Short sublists of the index are merged one by one, until they reach those shared with the deletion."""
     machine = StateMachine.open(engine=MemoryEngine())
     keys = [b"%05d" % number for number in range(7000)]

@@ -86,7 +86,7 @@ def test_members_are_added_updated_and_removed_permanently() -> None:
     assert not cluster.machine.members.knows(2)
 
 
-def test_learners() -> None:
+def test_learners_are_added_and_promoted() -> None:
     cluster = Cluster()
     cluster.try_change(change(ADD, member(1)))
     learner = member(2, is_learner=True)
@@ -142,7 +142,7 @@ def test_conf_change_v2_is_supported() -> None:
         cluster.try_change(ConfChangeV2(changes=(ConfChangeSingle(ADD, 1), ConfChangeSingle(ADD, 2))))
 
 
-def test_contexts() -> None:
+def test_conf_change_contexts_round_trip_and_reject_damage() -> None:
     data = encode_member_context(member(5), is_promote=True, proposal_id=2**64 - 1, based_on=2**63)
     assert decode_member_context(data) == MemberContext(member(5), True, 2**64 - 1, 2**63)
     assert decode_member_context(encode_member_context(member(5))) == MemberContext(member(5))

@@ -39,7 +39,7 @@ def outcomes(mode: CrashMode, *, seeds: int = 200) -> set[bytes]:
     return found
 
 
-def test_unsynced_data_is_dropped_or_kept() -> None:
+def test_a_crash_drops_or_keeps_unsynced_data_by_mode() -> None:
     assert outcomes(CrashMode.DROP) == {b"a" * 1024}
     assert outcomes(CrashMode.KEEP) == {b"a" * 512 + b"b" * 1024}
 
@@ -51,13 +51,13 @@ def test_a_torn_write_stops_at_any_byte() -> None:
     assert found <= wanted
 
 
-def test_sectors_arrive_in_any_order() -> None:
+def test_sectors_may_be_persisted_in_any_order() -> None:
     old, new, last, nothing = b"a" * 512, b"b" * 512, b"b" * 512, bytes(512)
     assert outcomes(CrashMode.SUBSET) == {old + old, old + new, old + old + last, old + new + last}
     assert outcomes(CrashMode.ZEROED) == {old + middle + end for middle in (old, new) for end in (last, nothing)}
 
 
-def test_a_name_is_durable_only_after_its_directory_is_synced() -> None:
+def test_a_directory_entry_is_durable_only_after_the_directory_is_synced() -> None:
     fs = disk()
     file = fs.create(FILE)
     file.write(0, b"x")
@@ -74,7 +74,7 @@ def test_a_name_is_durable_only_after_its_directory_is_synced() -> None:
     assert fs.list_directory(FILE.parent) == []
 
 
-def test_after_a_failed_sync_the_next_one_proves_nothing() -> None:
+def test_a_successful_sync_after_a_failed_one_does_not_make_data_durable() -> None:
     fs = disk()
     synced_file(fs, b"old")
     fs.fail_sync(after=2)
@@ -90,7 +90,7 @@ def test_after_a_failed_sync_the_next_one_proves_nothing() -> None:
     assert fs.content(FILE) == b"old"
 
 
-def test_a_full_disk_refuses_and_an_old_handle_is_dead() -> None:
+def test_a_full_disk_rejects_writes_and_stale_handles_fail() -> None:
     fs = disk()
     synced_file(fs, b"12345")
     fs.capacity_bytes = 8
@@ -104,7 +104,7 @@ def test_a_full_disk_refuses_and_an_old_handle_is_dead() -> None:
         file.write(0, b"x")
 
 
-def test_rot_and_truncation_change_what_is_durable() -> None:
+def test_bit_rot_and_truncation_change_durable_data() -> None:
     fs = disk()
     synced_file(fs, b"abc")
     fs.flip_bit(FILE, 1, bit=1)
@@ -124,7 +124,7 @@ def test_a_clone_is_independent_and_the_hook_sees_each_change() -> None:
     assert [words.split()[0] for words in seen] == ["make", "create", "write", "sync", "sync"]
 
 
-def test_a_lock_is_held_once_and_ends_with_the_crash() -> None:
+def test_a_lock_is_exclusive_and_released_by_a_crash() -> None:
     fs = disk()
     with fs.lock(FILE.parent):
         with pytest.raises(DirectoryInUse), fs.lock(FILE.parent):

@@ -59,7 +59,7 @@ proposals = st.builds(Proposal, st.integers(0, 2**64 - 1), st.lists(raft_request
 
 @settings(deadline=None)
 @given(proposals)
-def test_round_trip(proposal: Proposal) -> None:
+def test_proposals_round_trip(proposal: Proposal) -> None:
     data = encode_proposal(proposal)
     assert decode_proposal(data) == proposal
     assert msgpack.packb(msgpack.unpackb(data)) == data, "earlier releases encode with msgpack"
@@ -69,7 +69,7 @@ def test_round_trip(proposal: Proposal) -> None:
 
 @settings(deadline=None)
 @given(proposals, st.data())
-def test_damage_is_named_or_harmless(proposal: Proposal, data: st.DataObject) -> None:
+def test_a_damaged_proposal_decodes_or_raises_malformed_proposal(proposal: Proposal, data: st.DataObject) -> None:
     raw = bytearray(encode_proposal(proposal))
     raw[data.draw(st.integers(0, len(raw) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     for damaged in (bytes(raw), bytes(raw[:-1])):
@@ -121,7 +121,7 @@ def test_the_format_is_stable() -> None:
 
 @pytest.mark.parametrize("key_bytes", [0, 1, 255, 256, 1023, 1024])
 @pytest.mark.parametrize("value_bytes", [0, 31, 256, 1023, 1024, 70_000])
-def test_a_put_has_the_bytes_of_earlier_releases(key_bytes: int, value_bytes: int) -> None:
+def test_a_put_is_encoded_as_in_earlier_releases(key_bytes: int, value_bytes: int) -> None:
     key, value = bytes(key_bytes), bytes(value_bytes)
     packed = msgpack.packb((1, "", 0, (key, value, 0, False, False, False)))
     assert encode_request(RaftRequest(m.PutRequest(key=key, value=value))) == packed

@@ -39,7 +39,7 @@ def test_the_index_grows_in_small_steps() -> None:
     assert largest_step(lambda number, key: index.add(key, revision(3, number, tombstone=True))) < STEP_BYTES_MAX
 
 
-def test_a_compaction_takes_its_keys_in_small_steps() -> None:
+def test_a_compaction_collects_its_keys_in_small_steps() -> None:
     index = KeyIndex()
     for number, key in enumerate(KEYS * 2):
         index.add(key, revision(2 + number, 0))
@@ -65,7 +65,7 @@ def test_keys_are_attached_in_small_steps() -> None:
 
 
 @pytest.mark.parametrize("shape", [b"%d", b"/registry/pods/default/web-%d/status", b"lock/%016x"])
-def test_usual_keys_spread_evenly(shape: bytes) -> None:
+def test_typical_keys_spread_evenly_across_shards(shape: bytes) -> None:
     sizes = Counter(crc32(shape % number) % SHARDS for number in range(200 * SHARDS))
     assert max(sizes.values()) < 300
 

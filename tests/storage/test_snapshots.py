@@ -63,14 +63,14 @@ def test_any_damage_falls_back_to_the_previous_snapshot() -> None:
         assert image.list_directory(SNAP) == [name(10), name(20) + ".broken"]
 
 
-def test_a_renamed_file_is_not_another_snapshot() -> None:
+def test_a_renamed_snapshot_file_is_skipped() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 10, 20)
     fs.rename(SNAP / name(10), SNAP / name(30))
     assert files.load_newest(marked(10, 20, 30)) == metadata(20)
 
 
-def test_a_crash_before_any_operation_leaves_the_old_one_or_the_new_one() -> None:
+def test_a_crash_at_any_operation_leaves_the_old_or_the_new_snapshot() -> None:
     images: list[MemoryFileSystem] = []
     fs = MemoryFileSystem()
     files = saved(fs, 10)
@@ -109,7 +109,7 @@ def test_purge_keeps_the_newest_durably_marked_snapshot() -> None:
     assert files.load_newest(marked(20)) == metadata(20)
 
 
-def test_a_failed_write_is_final() -> None:
+def test_writes_are_refused_after_a_failed_write() -> None:
     fs = MemoryFileSystem()
     files = saved(fs, 10)
     fs.fail_sync()

@@ -159,7 +159,7 @@ def test_a_log_continued_after_overwritten_entries_is_read_in_full() -> None:
     assert contents.entries == [*entries(16, 20, term=2), *entries(21, 22, term=4)]
 
 
-def test_a_log_that_a_snapshot_has_replaced_is_not_read_without_it() -> None:
+def test_a_log_replaced_by_a_snapshot_cannot_be_read_without_it() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 20))
@@ -169,7 +169,7 @@ def test_a_log_that_a_snapshot_has_replaced_is_not_read_without_it() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
-def test_a_batch_larger_than_a_record_is_split_and_an_entry_too_large_is_refused() -> None:
+def test_an_oversized_batch_is_split_and_an_oversized_entry_is_rejected() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 60, size=100))
@@ -181,7 +181,7 @@ def test_a_batch_larger_than_a_record_is_split_and_an_entry_too_large_is_refused
     assert contents.hard_state == HardState(1, 1, 5)
 
 
-def test_open_reads_from_a_marker_and_older_segments_can_be_purged() -> None:
+def test_open_reads_from_a_snapshot_marker_and_older_segments_can_be_purged() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     voters = ConfState(voters=(1, 2), auto_leave=True)
@@ -250,7 +250,7 @@ def test_a_marker_releases_older_segments_only_once_synced() -> None:
     assert contents.entries == entries(241, 249)
 
 
-def test_a_marker_that_is_not_there_or_of_another_term_is_refused() -> None:
+def test_a_missing_marker_or_one_with_another_term_is_rejected() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 5), entries(1, 5))
@@ -261,7 +261,7 @@ def test_a_marker_that_is_not_there_or_of_another_term_is_refused() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=WalSnapshot(5, 2))
 
 
-def test_a_marker_raises_the_commit_index_and_is_ignored_above_it() -> None:
+def test_a_marker_advances_the_commit_index_and_is_ignored_if_uncommitted() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 5))
@@ -273,7 +273,7 @@ def test_a_marker_raises_the_commit_index_and_is_ignored_above_it() -> None:
     assert read_markers(fs, WAL) == [START]
 
 
-def test_a_snapshot_from_the_leader_replaces_the_log_that_was_there() -> None:
+def test_a_snapshot_from_the_leader_replaces_the_existing_log() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(HardState(1, 1, 3), entries(1, 20))
@@ -309,14 +309,14 @@ def test_a_gap_in_the_indexes_is_refused() -> None:
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
-def test_a_commit_beyond_the_log_is_refused() -> None:
+def test_a_commit_index_beyond_the_log_is_rejected() -> None:
     fs = MemoryFileSystem()
     created(fs).append(HardState(1, 1, 6), entries(1, 5))
     with pytest.raises(WalDamage, match="entries up to 6 were committed, but the log ends at 5"):
         WriteAheadLog.open(fs=fs, directory=WAL, start=START)
 
 
-def test_a_second_log_is_not_made_over_the_first() -> None:
+def test_create_does_not_overwrite_an_existing_log() -> None:
     fs = MemoryFileSystem()
     assert not WriteAheadLog.exists(fs, WAL)
     created(fs)
@@ -411,7 +411,7 @@ def test_a_truncated_segment_is_refused() -> None:
         assert refused(fs, "it was truncated").offset == 3000
 
 
-def test_a_renamed_segment_and_one_of_another_log_are_refused() -> None:
+def test_a_renamed_or_foreign_segment_is_rejected() -> None:
     fs = filled()
     fs.rename(segments(fs)[-1], segments(fs)[-1].with_name(f"{len(segments(fs)) - 1:016x}-{1:016x}.wal"))
     refused(fs, "it was renamed")
@@ -431,7 +431,7 @@ def test_a_zeroed_page_in_the_middle_is_refused_with_file_and_offset() -> None:
         assert 900 < damage.offset <= 1024
 
 
-def test_a_failed_sync_is_final() -> None:
+def test_the_log_is_unusable_after_a_failed_sync() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     fs.fail_sync()
@@ -446,7 +446,7 @@ def test_a_failed_sync_is_final() -> None:
 
 
 @pytest.mark.parametrize(("after", "action", "segment"), [(1, "syncing", 0), (2, "creating", 1)])
-def test_a_failure_while_a_segment_is_made_names_the_file(after: int, action: str, segment: int) -> None:
+def test_a_failure_to_create_a_segment_names_the_file(after: int, action: str, segment: int) -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, [entry(1, size=1900)])
@@ -512,7 +512,7 @@ def test_create_open_and_purge_failures_are_disk_failures() -> None:
         log.remove(log.untrack_oldest(1))
 
 
-def test_a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() -> None:
+def test_a_full_disk_stops_the_log_and_a_restart_recovers_synced_entries() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     fs.capacity_bytes = SEGMENT
@@ -537,7 +537,7 @@ def test_a_full_disk_stops_the_log_and_a_restart_finds_what_was_synced() -> None
     assert len(segments(fs)) == 2
 
 
-def test_metadata_too_large_for_a_segments_head_is_refused() -> None:
+def test_metadata_too_large_for_a_segment_header_is_rejected() -> None:
     with pytest.raises(ValueError, match="metadata of 5000 bytes"):
         WriteAheadLog.create(fs=MemoryFileSystem(), directory=WAL, metadata=bytes(5000))
 

@@ -151,7 +151,7 @@ def as_read(state: State, start: int) -> tuple[HardState, list[Entry]]:
     return state.hard_state, [entry for entry in state.entries if entry.index > start]
 
 
-def test_a_crash_before_any_operation_loses_nothing_that_was_synced_and_never_refuses(images: list[Image]) -> None:
+def test_a_crash_at_any_operation_is_recoverable_and_loses_no_synced_entry(images: list[Image]) -> None:
     assert len(images) > 80
     opens = 0
     for image in images:
@@ -187,7 +187,7 @@ class ForgetsBytes(MemoryFileSystem):
 
 
 @pytest.mark.parametrize("disk", [ForgetsNames, ForgetsBytes])
-def test_the_checks_above_find_a_sync_that_is_missing(disk: type[MemoryFileSystem]) -> None:
+def test_the_crash_checks_detect_a_missing_sync(disk: type[MemoryFileSystem]) -> None:
     scenario = Scenario(disk)
     scenario.run()
     image = scenario.images[-1]
@@ -248,7 +248,7 @@ def opened_or_damaged(fs: MemoryFileSystem) -> WalContents | WalDamage:
         return damage
 
 
-def test_a_tail_torn_at_every_byte_of_the_last_record_is_cut_off() -> None:
+def test_a_record_torn_at_any_byte_is_truncated() -> None:
     fs, path, states, ends = small_log()
     whole = fs.content(path)
     for torn_at in range(ends[-2], ends[-1]):
@@ -264,7 +264,7 @@ def test_a_tail_torn_at_every_byte_of_the_last_record_is_cut_off() -> None:
             assert expected == (contents.torn.offset if contents.torn else None)
 
 
-def test_a_flip_of_every_bit_is_refused_or_lies_in_a_tail_that_is_cut_off() -> None:
+def test_every_bit_flip_is_detected_or_falls_in_the_truncated_tail() -> None:
     fs, path, states, ends = small_log()
     last = as_read(states[-1], 0)
     cut = 0
@@ -304,7 +304,7 @@ def test_records_after_a_missing_sector_are_truncated() -> None:
     assert contents.torn.size_bytes > 900
 
 
-def test_a_length_beyond_the_file_is_refused_before_anything_is_read() -> None:
+def test_a_length_beyond_the_end_of_the_file_is_rejected_before_reading() -> None:
     fs, path, _, _ = small_log()
     fs.overwrite(path, 0, b"\xff\xff\xff\x7f")
     with pytest.raises(WalDamage, match="header's checksum"):

@@ -44,6 +44,6 @@ def test_without_writeback_support_only_the_sync_runs(tmp_path: Path, monkeypatc
     assert run_barrier(tmp_path, monkeypatch, errno.ENOSYS) == [(0, STEP_BYTES), "sync"]
 
 
-def test_a_failed_step_fails_the_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_writeback_fails_the_barrier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(EngineDamage, match="Input/output error"):
         run_barrier(tmp_path, monkeypatch, errno.EIO)

@@ -31,7 +31,7 @@ async def test_bytes_and_eof_arrive_in_order(autojump_clock) -> None:
         await server.receive_some()
 
 
-async def test_a_full_buffer_makes_its_sender_wait(autojump_clock) -> None:
+async def test_a_full_buffer_blocks_the_sender(autojump_clock) -> None:
     client, server, _ = await connect(MemoryNetwork())
     with trio.move_on_after(1) as scope:
         await client.send_all(bytes(10_000_000))
@@ -41,14 +41,14 @@ async def test_a_full_buffer_makes_its_sender_wait(autojump_clock) -> None:
         await client.wait_send_all_might_not_block()
 
 
-async def test_a_closed_end_breaks_the_sender(autojump_clock) -> None:
+async def test_sending_to_a_closed_peer_fails(autojump_clock) -> None:
     client, server, _ = await connect(MemoryNetwork())
     await server.aclose()
     with pytest.raises(trio.BrokenResourceError):
         await client.send_all(b"x")
 
 
-async def test_a_partition_holds_bytes_back_until_it_heals(autojump_clock, nursery) -> None:
+async def test_a_partition_delays_data_until_it_heals(autojump_clock, nursery) -> None:
     network = MemoryNetwork()
     client, server, _ = await connect(network)
     network.partition("a", "b", one_way=True)
@@ -79,7 +79,7 @@ async def test_dropped_connections_are_broken_at_both_ends(autojump_clock) -> No
             await stream.send_all(b"x")
 
 
-async def test_urls_are_taken_once_and_free_again(autojump_clock) -> None:
+async def test_a_url_is_bound_exclusively_and_can_be_reused_after_closing(autojump_clock) -> None:
     network = MemoryNetwork()
     _, _, listener = await connect(network)
     with pytest.raises(OSError, match="already in use"):

@@ -39,7 +39,7 @@ async def test_client_versions_are_counted_separately(tcp: bool) -> None:
     assert (started.split()[-1], handled.split()[-1]) == ("5", "5"), "the counters must sum over all client versions"
 
 
-async def test_any_number_of_versions_costs_a_bounded_number_of_counters() -> None:
+async def test_counters_for_client_versions_are_bounded() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -49,7 +49,7 @@ async def test_any_number_of_versions_costs_a_bounded_number_of_counters() -> No
     assert (len(counts), sum(counts)) == (32, 100)
 
 
-async def test_messages_are_counted_as_by_go() -> None:
+async def test_messages_are_counted_as_in_grpc_go() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()

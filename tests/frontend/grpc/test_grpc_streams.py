@@ -66,7 +66,7 @@ async def test_an_error_ends_a_watch_with_its_status() -> None:
         assert not answer.trailers, "an error before any message must be a trailers-only response"
 
 
-async def test_a_watcher_that_does_not_read_is_held_at_its_window(tcp: bool) -> None:
+async def test_flow_control_pauses_a_watcher_that_does_not_read(tcp: bool) -> None:
     member = FakeMember()
     async with serving(member, tcp=tcp) as server:
         client = await server.client(takes_data=False)
@@ -86,7 +86,7 @@ async def test_a_watcher_that_does_not_read_is_held_at_its_window(tcp: bool) -> 
         assert len(answer.data) == 65_535
 
 
-async def test_each_keep_alive_is_answered_and_the_end_of_the_requests_ends_the_call() -> None:
+async def test_each_keep_alive_gets_a_response_and_end_of_stream_ends_the_call() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         stream_id = await client.start(KEEP_ALIVE, m.LeaseKeepAliveRequest(ID=1), m.LeaseKeepAliveRequest(ID=2))
@@ -98,7 +98,7 @@ async def test_each_keep_alive_is_answered_and_the_end_of_the_requests_ends_the_
         assert answer.status == (0, "")
 
 
-async def test_a_snapshot_comes_in_pieces() -> None:
+async def test_a_snapshot_is_streamed_in_chunks() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         answer = await client.call(SNAPSHOT, m.SnapshotRequest())
@@ -116,7 +116,7 @@ async def test_an_invalid_request_ends_the_stream() -> None:
         assert answer.status[1].startswith("grpc: failed to unmarshal the received message: ")
 
 
-async def test_health_is_checked_or_watched() -> None:
+async def test_health_check_and_health_watch_are_served() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         answer = await client.call(CHECK, HealthCheckRequest())
@@ -132,7 +132,7 @@ async def test_health_is_checked_or_watched() -> None:
         ]
 
 
-def test_messages_stay_compressed_until_they_are_taken() -> None:
+def test_messages_stay_compressed_until_they_are_read() -> None:
     reader = MessageReader(message_bytes_max=1_000_000, encoding=b"gzip")
     packed = gzip.compress(bytes(1_000_000))
     messages = reader.feed((b"\1" + len(packed).to_bytes(4) + packed) * 100)
@@ -140,7 +140,7 @@ def test_messages_stay_compressed_until_they_are_taken() -> None:
     assert reader.unpack(messages[-1]) == bytes(1_000_000)
 
 
-def test_an_error_is_not_kept_with_its_response() -> None:
+def test_an_error_object_is_not_retained_by_its_response() -> None:
     error = ApiError(Code.UNKNOWN, "only once")
     gone = weakref.ref(error)
     assert trailers(error)
@@ -168,7 +168,7 @@ async def test_a_server_stream_needs_a_request_message(autojump_clock: object) -
         assert "no request message" in text
 
 
-async def test_health_list() -> None:
+async def test_health_list_is_served() -> None:
     async with serving(FakeMember()) as server:
         answer = await (await server.client()).call("/grpc.health.v1.Health/List", b"")
         assert answer.status == (0, "")

@@ -101,7 +101,7 @@ async def test_error_messages_match_etcd(name: str) -> None:
         assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, ""), "the connection must remain usable"
 
 
-async def test_a_compressed_request_is_unpacked_and_bounded() -> None:
+async def test_a_compressed_request_is_decompressed_with_a_size_limit() -> None:
     member = FakeMember()
     async with serving(member) as server:
         client = await server.client()
@@ -132,7 +132,7 @@ async def test_a_compressed_request_is_unpacked_and_bounded() -> None:
         assert await send(packed, "snappy") == (12, 'grpc: Decompressor is not installed for grpc-encoding "snappy"')
 
 
-async def test_a_second_message_is_refused_before_more_come() -> None:
+async def test_a_second_message_in_a_unary_call_is_rejected_immediately() -> None:
     async with serving(FakeMember()) as server:
         client = await server.client()
         one = m.PutRequest(key=b"k")
@@ -213,7 +213,7 @@ async def test_a_reset_cancels_the_call(tcp: bool) -> None:
         await ended.wait()
 
 
-async def test_a_learners_refusal_has_the_code_that_go_clients_retry(tcp: bool) -> None:
+async def test_a_learners_rejection_has_the_code_that_go_clients_retry(tcp: bool) -> None:
     async def refuse() -> None:
         raise ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER)
 
@@ -253,7 +253,7 @@ async def test_others_are_served_while_a_large_message_is_decoded() -> None:
     assert member.services.kv.calls[-1][0] == m.RangeRequest(key=b"k")
 
 
-async def test_a_put_of_a_large_value_takes_no_task_to_be_decoded() -> None:
+async def test_a_large_put_is_decoded_without_spawning_a_task() -> None:
     data = proto_codec.encode(m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7))
     with pytest.raises(StopIteration) as end:
         next(proto_codec.decode_in_steps(m.PutRequest, data))

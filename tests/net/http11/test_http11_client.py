@@ -23,7 +23,7 @@ async def read_until(stream: trio.abc.ReceiveStream, end: bytes) -> bytes:
     return data
 
 
-async def test_a_whole_exchange_and_another_on_the_same_connection() -> None:
+async def test_a_connection_is_reused_for_a_second_request() -> None:
     client, server = make_pair()
 
     async def serve() -> None:
@@ -46,7 +46,7 @@ async def test_a_whole_exchange_and_another_on_the_same_connection() -> None:
     await client.aclose()
 
 
-async def test_a_chunked_body_is_joined_however_it_arrives() -> None:
+async def test_a_chunked_body_is_reassembled_however_it_is_split() -> None:
     client, server = make_pair()
     response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n6\r\nsecond\r\n0\r\n\r\n"
 
@@ -64,7 +64,7 @@ async def test_a_chunked_body_is_joined_however_it_arrives() -> None:
     assert client.reusable
 
 
-async def test_the_request_streams_while_the_response_does() -> None:
+async def test_request_and_response_stream_concurrently() -> None:
     client, server = make_pair()
 
     async def serve() -> None:
@@ -84,7 +84,7 @@ async def test_the_request_streams_while_the_response_does() -> None:
     assert not client.reusable  # the response was not fully read
 
 
-async def test_a_large_body_is_refused_by_its_bound() -> None:
+async def test_a_body_over_the_size_limit_is_rejected() -> None:
     client, server = make_pair()
     await server.send_all(b"HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n01234567890")
     with pytest.raises(BadResponse, match="exceeds the limit of 10 bytes"):
@@ -93,7 +93,7 @@ async def test_a_large_body_is_refused_by_its_bound() -> None:
 
 
 @pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 200", b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab"])
-async def test_a_server_that_closes_in_the_middle(sent: bytes) -> None:
+async def test_a_server_closing_mid_response_is_an_error(sent: bytes) -> None:
     client, server = make_pair()
     if sent:
         await server.send_all(sent)

@@ -9,7 +9,7 @@ from trioetcd.net.http11 import DateField, prepare_head
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_date_headers_and_length_are_per_response(autojump_clock, nursery, is_running) -> None:
+async def test_date_and_content_length_are_set_per_response(autojump_clock, nursery, is_running) -> None:
     date = DateField(trio.current_time)
     if is_running:
         nursery.start_soon(date.run)

@@ -37,7 +37,9 @@ def reader() -> RequestReader:
         (CHUNKED[:-2] + b"Content-Length: 9\r\n\r\n1\r\nd\r\n0\r\n\r\n", "POST", "/", b"d"),
     ],
 )  # fmt: skip
-def test_accepted_requests(reader: RequestReader, data: bytes, method: str, target: str, body: bytes) -> None:
+def test_requests_that_go_accepts_are_accepted(
+    reader: RequestReader, data: bytes, method: str, target: str, body: bytes
+) -> None:
     after = b"GET /after HTTP/1.1\r\nHost: a\r\n\r\n"
     first, second = read(reader, data + after)
     assert (first.method, first.target, first.body) == (method, target, body)
@@ -89,7 +91,7 @@ def test_a_request_is_not_returned_twice(reader: RequestReader) -> None:
         (LINE + HOST + b"\r\nGET / HTTP/2.0\r\nHost: a\r\n\r\n", UNSUPPORTED),
     ],
 )  # fmt: skip
-def test_rejected_requests(reader: RequestReader, data: bytes, text: str) -> None:
+def test_requests_that_go_rejects_are_rejected(reader: RequestReader, data: bytes, text: str) -> None:
     with pytest.raises(BadRequest) as caught:
         read(reader, data)
     assert caught.value.text == text
@@ -99,7 +101,7 @@ def test_rejected_requests(reader: RequestReader, data: bytes, text: str) -> Non
     "data",
     [b"hello\r\n", b"\r\n" + LINE, b"GET / HTTP/2.0\r\n", b"GET  / HTTP/1.1\r\n", b"GET /\r\n", b"GET /" + b"x" * 5000],
 )
-def test_non_http_input(reader: RequestReader, data: bytes) -> None:
+def test_non_http_input_is_rejected(reader: RequestReader, data: bytes) -> None:
     with pytest.raises(NotHttp):
         read(reader, data)
 
@@ -115,7 +117,7 @@ def test_non_http_input(reader: RequestReader, data: bytes) -> None:
         (b"1\r\na\r\n0\r\nA b\r\n\r\n", 'malformed MIME header: missing colon: "A b"'),
     ],
 )
-def test_invalid_bodies(reader: RequestReader, body: bytes, text: str) -> None:
+def test_invalid_bodies_are_rejected(reader: RequestReader, body: bytes, text: str) -> None:
     [request] = read(reader, CHUNKED)
     assert not request.complete
     reader.feed(body)
@@ -123,7 +125,7 @@ def test_invalid_bodies(reader: RequestReader, body: bytes, text: str) -> None:
     assert str(reader.error) == text
 
 
-def test_a_body_that_came_with_its_head(reader: RequestReader) -> None:
+def test_a_body_that_arrives_with_its_headers_is_read(reader: RequestReader) -> None:
     reader.feed(CHUNKED + b"1\r\na\r\nzz\r\n")
     request = reader.take()
     assert request is not None
@@ -132,7 +134,7 @@ def test_a_body_that_came_with_its_head(reader: RequestReader) -> None:
     assert str(reader.error) == "invalid byte in chunk length"
 
 
-def test_a_body_that_breaks_after_its_first_chunk(reader: RequestReader) -> None:
+def test_a_body_that_is_invalid_after_its_first_chunk_is_rejected(reader: RequestReader) -> None:
     [request] = read(reader, CHUNKED + b"1\r\na\r\n")
     reader.feed(b"zz\r\n")
     assert isinstance(reader.error, BadBody)

@@ -86,7 +86,7 @@ def test_the_cache_matches_exactly_one_complete_request() -> None:
     assert reader.take_known(post(b"four")) is None, "the cache must not match in the middle of another request"
 
 
-def test_cached_headers_inside_a_body_stay_body() -> None:
+def test_a_body_that_looks_like_cached_headers_is_read_as_a_body() -> None:
     reader = make_reader()
     inner = post(b"inner")
     read(reader, inner)
@@ -98,7 +98,7 @@ def test_cached_headers_inside_a_body_stay_body() -> None:
     assert body_of(request) == inner
 
 
-def test_cached_headers_after_a_broken_message_are_not_served() -> None:
+def test_cached_headers_after_an_invalid_message_are_not_served() -> None:
     reader = make_reader()
     read(reader, post(b"known"))
     reader.feed(b"no HTTP at all\r\n\r\n")
@@ -138,7 +138,7 @@ def test_the_cache_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_any_stream_in_any_pieces_is_read_alike(seed: int) -> None:
+def test_parsing_does_not_depend_on_how_input_is_split(seed: int) -> None:
     random = Random(seed)
     kinds = [
         post(b"abc"),

@@ -55,7 +55,7 @@ async def rig(reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig]) 
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-async def test_the_task_serves_a_handed_back_request(rig: Rig, *, is_late: bool) -> None:
+async def test_the_connection_task_serves_a_request_that_the_inline_path_returns(rig: Rig, *, is_late: bool) -> None:
     for _ in range(2):
         if is_late:
             call = await rig.begin_one()
@@ -70,7 +70,7 @@ async def test_the_task_serves_a_handed_back_request(rig: Rig, *, is_late: bool)
 
 
 @pytest.mark.parametrize("ends_first", [False, True])
-async def test_a_handed_back_request_is_served_after_a_half_close(rig: Rig, *, ends_first: bool) -> None:
+async def test_a_request_returned_to_the_task_is_served_after_a_half_close(rig: Rig, *, ends_first: bool) -> None:
     call = await rig.begin_one()
     if ends_first:
         rig.peer.shutdown(socket.SHUT_WR)
@@ -81,7 +81,7 @@ async def test_a_handed_back_request_is_served_after_a_half_close(rig: Rig, *, e
     assert await ends(rig)
 
 
-async def test_later_requests_wait_for_a_handed_back_one(rig: Rig) -> None:
+async def test_later_requests_wait_for_one_that_was_returned_to_the_task(rig: Rig) -> None:
     rig.handling = trio.Event()
     rig.send(post(b"back"))
     await wait_all_tasks_blocked()
@@ -130,7 +130,7 @@ async def test_a_declined_request_is_served_by_the_task_and_counted_once(rig: Ri
         (post(b"now", b"Connection: keep-alive", version=b"1.0"), b"Connection: keep-alive\r\n"),
     ],
 )
-async def test_requests_that_may_close_use_the_task(
+async def test_requests_that_may_close_the_connection_are_served_by_the_task(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], request_bytes: bytes, extra: bytes
 ) -> None:
     for _ in range(2):  # the second connection sends headers that were seen before
@@ -140,7 +140,7 @@ async def test_requests_that_may_close_use_the_task(
         assert await ends(rig) is (b"keep-alive" not in extra)
 
 
-async def test_without_a_reader_the_task_serves_all() -> None:
+async def test_without_an_epoll_reader_the_task_serves_all_requests() -> None:
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(theirs, date=DATE)
     for _ in range(2):
@@ -150,7 +150,7 @@ async def test_without_a_reader_the_task_serves_all() -> None:
         await connection.respond_prepared(HEAD, b"")
 
 
-async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
+async def test_an_inline_handler_exception_is_raised_in_the_connection_task(rig: Rig) -> None:
     """The exception propagates like one from a handler, and does not crash the reader shared by all connections."""
     rig.send(post(b"broken-"))
     assert await ends(rig)
@@ -160,7 +160,7 @@ async def test_a_defect_is_raised_in_the_task(rig: Rig) -> None:
 # -- input that arrives before the response
 
 
-async def test_pipelined_requests_wait_for_the_answer_and_keep_their_order(rig: Rig) -> None:
+async def test_pipelined_requests_wait_for_the_pending_response_and_stay_in_order(rig: Rig) -> None:
     call = await rig.begin_one()
     for body in (b"abc", b"four", b"now"):
         rig.send(post(body))
@@ -175,7 +175,7 @@ async def test_pipelined_requests_wait_for_the_answer_and_keep_their_order(rig: 
 
 
 @pytest.mark.parametrize("answered_first", [True, False])
-async def test_an_answer_and_the_next_request_in_one_turn(
+async def test_a_response_and_the_next_request_can_share_a_scheduler_turn(
     rig: Rig, reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], *, answered_first: bool
 ) -> None:
     """The next request may wake the task, which then runs after the response has been sent."""
@@ -200,7 +200,7 @@ async def test_pipelined_garbage_is_rejected_after_the_response(rig: Rig) -> Non
     assert await ends(rig)
 
 
-async def test_a_client_that_leaves_behind_a_pipelined_request_is_noticed(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_disconnect_after_a_pipelined_request_is_detected(rig: Rig, autojump_clock: MockClock) -> None:
     """The task does not read while it waits for the response, so another task must detect the disconnect."""
     call = await rig.begin_one()
     rig.send(post(b"now"))
@@ -224,7 +224,7 @@ async def test_pipelined_requests_read_by_the_disconnect_watcher_are_served(
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
-async def test_a_request_that_fills_the_buffer(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_request_that_fills_the_read_buffer_is_served(rig: Rig, autojump_clock: MockClock) -> None:
     """Edge-triggered epoll does not report data that is left over after a read fills the buffer."""
     size = 65_536 - len(post(b"." * 65_000)) + 65_000
     assert len(post(b"now" + b"." * (size - 3))) == 65_536
@@ -260,7 +260,7 @@ async def test_responses_to_pending_requests_are_flushed_together(
 
 
 @pytest.mark.parametrize("body", [b"now", b"four", b"long"])
-async def test_a_request_that_arrives_with_eof(rig: Rig, body: bytes) -> None:
+async def test_a_request_that_arrives_with_eof_is_served(rig: Rig, body: bytes) -> None:
     rig.send(post(body))
     rig.peer.shutdown(socket.SHUT_WR)
     await wait_all_tasks_blocked()
@@ -271,7 +271,7 @@ async def test_a_request_that_arrives_with_eof(rig: Rig, body: bytes) -> None:
     assert [call.abandoned for call in rig.calls] == [0] * len(rig.calls)
 
 
-async def test_a_half_close_during_a_response(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_half_close_during_a_response_is_handled(rig: Rig, autojump_clock: MockClock) -> None:
     call = await rig.begin_one()
     rig.peer.shutdown(socket.SHUT_WR)
     await trio.sleep(0.2)
@@ -291,7 +291,7 @@ async def test_eof_abandons_a_pending_request(rig: Rig, autojump_clock: MockCloc
     assert await rig.received() == b""
 
 
-async def test_a_reset_while_a_request_waits_abandons_it(
+async def test_a_reset_abandons_a_pending_request(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(socket, "socketpair", tcp_pair)
@@ -343,7 +343,7 @@ async def test_cancellation_abandons_a_pending_request_once_when_pipelined(rig: 
     assert call.abandoned == 1
 
 
-async def test_an_answer_in_the_turn_of_a_cancellation_arrives(rig: Rig) -> None:
+async def test_a_response_sent_in_the_same_turn_as_a_cancellation_is_delivered(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.scope.cancel()
     call.answer()
@@ -353,7 +353,7 @@ async def test_an_answer_in_the_turn_of_a_cancellation_arrives(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("pipelined", [b"", post(b"now")])
-async def test_finish_makes_the_pending_request_the_last(rig: Rig, pipelined: bytes) -> None:
+async def test_finish_closes_the_connection_after_the_pending_request(rig: Rig, pipelined: bytes) -> None:
     call = await rig.begin_one()
     rig.connection.finish()
     rig.send(pipelined)
@@ -364,7 +364,7 @@ async def test_finish_makes_the_pending_request_the_last(rig: Rig, pipelined: by
     assert await ends(rig)
 
 
-async def test_after_finish_nothing_is_begun(rig: Rig) -> None:
+async def test_no_request_starts_after_finish(rig: Rig) -> None:
     rig.connection.finish()
     assert await rig.exchange(post(b"now")) == b""
     assert await ends(rig)
@@ -374,7 +374,7 @@ async def test_after_finish_nothing_is_begun(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_a_large_answer_is_sent_as_the_client_reads(rig: Rig, at_once: bool) -> None:
+async def test_a_large_response_is_sent_as_the_client_reads(rig: Rig, at_once: bool) -> None:
     body = bytes(range(256)) * (LARGE // 256)
     rig.now_body = body
     rig.send(post(b"now" if at_once else b"slow"))
@@ -387,7 +387,7 @@ async def test_a_large_answer_is_sent_as_the_client_reads(rig: Rig, at_once: boo
     assert not rig.stream.unsent
 
 
-async def test_a_full_socket_takes_the_answer_later(rig: Rig) -> None:
+async def test_a_response_to_a_full_socket_is_sent_later(rig: Rig) -> None:
     call = await rig.begin_one()
     filled = rig.fill()
     call.answer(b"result")
@@ -396,7 +396,7 @@ async def test_a_full_socket_takes_the_answer_later(rig: Rig) -> None:
     assert await rig.read_until(filled + len(ok(b"result"))) == b"f" * filled + ok(b"result")
 
 
-async def test_nothing_is_begun_while_an_answer_waits_for_the_client(rig: Rig) -> None:
+async def test_no_request_starts_while_a_response_is_blocked_on_the_client(rig: Rig) -> None:
     """Otherwise responses would pile up for a client that does not read."""
     call = await rig.begin_one()
     call.answer(b"l" * LARGE)
@@ -426,7 +426,9 @@ async def test_a_large_response_is_not_truncated_by_eof(rig: Rig, autojump_clock
 
 
 @pytest.mark.parametrize("gives_up", ["the client", "the server"])
-async def test_a_never_read_response_ends_the_connection(rig: Rig, autojump_clock: MockClock, gives_up: str) -> None:
+async def test_the_connection_closes_if_the_client_never_reads_the_response(
+    rig: Rig, autojump_clock: MockClock, gives_up: str
+) -> None:
     call = await rig.begin_one()
     call.answer(b"l" * LARGE)
     rig.peer.shutdown(socket.SHUT_WR)
@@ -440,7 +442,7 @@ async def test_a_never_read_response_ends_the_connection(rig: Rig, autojump_cloc
 # -- deadlines
 
 
-async def test_a_connection_that_idles_after_a_begun_request_is_ended(
+async def test_the_idle_timeout_applies_after_an_inline_request(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -467,7 +469,7 @@ async def test_slow_headers_after_an_inline_request_time_out(
     assert await ends(rig)
 
 
-async def test_a_request_that_waits_is_not_idle(
+async def test_a_pending_request_prevents_the_idle_timeout(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -478,7 +480,7 @@ async def test_a_request_that_waits_is_not_idle(
     assert await rig.received() == ok(b"slow")
 
 
-async def test_a_connection_whose_requests_are_answered_inline_is_not_idle(
+async def test_inline_requests_reset_the_idle_timeout(
     reader: EpollReader, nursery: trio.Nursery, open_rigs: list[Rig], autojump_clock: MockClock
 ) -> None:
     rig = await start(reader, nursery, Limits(head_seconds=10, idle_seconds=60))
@@ -493,7 +495,7 @@ async def test_a_connection_whose_requests_are_answered_inline_is_not_idle(
     assert await ends(rig)
 
 
-async def test_a_connection_that_is_told_to_finish_starts_no_inline_request(rig: Rig) -> None:
+async def test_a_finishing_connection_starts_no_inline_request(rig: Rig) -> None:
     await rig.exchange(post(b"long.1"))
     assert await rig.exchange(post(b"now..1")) == ok(b"now..1")
     rig.connection.finish()
@@ -501,7 +503,7 @@ async def test_a_connection_that_is_told_to_finish_starts_no_inline_request(rig:
     assert rig.inline_bodies == [b"now..1"]
 
 
-async def test_a_handler_that_waits_for_departure_late_takes_over_from_the_reaper(
+async def test_a_handler_can_take_over_disconnect_detection_from_the_reaper(
     rig: Rig, autojump_clock: MockClock
 ) -> None:
     """A watch waits for a disconnect late if it first waits for an election. Only one task may wait on a socket."""
@@ -516,7 +518,7 @@ async def test_a_handler_that_waits_for_departure_late_takes_over_from_the_reape
     assert await rig.exchange(post(b"now")) == ok(b"now")
 
 
-async def test_a_second_reader_of_a_socket_is_refused(rig: Rig) -> None:
+async def test_a_second_reader_on_a_socket_is_rejected(rig: Rig) -> None:
     with pytest.raises(trio.BusyResourceError), trio.fail_after(5):
         await rig.stream.receive_some()
     assert await rig.exchange(post(b"now")) == ok(b"now")

@@ -72,7 +72,7 @@ async def converse(rig: Rig, bodies: list[bytes], random: Random) -> list[bytes]
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_every_request_is_answered_once_and_in_its_turn(autojump_clock: MockClock, seed: int) -> None:
+async def test_every_request_gets_one_response_in_order(autojump_clock: MockClock, seed: int) -> None:
     """Pipelining, fragmentation, response timing and the client's reads are all random."""
     random = Random(seed)
     kinds = random.choices([b"now", b"slow", b"long"], k=60)

@@ -63,7 +63,7 @@ def test_chunk_boundaries_do_not_matter(sent: list[tuple[str, bytes | list[bytes
 
 
 @given(pieces=fragments)
-def test_noise_is_refused_and_nothing_else_happens(pieces: list[bytes]) -> None:
+def test_random_input_raises_only_http_error(pieces: list[bytes]) -> None:
     reader = make_reader()
     with suppress(HttpError):
         for piece in pieces:
@@ -73,7 +73,7 @@ def test_noise_is_refused_and_nothing_else_happens(pieces: list[bytes]) -> None:
                 continue
 
 
-def test_connect_is_a_method_like_others() -> None:
+def test_connect_is_parsed_like_any_other_method() -> None:
     reader = make_reader()
     reader.feed(b"CONNECT /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
     request = reader.take()

@@ -53,7 +53,7 @@ def expected(body: bytes, extra: bytes = b"") -> bytes:
     return b"HTTP/1.1 200 OK\r\n%b%bContent-Length: %d\r\n\r\n%b" % (extra, DATE_LINE, len(body), body)
 
 
-async def test_a_request_whole_in_one_piece() -> None:
+async def test_a_request_received_in_one_read_is_served() -> None:
     peer = Peer()
     await peer.send(
         b"POST /a%20b?q=1&r HTTP/1.1\r\nHost: a\r\nX-A: 1\r\nx-a: 2\r\nX-Empty:\r\nContent-Length: 4\r\n\r\nbody"
@@ -68,7 +68,7 @@ async def test_a_request_whole_in_one_piece() -> None:
     assert await peer.received() == expected(b"hi", b"X-B: 3\r\n")
 
 
-async def test_a_request_byte_by_byte() -> None:
+async def test_a_request_received_byte_by_byte_is_served() -> None:
     peer = Peer()
     data = b"POST /abc HTTP/1.1\r\nHost: example\r\nX-Long-Name: some value\r\nContent-Length: 5\r\n\r\nhello"
 
@@ -88,7 +88,7 @@ async def test_a_request_byte_by_byte() -> None:
         await peer.connection.respond(200, [], b"")
 
 
-async def test_no_content_has_no_length() -> None:
+async def test_a_204_response_has_no_content_length() -> None:
     """RFC 9110, section 8.6: a 204 response must not have a Content-Length."""
     peer = Peer()
     await peer.send(GET)
@@ -109,7 +109,7 @@ async def test_pipelined_requests_are_answered_in_order() -> None:
     assert await peer.received() == expected(b"/path") + expected(b"/2") + expected(b"/3")
 
 
-async def test_a_bad_request_after_good_ones_waits_for_its_turn() -> None:
+async def test_an_invalid_pipelined_request_is_rejected_after_earlier_responses() -> None:
     peer = Peer()
     await peer.send(GET + b"nonsense\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -122,7 +122,7 @@ async def test_a_bad_request_after_good_ones_waits_for_its_turn() -> None:
     assert await peer.connection.next_request() is None
 
 
-async def test_chunked_bodies() -> None:
+async def test_chunked_bodies_are_read() -> None:
     peer = Peer()
     head = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     await peer.send(head + b"3\r\nabc\r\n2;ext=1\r\nde\r\n0\r\nTrailer: x\r\n\r\n" + GET)
@@ -136,7 +136,7 @@ async def test_chunked_bodies() -> None:
     assert following.headers == {b"host": b"a"}
 
 
-async def test_a_body_read_as_it_arrives_while_the_response_streams() -> None:
+async def test_the_request_body_can_be_read_while_the_response_streams() -> None:
     peer = Peer()
     connection = peer.connection
     await peer.send(b"POST /v3/watch HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -158,7 +158,7 @@ async def test_a_body_read_as_it_arrives_while_the_response_streams() -> None:
     assert await connection.next_request() is not None
 
 
-async def test_a_stream_that_ends_before_its_request_ends_the_connection() -> None:
+async def test_a_response_that_ends_before_the_request_body_closes_the_connection() -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -169,7 +169,7 @@ async def test_a_stream_that_ends_before_its_request_ends_the_connection() -> No
     assert await peer.connection.next_request() is None
 
 
-async def test_http_1_0_gets_no_chunks_and_ends_unless_it_asked() -> None:
+async def test_http_1_0_is_not_chunked_and_closes_without_keep_alive() -> None:
     peer = Peer()
     await peer.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -196,7 +196,7 @@ async def test_connection_close_is_honored() -> None:
     assert await peer.connection.next_request() is None
 
 
-async def test_expect_continue_is_answered_when_the_body_is_wanted() -> None:
+async def test_100_continue_is_sent_when_the_handler_reads_the_body() -> None:
     peer = Peer()
     head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
     await peer.send(head)
@@ -247,7 +247,7 @@ async def test_an_unread_body_is_skipped() -> None:
 @pytest.mark.parametrize(
     "framing", [b"Content-Length: 11\r\n\r\n", b"Transfer-Encoding: chunked\r\n\r\nb\r\n01234567890\r\n0\r\n\r\n"]
 )
-async def test_a_body_beyond_the_limit_is_refused(framing: bytes) -> None:
+async def test_a_body_over_the_size_limit_is_rejected(framing: bytes) -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\n" + framing)
     assert await peer.connection.next_request() is not None
@@ -256,7 +256,7 @@ async def test_a_body_beyond_the_limit_is_refused(framing: bytes) -> None:
     assert (caught.value.size, caught.value.limit) == (11, 10)
 
 
-async def test_a_body_in_many_pieces_is_put_together_as_they_come(nursery: trio.Nursery) -> None:
+async def test_a_fragmented_body_is_assembled_incrementally(nursery: trio.Nursery) -> None:
     """Reprocessing earlier chunks for each new one would take quadratic time."""
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -308,7 +308,7 @@ async def test_non_http_input_gets_no_response(data: bytes) -> None:
         await peer.connection.next_request()
 
 
-async def test_a_broken_chunk_is_refused_where_it_is_read() -> None:
+async def test_an_invalid_chunk_is_rejected_when_it_is_read() -> None:
     peer = Peer()
     await peer.send(b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert await peer.connection.next_request() is not None
@@ -317,7 +317,7 @@ async def test_a_broken_chunk_is_refused_where_it_is_read() -> None:
         await peer.connection.read_body(100)
 
 
-async def test_the_client_leaves_in_the_middle() -> None:
+async def test_a_disconnect_mid_request_is_handled() -> None:
     for sent in (b"", b"GET / HT"):
         peer = Peer()
         if sent:
@@ -371,7 +371,7 @@ async def test_head_requests_get_only_headers() -> None:
     assert answer.endswith(b"Content-Length: 19\r\n\r\n")
 
 
-async def test_finish_lets_no_request_follow() -> None:
+async def test_no_request_is_served_after_finish() -> None:
     peer = Peer()
     await peer.send(GET + GET)
     assert await peer.connection.next_request() is not None
@@ -431,7 +431,7 @@ async def test_slow_headers_and_idle_connections_time_out(autojump_clock: MockCl
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["idle", "its request waits"])
-async def test_quiet_connections_are_not_polled(
+async def test_idle_connections_are_not_polled(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, waits: bool
 ) -> None:
     looks = 0
@@ -490,7 +490,7 @@ async def test_simultaneous_timeouts_are_handled_in_batches(autojump_clock: Mock
     assert max(ended_in.values()) == CALLS_PER_ITERATION
 
 
-async def test_a_client_that_leaves_cancels_the_request_that_waits(autojump_clock: MockClock) -> None:
+async def test_a_disconnect_cancels_the_pending_request(autojump_clock: MockClock) -> None:
     peer = Peer()
     async with guarded(peer, trio.sleep_forever) as ended:
         await peer.send(GET)
@@ -538,7 +538,7 @@ class Unhurried(trio.abc.Stream):
         await self._stream.aclose()
 
 
-async def test_a_request_that_comes_while_its_reader_changes_is_served() -> None:
+async def test_a_request_that_arrives_during_a_reader_handoff_is_served() -> None:
     """The task that watches for disconnects reads the request just as it is cancelled."""
     theirs, ours = memory_stream_pair()
     connection = ServerConnection(Unhurried(theirs), date=DATE)

@@ -98,7 +98,7 @@ def test_goaway_identifies_unprocessed_requests() -> None:
     assert [stream.is_untouched for stream in news] == [True, False]
 
 
-def test_a_limit_of_streams_is_kept() -> None:
+def test_the_concurrent_stream_limit_is_respected() -> None:
     client, _ = opened(f.settings({f.Setting.MAX_CONCURRENT_STREAMS: 3}))
     client.open(REQUEST, b"", ends=True, is_fully_read=True)
     assert not client.can_open
@@ -193,7 +193,7 @@ def test_a_header_block_may_be_empty() -> None:
     assert client.fault is None
 
 
-def test_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
+def test_header_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
     larger_table, added = b"\x20\x3f\xe1\x1f", b"\x40\x01a\x01%d"  # table size 0, then 4096; an indexed field
     newest = b"\xbe"
     client, _ = opened()
@@ -216,7 +216,7 @@ def test_an_empty_end_stream_is_sent_despite_a_negative_window() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_a_server_sends_is_a_response_or_a_fault(seed: int) -> None:
+def test_random_server_frames_raise_no_exception(seed: int) -> None:
     random = Random(seed)
     client, server = ClientConnection(), Echo(random, window=65_535)
     client.receive(server.http.data_to_send())

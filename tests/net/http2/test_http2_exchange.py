@@ -28,7 +28,7 @@ HEAD_FIELDS = [(":status", "200"), ("content-type", "text/x")]
 TRAILING_FIELDS = [("state", "0"), ("reason", "")]
 
 
-def test_a_whole_request_is_one_event_and_its_answer_one_piece() -> None:
+def test_a_complete_request_is_one_event_and_its_response_one_write() -> None:
     pair = Pair(echo)
     first, second = pair.request(b"hello"), pair.request(b"again")
     pair.exchange()
@@ -41,7 +41,7 @@ def test_a_whole_request_is_one_event_and_its_answer_one_piece() -> None:
     assert pair.server.streams == {}
 
 
-def test_headers_and_the_varying_field() -> None:
+def test_headers_are_decoded_with_a_varying_field() -> None:
     pair = Pair(echo)
     for deadline in ("1S", "2S"):
         pair.request(b"x", token="abc", deadline=deadline)
@@ -59,7 +59,7 @@ def test_headers_and_the_varying_field() -> None:
     assert second.head.first(b"token") == b"abc"
 
 
-def test_repeated_blocks_are_indexed() -> None:
+def test_repeated_header_blocks_are_indexed() -> None:
     pair = Pair()
     sizes = []
     for number in range(4):
@@ -78,7 +78,7 @@ def test_repeated_blocks_are_indexed() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 100, 4096, 1 << 20])
-def test_a_client_may_change_its_table(size: int) -> None:
+def test_a_client_may_resize_its_hpack_table(size: int) -> None:
     pair = Pair(echo)
     for _ in range(2):
         for _ in range(2):
@@ -89,7 +89,7 @@ def test_a_client_may_change_its_table(size: int) -> None:
     assert [event.headers for event in pair.events(h2.events.TrailersReceived)] == 4 * [TRAILING_FIELDS]
 
 
-def test_requests_before_our_settings_came_are_read_with_their_table() -> None:
+def test_requests_sent_before_our_settings_use_the_initial_hpack_table() -> None:
     pair = Pair(echo)
     pair.request(b"a", token="secret")
     pair.request(b"b", token="secret")  # encoded as a table index
@@ -98,7 +98,7 @@ def test_requests_before_our_settings_came_are_read_with_their_table() -> None:
         assert event.head.first(b"token") == b"secret"
 
 
-def test_a_large_body_comes_in_pieces_that_are_credited_when_taken() -> None:
+def test_a_large_body_arrives_in_chunks_that_are_credited_when_consumed() -> None:
     received = bytearray()
 
     def serve(server: ServerConnection, event: Event) -> None:
@@ -125,7 +125,7 @@ def test_a_large_body_comes_in_pieces_that_are_credited_when_taken() -> None:
     assert pair.answers() == {stream_id: b"3000000"}
 
 
-def test_whole_requests_of_several_frames_are_credited_when_answered() -> None:
+def test_complete_multi_frame_requests_are_credited_on_response() -> None:
     pair = Pair(lambda server, event: server.respond(event, HEAD, b"", TRAILERS) if isinstance(event, Stream) else None)
     pair.exchange()
     for _ in range(40):  # 1.9 MB, against a connection window of 1 MiB
@@ -289,7 +289,7 @@ def test_gos_bdp_ping_ack_is_delayed_unless_data_waits_for_a_window() -> None:
     assert len(pair.events(h2.events.PingAckReceived)) == 2
 
 
-def test_pings_without_traffic_in_between_are_counted() -> None:
+def test_consecutive_pings_without_traffic_are_counted() -> None:
     pair = Pair(echo)
     pair.exchange()
     for number in range(3):
@@ -312,7 +312,7 @@ def test_pings_without_traffic_in_between_are_counted() -> None:
     assert pair.server_events[-1] == PingAcked(b"from us.")
 
 
-def test_each_frame_of_a_long_answer_may_be_answered_with_a_ping() -> None:
+def test_a_client_may_ping_after_each_frame_of_a_long_response() -> None:
     pair = Pair()
     stream_id = pair.request(b"x")
     pair.exchange()

@@ -76,7 +76,7 @@ CONNECTION_FAULTS = {
 
 
 @pytest.mark.parametrize("name", CONNECTION_FAULTS)
-def test_a_fault_of_the_connection_ends_it(name: str) -> None:
+def test_a_connection_error_closes_the_connection(name: str) -> None:
     frames, code = CONNECTION_FAULTS[name]
     server, _ = opened(frames)
     assert server.fault is not None
@@ -134,7 +134,7 @@ def test_non_http2_input_is_reported() -> None:
     assert goaway_code(server) == E.PROTOCOL_ERROR
 
 
-def test_settings_come_first() -> None:
+def test_the_first_frame_must_be_settings() -> None:
     server = make_server()
     server.receive(PREFACE + f.ping(bytes(8)))
     assert goaway_code(server) == E.PROTOCOL_ERROR
@@ -164,7 +164,7 @@ def test_trailers_without_end_stream_are_an_error_after_a_reset_too() -> None:
     assert goaway_code(server) == E.PROTOCOL_ERROR
 
 
-def test_a_client_that_keeps_the_table_of_the_initial_size_is_served() -> None:
+def test_a_client_that_keeps_the_initial_hpack_table_size_is_served() -> None:
     server, events = opened(f.frame(f.SETTINGS, f.ACK, 0, b""), headers(1, data=b"\x3f\xe1\x1f" + block()))
     assert server.fault is None
     assert len(events) == 1
@@ -179,7 +179,7 @@ def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("ended_by", ["client", "server"])
-def test_overhead_in_proportion_to_requests_is_never_limited(ended_by: str) -> None:
+def test_control_frames_in_proportion_to_requests_are_never_rate_limited(ended_by: str) -> None:
     server, _ = opened(headers(1))
     fields = block()
     streams = server.receive(b"".join(headers(n, end=False, data=fields) for n in range(3, 12_003, 2)))
@@ -194,7 +194,7 @@ def test_overhead_in_proportion_to_requests_is_never_limited(ended_by: str) -> N
     assert list(server.streams) == [1]
 
 
-def test_repeated_resets_of_one_stream_are_limited() -> None:
+def test_repeated_resets_of_one_stream_are_rate_limited() -> None:
     clock = Clock()
     server, _ = opened(headers(1), f.rst_stream(1, E.CANCEL) * 1000, clock=clock)
     clock.now += 1
@@ -215,7 +215,7 @@ def test_repeated_resets_of_one_stream_are_limited() -> None:
         f.window_update(1, 1),
     ],
 )
-def test_frames_that_carry_nothing_are_limited(chore: bytes) -> None:
+def test_empty_frames_are_rate_limited(chore: bytes) -> None:
     server, _ = opened(headers(1, end=False), chore * 900)
     assert server.fault is None
     server.receive(chore * 200)
@@ -231,7 +231,7 @@ def test_the_header_cache_is_bounded() -> None:
     assert len(heads) == 4096
 
 
-def test_the_varying_field_is_not_matched_inside_a_value() -> None:
+def test_the_varying_field_is_not_matched_inside_another_header_value() -> None:
     heads = HeaderBlockCache(varying=b"deadline")
     mark = b"\x40\x08deadline\x02"  # the encoded prefix of the field
     inside = block() + b"\x00\x01a" + bytes((len(mark) + 2,)) + mark + b"1S"

@@ -17,7 +17,7 @@ async def make_listener() -> tuple[BurstListener, tuple[str, int]]:
     return BurstListener(listener), address
 
 
-async def test_connections_that_wait_are_handed_out_in_one_turn() -> None:
+async def test_pending_connections_are_accepted_in_one_scheduler_turn() -> None:
     listener, (host, port) = await make_listener()
     async with listener:
         clients = [await trio.open_tcp_stream(host, port) for _ in range(5)]
@@ -33,7 +33,7 @@ async def test_connections_that_wait_are_handed_out_in_one_turn() -> None:
             await accepted.aclose()
 
 
-async def test_the_next_connection_is_waited_for(nursery: trio.Nursery) -> None:
+async def test_accept_waits_for_the_next_connection(nursery: trio.Nursery) -> None:
     listener, (host, port) = await make_listener()
     async with listener:
         accepted: list[trio.SocketStream] = []
@@ -89,6 +89,6 @@ async def test_a_connection_error_does_not_stop_the_listener(autojump_clock: Moc
     assert [error.errno for error in reported] == [getattr(errno, name)]
 
 
-async def test_a_broken_listener_is_an_error() -> None:
+async def test_a_broken_listener_raises() -> None:
     with pytest.raises(OSError, match="accept failed"):
         await accept(Failing(errno.EBADF), report=print)

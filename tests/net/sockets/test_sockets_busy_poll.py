@@ -70,7 +70,7 @@ def test_cpu_contention_pauses_polling(machine: Machine, poll: BusyPoll) -> None
     assert machine.looks(poll) > 0
 
 
-def test_lasting_contention_backs_off_exponentially(machine: Machine, poll: BusyPoll) -> None:
+def test_sustained_contention_backs_off_exponentially(machine: Machine, poll: BusyPoll) -> None:
     pauses = []
     machine.yield_seconds = 0.003
     for _ in range(7):

@@ -27,7 +27,7 @@ def port():
         yield listener.getsockname()[1]
 
 
-async def test_each_step_gets_the_full_timeout(autojump_clock) -> None:
+async def test_each_dial_step_gets_the_full_timeout(autojump_clock) -> None:
     async def exchange() -> None:
         with step_timeout(2, "the first step"):
             await trio.sleep(1.5)
@@ -41,7 +41,7 @@ async def test_each_step_gets_the_full_timeout(autojump_clock) -> None:
     assert trio.current_time() == 13.5
 
 
-async def test_a_timeout_names_the_lookup(autojump_clock) -> None:
+async def test_a_timeout_error_names_the_dns_lookup(autojump_clock) -> None:
     NameServer({}, seconds=math.inf)
     with pytest.raises(TimeoutError, match="DNS lookup of peer did not finish within 15 s"), step_timeout(2, "dialing"):
         await TcpDialer().dial("http://peer:1")
@@ -55,7 +55,7 @@ async def test_a_timeout_names_the_tls_handshake_after_a_slow_lookup(autojump_cl
         await dialer.dial(f"https://peer:{port}")
 
 
-async def test_a_retry_joins_the_lookup_that_timed_out(autojump_clock) -> None:
+async def test_a_retry_reuses_the_pending_lookup_that_timed_out(autojump_clock) -> None:
     server = NameServer({"peer": ["10.0.0.1"]}, seconds=3)
     with trio.move_on_after(2):
         await addresses_of("peer")
@@ -80,7 +80,7 @@ async def test_the_previous_address_is_used_only_while_dns_is_slow(autojump_cloc
     assert await addresses_of("peer") == ("10.0.0.4",)
 
 
-async def test_a_deleted_name_is_forgotten(autojump_clock) -> None:
+async def test_the_cached_address_of_a_deleted_name_is_dropped(autojump_clock) -> None:
     server = NameServer({"peer": ["10.0.0.1"]})
     await addresses_of("peer")
     del server.records["peer"]

@@ -74,14 +74,16 @@ async def test_data_received_while_idle_is_kept_for_the_next_read(
             assert await stream.receive_some() == word
 
 
-async def test_more_than_a_buffer_is_read_without_another_edge(stream: LeanSocketStream, peer: socket.socket) -> None:
+async def test_data_larger_than_the_buffer_is_read_without_another_epoll_event(
+    stream: LeanSocketStream, peer: socket.socket
+) -> None:
     peer.sendall(b"x" * 100)
     with trio.fail_after(5):
         pieces = [await stream.receive_some(30) for _ in range(4)]
     assert [len(piece) for piece in pieces] == [30, 30, 30, 10]
 
 
-async def test_eof_with_the_last_data_is_seen(stream: LeanSocketStream, peer: socket.socket) -> None:
+async def test_eof_that_arrives_with_the_last_data_is_detected(stream: LeanSocketStream, peer: socket.socket) -> None:
     peer.sendall(b"last words")
     peer.shutdown(socket.SHUT_WR)
     with trio.fail_after(5):
@@ -100,7 +102,7 @@ async def test_eof_alone_wakes_the_reader(stream: LeanSocketStream, peer: socket
         assert await stream.receive_some() == b""
 
 
-async def test_a_cancelled_wait_loses_nothing(stream: LeanSocketStream, peer: socket.socket) -> None:
+async def test_a_cancelled_wait_loses_no_data(stream: LeanSocketStream, peer: socket.socket) -> None:
     with trio.move_on_after(0.01) as scope:
         await stream.receive_some()
     assert scope.cancelled_caught
@@ -119,7 +121,7 @@ async def test_closing_wakes_the_reader(stream: LeanSocketStream, nursery: trio.
         await stream.receive_some()
 
 
-async def test_a_reused_descriptor_starts_fresh(reader: EpollReader) -> None:
+async def test_a_reused_descriptor_has_no_stale_state(reader: EpollReader) -> None:
     """A closed socket's readiness must not carry over to a new socket with the same descriptor."""
     for _ in range(3):
         ours, theirs = socket.socketpair()
@@ -139,7 +141,7 @@ async def test_a_reused_descriptor_starts_fresh(reader: EpollReader) -> None:
         await stream.aclose()
 
 
-async def test_many_sockets_at_once(reader: EpollReader) -> None:
+async def test_many_sockets_are_read_concurrently(reader: EpollReader) -> None:
     pairs = [socket.socketpair() for _ in range(300)]
     received: list[bytes] = []
 
@@ -266,7 +268,7 @@ def pairs(reader: EpollReader, count: int) -> list[tuple[LeanSocketStream, socke
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_batched_responses_are_sent_next_turn(reader: EpollReader) -> None:
+async def test_batched_responses_are_sent_in_the_next_scheduler_turn(reader: EpollReader) -> None:
     connections = pairs(reader, 3)
     for number, (stream, theirs) in enumerate(connections):
         answer = b"answer %d" % number
@@ -302,7 +304,7 @@ class Answering:
 
 
 @pytest.mark.parametrize(("clients", "expected"), [(1, ["left", "answered"]), (3, ["answered"] * 3 + ["left"] * 3)])
-async def test_a_single_response_is_sent_immediately_and_a_burst_at_its_end(
+async def test_a_single_response_is_sent_immediately_and_a_burst_when_it_ends(
     reader: EpollReader, clients: int, expected: list[str]
 ) -> None:
     log: list[str] = []
@@ -322,7 +324,7 @@ async def test_a_single_response_is_sent_immediately_and_a_burst_at_its_end(
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_answers_of_one_connection_stay_in_order(reader: EpollReader) -> None:
+async def test_responses_on_one_connection_stay_in_order(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     for piece in (b"one ", b"two ", b"three"):
         assert stream.send_soon(piece) == len(piece)
@@ -343,7 +345,7 @@ async def test_closing_flushes_batched_data(reader: EpollReader) -> None:
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_a_client_that_reads_slowly_gets_the_rest(reader: EpollReader) -> None:
+async def test_a_slow_client_receives_all_data(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     filler = 0
     while (sent := stream.send_nowait(b"f" * 4096)) == 4096:
@@ -367,7 +369,7 @@ async def test_a_client_that_reads_slowly_gets_the_rest(reader: EpollReader) -> 
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_a_disconnected_client_is_harmless(reader: EpollReader) -> None:
+async def test_sending_to_a_disconnected_client_does_not_raise(reader: EpollReader) -> None:
     (gone, theirs), (stream, other) = pairs(reader, 2)
     theirs.close()
     gone.send_soon(b"to nobody")
@@ -381,7 +383,7 @@ async def test_a_disconnected_client_is_harmless(reader: EpollReader) -> None:
 
 
 @pytest.mark.usefixtures("gathering")
-async def test_closing_a_full_connection_can_be_cancelled(reader: EpollReader) -> None:
+async def test_closing_a_connection_with_a_full_buffer_can_be_cancelled(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     while stream.send_nowait(b"f" * 4096):
         pass
@@ -395,9 +397,7 @@ async def test_closing_a_full_connection_can_be_cancelled(reader: EpollReader) -
     theirs.close()
 
 
-async def test_a_read_that_is_cancelled_before_it_waited_loses_nothing(
-    stream: LeanSocketStream, peer: socket.socket
-) -> None:
+async def test_a_read_cancelled_before_it_blocks_loses_no_data(stream: LeanSocketStream, peer: socket.socket) -> None:
     peer.sendall(b"a request")
     await wait_all_tasks_blocked()  # epoll reported the edge while no task was waiting
     with trio.CancelScope() as scope:
@@ -446,7 +446,7 @@ async def test_only_one_task_waits_for_a_full_socket(reader: EpollReader) -> Non
     theirs.close()
 
 
-async def test_the_rest_of_a_large_answer_is_not_copied_for_each_piece_of_it(reader: EpollReader) -> None:
+async def test_the_unsent_part_of_a_large_response_is_not_recopied_on_each_send(reader: EpollReader) -> None:
     ((stream, theirs),) = pairs(reader, 1)
     size = 4 << 20
     stream.send_or_buffer(b"l" * size)
@@ -544,7 +544,7 @@ async def test_no_busy_polling_while_a_request_is_pending(reader: EpollReader) -
     assert brisk.served_between_turns_max <= 2  # see above
 
 
-async def test_two_clients_are_served_in_turn(reader: EpollReader) -> None:
+async def test_two_clients_are_served_fairly(reader: EpollReader) -> None:
     """The second client is not delayed while the reader busy-polls for the first."""
     brisk, other = Brisk(reader, requests=100), Brisk(reader, requests=100)
     async with trio.open_nursery() as nursery:

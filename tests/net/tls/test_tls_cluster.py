@@ -115,7 +115,7 @@ def tls_of(authority: Authority, name: str = "alice") -> Tls:
     return Tls(ca=authority.file.path, cert=pair.certificate.path, key=pair.key.path)
 
 
-async def test_three_members_and_their_clients_over_tls_while_certificates_are_renewed(
+async def test_certificates_are_renewed_while_a_tls_cluster_serves_clients(
     network: SecureNetwork, authority: Authority, own: KeyPair
 ) -> None:
     async with MemoryCluster(3) as cluster:
@@ -152,7 +152,7 @@ async def test_three_members_and_their_clients_over_tls_while_certificates_are_r
         await cluster.wait_converged()
 
 
-async def test_any_host_is_served_over_tls(network: SecureNetwork, authority: Authority) -> None:
+async def test_the_host_whitelist_does_not_apply_over_tls(network: SecureNetwork, authority: Authority) -> None:
     async with (
         MemoryCluster(1, host_whitelist=frozenset({"another"})),
         connect(network.endpoints, tls=tls_of(authority), transport="json", retry_seconds=1) as client,
@@ -203,7 +203,7 @@ async def test_the_client_explains_tls_mismatches(network: SecureNetwork, author
 
 
 @pytest.mark.parametrize("says_so", [True, False])
-async def test_https_to_a_port_in_clear_text_is_named(authority: Authority, *, says_so: bool) -> None:
+async def test_https_to_a_plaintext_port_suggests_http(authority: Authority, *, says_so: bool) -> None:
     async with trio.open_nursery() as nursery:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
 
@@ -254,7 +254,7 @@ async def test_a_wrong_scheme_is_reported_immediately(
         nursery.cancel_scope.cancel()
 
 
-async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -> None:
+async def test_the_grpc_transport_reports_a_scheme_mismatch_on_a_plaintext_port() -> None:
     """Both Go servers and trioetcd send such a plaintext response."""
 
     async def answer(stream: trio.SocketStream) -> None:
@@ -274,7 +274,7 @@ async def test_grpc_alone_names_the_scheme_of_a_port_that_answers_clear_text() -
 
 
 @pytest.mark.parametrize("scheme", ["unix", "unixs"])
-async def test_a_member_on_a_unix_socket(authority: Authority, tmp_path: Path, scheme: str) -> None:
+async def test_a_member_serves_on_a_unix_socket(authority: Authority, tmp_path: Path, scheme: str) -> None:
     server = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     url = f"{scheme}://{tmp_path}/socket"
     (listener,) = await TcpNetwork(tls=server).listen([parse_url(url)])
@@ -292,7 +292,7 @@ async def test_a_member_on_a_unix_socket(authority: Authority, tmp_path: Path, s
             assert await client.receive_some() == b"there and back"
 
 
-async def test_files_that_cannot_be_used_are_named_at_once(tmp_path: Path, authority: Authority) -> None:
+async def test_unusable_tls_files_are_reported_immediately(tmp_path: Path, authority: Authority) -> None:
     for tls, message in (
         (Tls(ca=tmp_path / "none.pem"), "ca=.*none.pem cannot be read"),
         (Tls(cert=authority.file.path), "key=.*contains CERTIFICATE but no private key"),

@@ -42,13 +42,13 @@ def load(pair: KeyPair) -> None:
     ],
     ids=["byte order mark", "UTF-16", "CRLF", "text around"],
 )
-def test_harmless_format_variants_load(pair: KeyPair, saved: object) -> None:
+def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> None:
     for file in pair:
         file.path.write_bytes(saved(file.path.read_text()))  # type: ignore[operator] # a test parameter
     load(pair)
 
 
-def test_key_and_certificates_in_one_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
+def test_key_and_certificates_can_share_a_file_in_any_order(pair: KeyPair, authority: Authority) -> None:
     certificate, key = (file.path.read_text() for file in pair)
     for content in (key + certificate + authority.file.path.read_text(), certificate + key):
         pair.certificate.path.write_text(content)
@@ -93,14 +93,14 @@ def test_an_unusable_file_is_reported_with_what_was_expected(pair: KeyPair, auth
         read_key(NamedFile("--key-file", key.path.parent), Path.read_bytes)
 
 
-def test_an_unreadable_ca_file(pair: KeyPair, tmp_path: Path) -> None:
+def test_an_unreadable_ca_file_is_reported(pair: KeyPair, tmp_path: Path) -> None:
     ca = NamedFile("--trusted-ca-file", tmp_path / "ca.pem")
     ca.path.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     with pytest.raises(BadFile, match=re.escape(f"{ca} cannot be used: it contains a malformed certificate")):
         server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=["h2"], read=Path.read_bytes)
 
 
-def test_a_certificate_made_here_loads_and_expires(tmp_path: Path) -> None:
+def test_a_generated_certificate_loads_and_expires(tmp_path: Path) -> None:
     now = datetime(2026, 12, 17, tzinfo=UTC)
     made = make_self_signed(["localhost", "127.0.0.1", "::1"], years=2, now=now)
     pair = KeyPair(NamedFile("--auto-tls", tmp_path / "c"), NamedFile("--auto-tls", tmp_path / "k"))

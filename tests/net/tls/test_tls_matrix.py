@@ -102,7 +102,9 @@ def check(role: str, verdicts: list[tuple[Case, str]], *, is_etcd: bool = False)
 
 @pytest.mark.parametrize(("role", "version"), [("client", "TLSv1_2"), ("client", "TLSv1_3"), ("peer", "TLSv1_3")])
 @pytest.mark.slow
-async def test_listeners(authority: Authority, tmp_path: Path, role: str, version: str) -> None:
+async def test_listeners_accept_and_reject_the_expected_certificates(
+    authority: Authority, tmp_path: Path, role: str, version: str
+) -> None:
     own = authority.issue("localhost")
     check(role, [(case, await listener_verdict(case, own, tmp_path, role, version)) for case in chain_cases()])
 
@@ -111,7 +113,9 @@ async def test_listeners(authority: Authority, tmp_path: Path, role: str, versio
     ("dial", "version"), [(dialer_verdict, "TLSv1_2"), (dialer_verdict, "TLSv1_3"), (library_verdict, "TLSv1_3")]
 )
 @pytest.mark.slow(unless={"dial": library_verdict})
-async def test_clients(tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str) -> None:
+async def test_clients_accept_and_reject_the_expected_certificates(
+    tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str
+) -> None:
     # Under TLS 1.2, an OpenSSL server cannot present an ECDSA certificate that lacks the digitalSignature usage.
     cases = [case for case in chain_cases() if version == "TLSv1_3" or "only, ECDSA" not in case.name]
     check("server", [(case, await dial(case, tmp_path, version)) for case in cases + host_cases()])
@@ -144,7 +148,7 @@ async def test_members_can_present_every_accepted_certificate(tmp_path: Path) ->
         ("same subject: version 1", ["'same subject ", "different subject"]),
     ],
 )
-async def test_a_rejection_names_certificate_property_and_fix(
+async def test_a_rejection_names_the_certificate_the_problem_and_the_fix(
     authority: Authority, tmp_path: Path, name: str, parts: list[str]
 ) -> None:
     (case,) = (case for case in chain_cases() if case.name == name)
@@ -196,7 +200,7 @@ async def test_system_cas_are_trusted_only_without_a_ca_file(
     assert "not signed by a trusted CA" in await dial(TlsConfig(trusted_ca=authority.file))
 
 
-async def test_a_defect_in_verification_rejects_the_connection(
+async def test_an_exception_during_verification_rejects_the_connection(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (case,) = (case for case in chain_cases() if case.name == "plain: any usage")
@@ -205,7 +209,7 @@ async def test_a_defect_in_verification_rejects_the_connection(
         await listener_verdict(case, authority.issue("localhost"), tmp_path, "client")
 
 
-async def test_a_weak_own_key_is_refused_at_startup(tmp_path: Path) -> None:
+async def test_a_weak_private_key_is_rejected_at_startup(tmp_path: Path) -> None:
     (case,) = (case for case in chain_cases() if case.name == "plain: RSA-1024")
     with pytest.raises(BadFile, match=r"case-cert.pem.*'leaf'.*at least 2048 bits"):
         TlsServer(TlsConfig(own=case.write(tmp_path)[0]), endpoint="client", log=null_logger())

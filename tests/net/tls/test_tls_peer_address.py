@@ -17,7 +17,7 @@ async def admits(remote: str, *hosts: str) -> bool:
 
 
 @pytest.mark.parametrize(("start", "newline"), [("", "\n"), ("\ufeff", "\r\n")])
-async def test_every_name_in_the_hosts_file_counts(
+async def test_every_name_in_the_hosts_file_is_considered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: str, newline: str
 ) -> None:
     lines = ["10.0.0.1 pod.first pod.alias # pod.comment", "", "10.0.0.2 pod.other", "::ffff:10.0.0.1\tPOD.Second."]

@@ -53,7 +53,9 @@ def url(
 
 
 @pytest.mark.parametrize("line", ["put k v", "watch k", "put k v --insecure-skip-tls-verify"])
-def test_the_command_line(url: str, authority: Authority, rejected: dict[str, KeyPair], line: str) -> None:
+def test_the_cli_explains_a_tls_rejection(
+    url: str, authority: Authority, rejected: dict[str, KeyPair], line: str
+) -> None:
     certificate, key = rejected["revoked"]
     files = [f"--cacert={authority.file.path}", f"--cert={certificate.path}", f"--key={key.path}"]
     result = CliRunner().invoke(main, [*line.split(), f"--endpoints={url}", "--command-timeout=1s", *files])
@@ -64,7 +66,7 @@ def test_the_command_line(url: str, authority: Authority, rejected: dict[str, Ke
 
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])
 @pytest.mark.parametrize("reason", ["revoked", "not allowed", "unknown CA"])
-async def test_the_library(
+async def test_the_client_library_explains_a_tls_rejection(
     url: str, authority: Authority, rejected: dict[str, KeyPair], reason: str, transport: Transport
 ) -> None:
     certificate, key = rejected[reason]

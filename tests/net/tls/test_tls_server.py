@@ -95,7 +95,7 @@ async def accepts(config: TlsConfig, context: ssl.SSLContext) -> str:
     return lines.text
 
 
-async def test_a_client_certificate_is_asked_for_and_names_the_user(authority: Authority) -> None:
+async def test_a_client_certificate_is_required_and_identifies_the_user(authority: Authority) -> None:
     own = authority.issue("localhost")
     for config in (
         TlsConfig(own=own, trusted_ca=authority.file, client_cert_auth=True),
@@ -123,7 +123,7 @@ async def test_an_intermediate_ca_is_trusted_without_its_root(authority: Authori
     assert await accepts(config, client_context(authority, signed.issue("x"))) == ""
 
 
-async def test_allowed_names_and_hosts(authority: Authority) -> None:
+async def test_allowed_common_names_and_hostnames_are_enforced(authority: Authority) -> None:
     own = authority.issue("localhost")
     member = client_context(authority, authority.issue("m1.example.org", "*.wild.org", "10.0.0.1", name="member"))
 
@@ -173,7 +173,7 @@ async def test_a_certificate_with_invalid_names_is_refused(authority: Authority)
         assert "does not match the peer's address 127.0.0.1" in refusal
 
 
-async def test_a_member_whose_certificate_names_a_network_is_not_dialled(authority: Authority) -> None:
+async def test_a_server_certificate_with_an_invalid_ip_address_is_rejected(authority: Authority) -> None:
     own = authority.issue("localhost", "10.0.0.0/8", name="member")
     server, _ = serving(TlsConfig(own=own))
     client = TlsClient(TlsConfig(trusted_ca=authority.file, allowed_names=("member",)), log=null_logger())
@@ -274,7 +274,7 @@ async def test_a_damaged_ca_file_is_not_fatal(authority: Authority, tmp_path: Pa
         await (await dialling.secure(ends[0], host="localhost")).aclose()
 
 
-async def test_a_file_that_could_not_be_read_is_tried_again(
+async def test_an_unreadable_file_is_retried(
     authority: Authority, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     file = NamedFile("--cert-file", tmp_path / "own.pem")
@@ -334,7 +334,7 @@ async def test_a_handshake_has_a_deadline(authority: Authority, autojump_clock: 
     await client.aclose()
 
 
-async def test_where_http_and_https_share_a_port_the_first_byte_has_a_deadline(
+async def test_a_shared_http_and_https_port_times_out_waiting_for_the_first_byte(
     authority: Authority, autojump_clock: trio.testing.MockClock
 ) -> None:
     server, _ = serving(TlsConfig(own=authority.issue("localhost")))
@@ -354,7 +354,7 @@ async def test_an_immediate_disconnect_logs_no_warning(authority: Authority) -> 
     assert lines.text == ""
 
 
-async def test_every_crl_in_a_file_counts(authority: Authority, tmp_path: Path) -> None:
+async def test_every_crl_in_a_file_is_applied(authority: Authority, tmp_path: Path) -> None:
     clients = [authority.issue("a@example.org", name=name) for name in ("first", "second", "valid")]
     content = b"".join(revocation_list(one.certificate.path).public_bytes(Encoding.PEM) for one in clients[:2])
     revoked = NamedFile("--peer-crl-file", tmp_path / "crl")

@@ -89,7 +89,7 @@ async def test_a_non_blocking_send_is_partial_and_resumes(authority: Authority, 
     await server.aclose()
 
 
-async def test_a_single_byte_is_not_taken_by_a_full_socket(authority: Authority, connector: SecureConnector) -> None:
+async def test_a_full_socket_does_not_accept_even_one_byte(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     while client.send_nowait(b"x" * 10_000):
         pass
@@ -109,7 +109,7 @@ async def test_peeking_consumes_nothing(authority: Authority, connector: SecureC
     await server.aclose()
 
 
-async def test_eof_without_close_notify_is_eof(authority: Authority, connector: SecureConnector) -> None:
+async def test_eof_without_close_notify_is_a_normal_eof(authority: Authority, connector: SecureConnector) -> None:
     client, server = await secure_pair(authority, connector)
     await client.send_all(b"last words")
     client._sock.__class__.__base__.shutdown(client._sock, socket.SHUT_WR)  # close without a TLS close_notify

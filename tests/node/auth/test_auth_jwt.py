@@ -133,7 +133,7 @@ def test_the_token_cache_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("public", ["rsa.pub", "rsa.crt"])
-def test_a_public_key_checks_and_does_not_sign(public: str) -> None:
+def test_a_public_key_verifies_but_cannot_sign(public: str) -> None:
     tokens = signed("RS256", None, public)
     assert tokens.find(signed("RS256", "rsa").issue("", "alice", 7), 1) == AuthInfo("alice", 7)
     with pytest.raises(ApiError) as refused:
@@ -204,7 +204,7 @@ def test_foreign_tokens_are_rejected(made: str) -> None:
     assert signed("RS256", "rsa").find(made, 1) is None
 
 
-def test_a_public_key_is_not_taken_for_a_shared_secret() -> None:
+def test_a_public_key_is_not_accepted_as_an_hmac_secret() -> None:
     """The algorithm confusion attack: the token is signed with HMAC, using the public key as the secret."""
     algorithm = jwt.algorithms.HMACAlgorithm(jwt.algorithms.HMACAlgorithm.SHA256)
     parts = [json_text.dumps({"alg": "HS256", "typ": "JWT"}), json_text.dumps(GOOD)]
@@ -245,7 +245,7 @@ def test_a_repeatedly_rejected_token_is_verified_once(monkeypatch: pytest.Monkey
     assert len(checks) == 2
 
 
-def test_a_token_that_the_library_fails_on_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_that_makes_the_jwt_library_raise_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise RecursionError("as PyJWT 2.11 does for a header of 1,200 brackets")
 

@@ -59,7 +59,7 @@ async def test_an_invalid_hash_never_matches(hashed: bytes) -> None:
     assert not await passwords().matches("", hashed)
 
 
-async def test_concurrency_is_limited(autojump_clock: MockClock) -> None:
+async def test_concurrent_hashing_is_limited(autojump_clock: MockClock) -> None:
     running = peak = 0
 
     async def slow(work: Callable[[], None]) -> None:

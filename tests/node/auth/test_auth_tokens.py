@@ -71,7 +71,7 @@ def test_a_zero_ttl_means_etcds_default(clock: Clock) -> None:
     assert tokens.find("a.1", 1) is not None
 
 
-def test_the_tokens_of_one_user_or_of_all_are_dropped(clock: Clock) -> None:
+def test_tokens_can_be_revoked_per_user_or_for_all_users(clock: Clock) -> None:
     tokens = kept(clock)
     for user in ("alice", "bob"):
         for number in range(3):

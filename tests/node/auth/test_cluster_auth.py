@@ -54,7 +54,7 @@ async def test_a_new_token_is_valid_on_every_member(autojump_clock: MockClock) -
         assert len({member.digest() for member in cluster.members}) == 1
 
 
-async def test_a_certificate_names_the_user_of_calls_without_a_token(autojump_clock: MockClock) -> None:
+async def test_a_certificate_identifies_the_user_of_calls_without_a_token(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -169,7 +169,7 @@ async def denied(member: MemoryMember, request: object, token: str) -> None:
         await ask(member, request, token)
 
 
-async def test_a_token_from_the_future_is_waited_for_and_then_refused(autojump_clock: MockClock) -> None:
+async def test_a_token_with_a_future_index_is_awaited_and_then_rejected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         member = cluster.members[0]
         await set_up(member)
@@ -178,7 +178,7 @@ async def test_a_token_from_the_future_is_waited_for_and_then_refused(autojump_c
         assert 0 < trio.current_time() - started <= member.config.request_timeout_seconds
 
 
-async def test_a_password_that_changes_while_it_is_checked_is_checked_again(autojump_clock: MockClock) -> None:
+async def test_a_password_changed_during_verification_is_verified_again(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, disk_seconds=1.0) as cluster:  # work in a thread takes one second
         member = cluster.members[0]
         await set_up(member)
@@ -267,7 +267,9 @@ async def test_a_lagging_member_rejects_a_newer_token(autojump_clock: MockClock,
 
 
 @pytest.mark.parametrize("restart", [False, True])
-async def test_passwords_and_tokens_are_never_written(autojump_clock: MockClock, tmp_path: Path, restart: bool) -> None:
+async def test_passwords_and_tokens_are_never_logged_or_stored(
+    autojump_clock: MockClock, tmp_path: Path, restart: bool
+) -> None:
     passwords = ("first-pass", "second-pass", "wrong-pass")
     path = tmp_path / "log"
     log = make_logger(LogConfig(level="debug", outputs=(str(path),)), sink=open_sink((str(path),)))

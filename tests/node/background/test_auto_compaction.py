@@ -72,14 +72,14 @@ async def started(nursery: trio.Nursery, what: AutoCompaction, *, leads: bool = 
     return rig
 
 
-async def test_a_short_period_is_compacted_each_period(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_short_retention_compacts_once_per_period(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(5 * MINUTE))
     # Revisions are sampled every 30 s. The first run keeps exactly the retention period, and later runs keep up to 30 s
     # more.
     assert await rig.run_for(15.5 * MINUTE) == [(300, 1), (600, 271), (900, 571)]
 
 
-async def test_a_long_period_is_compacted_each_hour(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_long_retention_compacts_hourly(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     rig = await started(nursery, PeriodicCompaction(10 * HOUR))
     asked = await rig.run_for(12.05 * HOUR)
     assert asked == [(10 * HOUR, 1), (11 * HOUR, 3241), (12 * HOUR, 6841)]

@@ -36,7 +36,7 @@ def test_open_descriptors_are_counted(pipe: tuple[int, int]) -> None:
     assert before.limit == descriptor_limit()
 
 
-def test_a_shortage_starts_at_80_percent() -> None:
+def test_a_descriptor_shortage_is_reported_at_80_percent() -> None:
     assert not DescriptorStatus(used=799, limit=1000).is_short
     assert DescriptorStatus(used=800, limit=1000).is_short
 
@@ -60,5 +60,5 @@ async def test_a_shortage_is_logged_every_ten_minutes(autojump_clock: MockClock,
     assert (event["level"], event["used"], event["limit"]) == ("warn", 900, 1000)
 
 
-async def test_a_monitor_reads_this_process_by_default() -> None:
+async def test_the_monitor_measures_the_current_process_by_default() -> None:
     assert DescriptorMonitor(log=null_logger()).status().used > 0

@@ -24,7 +24,9 @@ from trioetcd.testing.member import MemoryMember, open_client
 ELECTION_SECONDS = 1.0
 
 
-async def test_streams_end_after_three_election_timeouts(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_streams_end_after_three_election_timeouts_without_a_leader(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     leadership = Leadership(member_id=1, clock=trio.current_time)
     streams = LeaderlessStreams(leadership=leadership, election_timeout_seconds=ELECTION_SECONDS)
     ended: list[float] = []
@@ -83,7 +85,7 @@ async def _isolated_follower(cluster: MemoryCluster) -> MemoryMember:
     return follower
 
 
-async def test_a_watch_of_a_member_that_is_cut_off(autojump_clock: MockClock) -> None:
+async def test_a_watch_on_an_isolated_member_ends(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
         watch = follower.services.watch
@@ -100,7 +102,7 @@ async def test_a_watch_of_a_member_that_is_cut_off(autojump_clock: MockClock) ->
 
 
 @pytest.mark.parametrize("asks", [True, False])
-async def test_a_keep_alive_stream_of_a_member_that_is_cut_off(autojump_clock: MockClock, asks: bool) -> None:
+async def test_a_keep_alive_stream_on_an_isolated_member_ends(autojump_clock: MockClock, asks: bool) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         await leader.client.call(m.LeaseGrantRequest(ID=7, TTL=1000))
@@ -120,7 +122,7 @@ async def test_a_keep_alive_stream_of_a_member_that_is_cut_off(autojump_clock: M
         await connection.aclose()
 
 
-async def test_an_observation_of_a_member_that_is_cut_off(autojump_clock: MockClock) -> None:
+async def test_an_observe_stream_on_an_isolated_member_ends(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
         stream = await cluster.network.host("client").dial(follower.client_url)

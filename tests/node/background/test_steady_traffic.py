@@ -51,7 +51,7 @@ def machine(monkeypatch):
 
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["one compaction", "a compaction after every write"])
 @pytest.mark.parametrize("watchers", [0, 9])
-async def test_a_compaction_finishes(autojump_clock, nursery, machine, watchers, is_repeated):
+async def test_a_compaction_finishes_under_steady_traffic(autojump_clock, nursery, machine, watchers, is_repeated):
     compactor = Compactor(machine=machine, durations=Durations(), wall_seconds=trio.current_time, log=null_logger())
     await nursery.start(compactor.run)
     crowd = Crowd(machine, watchers)
@@ -73,7 +73,7 @@ def test_a_watcher_that_starts_in_the_past_catches_up(machine):
     assert crowd.events[100] == 20
 
 
-def test_every_lagging_watcher_gets_its_turn(machine):
+def test_every_lagging_watcher_makes_progress(machine):
     """No watcher becomes synced here, because each turn replays only as many changes as are written meanwhile."""
     crowd = Crowd(machine)
     for _ in range(20):
@@ -83,7 +83,7 @@ def test_every_lagging_watcher_gets_its_turn(machine):
     assert served == set(range(9))
 
 
-def test_a_large_deletion_ends(machine):
+def test_a_large_deletion_finishes_under_steady_traffic(machine):
     """Until the deletion finishes, compaction is paused and no snapshot can be taken."""
     list(machine.apply_in_slices(entry(machine, m.DeleteRangeRequest(key=b"old/", range_end=b"old0"))))
     for number, write in enumerate(machine.write_behind()):

@@ -75,11 +75,11 @@ async def runs_of(nursery: trio.Nursery, committed: list[Entry]) -> list[int]:
     return machine.runs
 
 
-async def test_a_slice_is_bounded_by_entries(nursery: trio.Nursery) -> None:
+async def test_an_apply_slice_is_bounded_by_entry_count(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(SLICE_ENTRIES_MAX + 1, 10)) == [SLICE_ENTRIES_MAX, 1]
 
 
-async def test_a_slice_is_bounded_by_bytes(nursery: trio.Nursery) -> None:
+async def test_an_apply_slice_is_bounded_by_bytes(nursery: trio.Nursery) -> None:
     assert await runs_of(nursery, entries(5, SLICE_BYTES_MAX // 2)) == [2, 2, 1]
     assert await runs_of(nursery, entries(3, 4 * SLICE_BYTES_MAX)) == [1, 1, 1]
 
@@ -89,7 +89,7 @@ async def test_small_entries_that_are_costly_to_apply_end_a_batch(nursery: trio.
     assert await runs_of(nursery, entries(7, 10)) == [3, 3, 1]
 
 
-async def test_requests_of_a_slow_slice_are_counted(nursery: trio.Nursery) -> None:
+async def test_requests_in_a_slow_apply_slice_are_counted(nursery: trio.Nursery) -> None:
     times = iter((1.0, 1.05, 2.0, 2.2))
     applier = make_applier(Machine(), clock=lambda: next(times))
     nursery.start_soon(applier.run)

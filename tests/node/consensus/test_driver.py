@@ -59,7 +59,7 @@ async def test_the_driver_writes_the_wal_and_the_applier_applies(autojump_clock,
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_writes_that_arrive_during_an_fsync_share_the_next(autojump_clock, size):
+async def test_writes_that_arrive_during_an_fsync_share_the_next_one(autojump_clock, size):
     async with MemoryCluster(size, disk_seconds=0.05) as cluster:
         leader = await cluster.wait_leader()
         await trio.sleep(5)
@@ -74,7 +74,7 @@ async def test_writes_that_arrive_during_an_fsync_share_the_next(autojump_clock,
         assert trio.current_time() - started == pytest.approx(0.1), "all members sync in parallel"
 
 
-async def test_a_round_may_commit_more_than_the_core_hands_out_at_once(autojump_clock):
+async def test_a_round_may_commit_more_entries_than_fit_in_one_ready(autojump_clock):
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         with trio.fail_after(0.001):

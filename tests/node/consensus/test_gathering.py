@@ -32,7 +32,7 @@ async def test_a_batch_waits_for_a_whole_burst(nursery: trio.Nursery, size: int)
     assert len(waiting) == 4 + 10 * size
 
 
-async def test_an_endless_burst_is_cut_at_the_batch_limit(nursery: trio.Nursery) -> None:
+async def test_a_continuous_burst_is_split_at_the_batch_limit(nursery: trio.Nursery) -> None:
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=20, times=1000, turns=1))
     await gather(waiting)
@@ -40,7 +40,7 @@ async def test_an_endless_burst_is_cut_at_the_batch_limit(nursery: trio.Nursery)
     nursery.cancel_scope.cancel()
 
 
-async def test_a_trickle_is_not_delayed(nursery: trio.Nursery) -> None:
+async def test_infrequent_requests_are_not_delayed(nursery: trio.Nursery) -> None:
     """One request every two iterations is not a burst."""
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=1, times=1000, turns=2))

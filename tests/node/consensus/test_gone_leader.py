@@ -81,7 +81,7 @@ async def test_campaigns_stop_after_the_election_timeout(autojump_clock: MockClo
     assert max(case.core.campaigns) - begin < ELECTION_SECONDS
 
 
-async def test_a_dead_follower_changes_nothing(autojump_clock: MockClock, case: Case) -> None:
+async def test_a_dead_follower_triggers_no_campaign(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(THIRD)
     await trio.sleep(HEARTBEAT_SECONDS)
     assert case.leadership.lead == LEADER
@@ -93,14 +93,14 @@ async def test_a_dead_follower_changes_nothing(autojump_clock: MockClock, case: 
     assert not case.core.campaigns
 
 
-async def test_a_leader_that_is_heard_again_is_followed(autojump_clock: MockClock, case: Case) -> None:
+async def test_a_member_follows_its_leader_again_after_hearing_from_it(autojump_clock: MockClock, case: Case) -> None:
     case.gone.note(LEADER)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=1)
     await trio.sleep(HEARTBEAT_SECONDS)
     assert not case.core.campaigns
 
 
-async def test_without_pre_votes_the_election_timeout_is_waited_for(
+async def test_without_pre_vote_a_campaign_waits_for_the_election_timeout(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     case = Case(pre_vote=False)
@@ -138,7 +138,7 @@ async def test_a_partitioned_leader_is_not_replaced_early(autojump_clock: MockCl
         assert trio.current_time() - begin >= ELECTION_SECONDS - HEARTBEAT_SECONDS
 
 
-async def test_one_followers_false_alarm_keeps_the_leader(autojump_clock: MockClock) -> None:
+async def test_one_followers_false_alarm_does_not_depose_the_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -151,7 +151,7 @@ async def test_one_followers_false_alarm_keeps_the_leader(autojump_clock: MockCl
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
-async def test_a_live_leader_that_refuses_connections_is_dropped_once_per_term(
+async def test_a_live_leader_that_refuses_connections_is_presumed_dead_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
     """One follower's connections to the leader are refused. The leader stays in office and reaches it by POST."""

@@ -130,7 +130,7 @@ async def test_a_batch_is_bounded_in_bytes_and_in_requests(submissions: Callable
     assert sizes == [BATCH_REQUESTS_MAX, 1]
 
 
-async def test_a_cancelled_request_that_still_waits_is_not_proposed() -> None:
+async def test_a_request_cancelled_while_queued_is_not_proposed() -> None:
     proposals = make_proposals()
     with trio.move_on_after(0):
         await proposals.submit(put(b"a"))
@@ -190,7 +190,7 @@ async def test_a_batch_is_matched_by_content_after_a_lost_batch(
     assert under_way.results == {b"copied": copied.id, b"whole": whole.id}
 
 
-async def test_a_batch_that_the_core_drops_is_refused_as_a_whole(
+async def test_all_requests_fail_in_a_batch_that_raft_drops(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -206,7 +206,7 @@ async def test_a_batch_that_the_core_drops_is_refused_as_a_whole(
     assert proposals.status().failed == 2
 
 
-async def test_a_request_that_is_never_proposed_runs_into_its_deadline(
+async def test_a_request_that_is_never_proposed_times_out(
     submissions: Callable[[Proposals], Submissions], mock_clock: MockClock
 ) -> None:
     proposals = make_proposals()
@@ -253,7 +253,7 @@ async def test_too_many_waiting_requests_are_refused() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_requests_are_refused_while_too_many_entries_are_committed_and_not_applied() -> None:
+async def test_requests_are_rejected_while_the_apply_backlog_is_too_large() -> None:
     proposals = make_proposals()
     proposals.note_unapplied(UNAPPLIED_ENTRIES_MAX + 1)
     with pytest.raises(ApiError, match="too many requests"):
@@ -285,7 +285,7 @@ NESTED_COPY = m.TxnRequest(failure=[m.RequestOp(request_txn=m.TxnRequest(success
 
 
 @pytest.mark.parametrize("op", [COPY, NESTED_COPY, V2Request(method="PUT", path=b"/k", refresh=True)])
-async def test_an_entry_holds_few_requests_that_copy_stored_values(op: object) -> None:
+async def test_requests_that_copy_stored_values_are_limited_per_entry(op: object) -> None:
     proposals = make_proposals()
     for _ in range(40):
         proposals.enqueue(RaftRequest(op), Held())
@@ -293,7 +293,7 @@ async def test_an_entry_holds_few_requests_that_copy_stored_values(op: object) -
 
 
 @pytest.mark.parametrize(("ordered_term", "is_repeated"), [(TERM, True), (TERM - 1, False), (0, False)])
-async def test_an_overtaken_batch_is_repeated_only_if_its_leader_enforces_the_order(ordered_term, is_repeated):
+async def test_an_overtaken_batch_is_reproposed_only_if_its_leader_enforces_ordering(ordered_term, is_repeated):
     proposals = make_proposals()
     proposals.tick(term=TERM, ordered_term=ordered_term)
     proposals.enqueue(put(b"overtaken"), Parked())
@@ -303,7 +303,7 @@ async def test_an_overtaken_batch_is_repeated_only_if_its_leader_enforces_the_or
     assert [batch.requests for batch in batches_of(proposals)] == [(put(b"overtaken"),)] * is_repeated
 
 
-async def test_a_repeated_request_keeps_its_deadline(mock_clock):
+async def test_a_reproposed_request_keeps_its_deadline(mock_clock):
     proposals, old, new = make_proposals(), Parked(), Parked()
     proposals.enqueue(put(b"old"), old)
     proposals.take_batch(TERM)

@@ -106,7 +106,9 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
 
 
 @pytest.mark.parametrize("has_later_write", [False, True])
-async def test_a_lost_forward_is_repeated_and_its_late_copy_is_dropped(autojump_clock, monkeypatch, has_later_write):
+async def test_a_lost_forwarded_proposal_is_resent_and_its_late_copy_is_dropped(
+    autojump_clock, monkeypatch, has_later_write
+):
     async with settled_cluster() as (_, leader, follower):
         term = leader.parts.leadership.term
         withheld = intercept_forwards(monkeypatch, leader, 1)
@@ -121,7 +123,7 @@ async def test_a_lost_forward_is_repeated_and_its_late_copy_is_dropped(autojump_
         assert (await version_of(follower, "key"), leader.parts.leadership.term) == (1, term)
 
 
-async def test_a_duplicated_forward_is_applied_once(autojump_clock, monkeypatch):
+async def test_a_duplicate_forwarded_proposal_is_applied_once(autojump_clock, monkeypatch):
     async with settled_cluster() as (_, leader, follower), trio.open_nursery() as nursery:
         withheld = intercept_forwards(monkeypatch, leader, 1)
         nursery.start_soon(follower.client.put, "key", "value")
@@ -131,7 +133,7 @@ async def test_a_duplicated_forward_is_applied_once(autojump_clock, monkeypatch)
         assert await version_of(follower, "key") == 1
 
 
-async def test_a_forward_from_an_earlier_term_is_dropped_by_the_reelected_leader(autojump_clock, monkeypatch):
+async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         withheld = intercept_forwards(monkeypatch, leader, 1)
         async with trio.open_nursery() as nursery:
@@ -155,7 +157,7 @@ async def test_a_follower_that_restarts_with_an_earlier_clock_can_still_forward(
         assert await version_of(follower, "key") == 2
 
 
-async def test_a_write_that_a_snapshot_may_contain_fails_instead_of_being_repeated(autojump_clock):
+async def test_a_write_that_a_snapshot_may_contain_fails_instead_of_being_reproposed(autojump_clock):
     async def write():
         with pytest.raises(EtcdError, match="request timed out"):
             await follower.client.put("key", "value")

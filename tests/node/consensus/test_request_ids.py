@@ -5,7 +5,7 @@ from __future__ import annotations
 from trioetcd.node.consensus.request_ids import RequestIds
 
 
-def test_request_ids_rise_and_name_their_member() -> None:
+def test_request_ids_increase_and_contain_the_member_id() -> None:
     ids = RequestIds(member_id=0xABCD_1234, wall_seconds=1_700_000_000.123)
     first, second = ids.next(), ids.next()
     assert second == first + 1

@@ -29,7 +29,7 @@ async def remaining_alarms(member):
 
 
 @pytest.mark.parametrize("is_manual", [False, True])
-async def test_the_alarm_of_a_removed_member(autojump_clock, is_manual):
+async def test_only_the_automatic_alarm_of_a_removed_member_is_disarmed(autojump_clock, is_manual):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         first, _, leaving = cluster.members
         await (raise_as_operator(first, leaving.id) if is_manual else exceed_quota(leaving))
@@ -48,7 +48,7 @@ async def test_the_alarm_of_a_removed_member_stays_while_the_others_are_full(aut
         assert await remaining_alarms(first) == [leaving.id]
 
 
-async def test_an_operators_alarm_right_after_an_automatic_disarm_stays(autojump_clock):
+async def test_an_operator_alarm_raised_just_after_an_automatic_disarm_stays_active(autojump_clock):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         (member,) = cluster.members
         await exceed_quota(member)
@@ -58,7 +58,7 @@ async def test_an_operators_alarm_right_after_an_automatic_disarm_stays(autojump
 
 
 @pytest.mark.parametrize("event", ["startup", "restart", "exceeded quota"])
-async def test_an_operators_alarm_outlasts(autojump_clock, event):
+async def test_an_operator_alarm_is_not_disarmed_automatically(autojump_clock, event):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, snapshot_count=1) as cluster:
         (member,) = cluster.members
         await trio.sleep(0 if event == "startup" else 2 * INTERVAL_SECONDS)

@@ -158,7 +158,9 @@ async def fill(cluster: MemoryCluster) -> None:
     await cluster.wait_converged()
 
 
-async def test_a_snapshot_taken_under_writes_becomes_a_new_cluster(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_snapshot_taken_under_writes_restores_to_a_new_cluster(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     async with MemoryCluster(3) as cluster:
         await fill(cluster)
         member, _ = await followers_of(cluster)
@@ -189,7 +191,9 @@ async def test_a_snapshot_taken_under_writes_becomes_a_new_cluster(autojump_cloc
         await restored.wait_converged()
 
 
-async def test_a_member_without_the_restored_state_is_sent_it(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_member_without_the_restored_state_receives_it_by_snapshot(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
     """A member that was not restored must not mistake its empty state for the restored state."""
     async with MemoryCluster(1) as cluster:
         await fill(cluster)
@@ -207,7 +211,7 @@ async def test_a_member_without_the_restored_state_is_sent_it(autojump_clock: Mo
 # -- leadership
 
 
-async def test_leadership_moves_to_the_member_that_is_named(autojump_clock: MockClock) -> None:
+async def test_leadership_moves_to_the_requested_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         one, other = await followers_of(cluster)

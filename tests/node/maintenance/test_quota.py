@@ -90,7 +90,7 @@ def test_growth_estimates_match_etcd() -> None:
     assert growth_bytes(m.DeleteRangeRequest(key=b"k")) == 0
 
 
-async def test_no_quota_admits_everything(machine: Machine) -> None:
+async def test_a_disabled_quota_admits_every_request(machine: Machine) -> None:
     quota = make(machine, None)
     machine.used_bytes = 1 << 40
     quota.note_applied(applied(put()))
@@ -135,7 +135,7 @@ async def test_applied_writes_raise_the_alarm_too(machine: Machine, nursery: tri
     assert machine.raised == [ALARM]
 
 
-async def test_an_alarm_that_was_not_raised_is_tried_again(
+async def test_a_failed_attempt_to_raise_the_alarm_is_retried(
     machine: Machine, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     quota = make(machine, 1000)
@@ -207,7 +207,7 @@ async def test_rewriting_and_compacting_never_raises_the_alarm_even_across_resta
         assert 70_000 < status.dbSizeInUse < 71_000
 
 
-async def test_compacted_history_is_not_charged_while_it_is_being_found_again(machine: Machine) -> None:
+async def test_compacted_history_does_not_count_toward_the_quota_during_a_rescan(machine: Machine) -> None:
     machine.used_bytes, machine.is_recovering = 1500, True
     await make(machine, 1000).admit(put())
     assert machine.raised == []

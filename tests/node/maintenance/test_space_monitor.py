@@ -25,7 +25,7 @@ async def fill(cluster: MemoryCluster, count: int, prefix: str = "app/logs/") ->
         await cluster.client.put(f"{prefix}{number % 7}", bytes(10_000))
 
 
-async def test_warnings_are_logged_once_per_step_with_the_largest_prefixes(
+async def test_warnings_are_logged_once_per_threshold_with_the_largest_prefixes(
     autojump_clock: object, tmp_path: Path
 ) -> None:
     path = tmp_path / "log"
@@ -104,7 +104,7 @@ async def test_auto_disarm_can_be_turned_off(autojump_clock: object) -> None:
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
 
-async def test_an_estimate_from_a_sample_is_about_right(autojump_clock: object) -> None:
+async def test_a_sampled_estimate_is_close_to_the_real_size(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         for start in range(0, 12_000, 120):
             puts = [
@@ -129,5 +129,5 @@ async def test_an_estimate_from_a_sample_is_about_right(autojump_clock: object) 
         (b"x", b""),
     ],
 )
-def test_prefixes(key: bytes, prefix: bytes) -> None:
+def test_keys_are_grouped_by_prefix(key: bytes, prefix: bytes) -> None:
     assert prefix_of(key) == prefix

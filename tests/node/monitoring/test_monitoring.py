@@ -144,7 +144,7 @@ def test_a_disabled_monitor_observes_nothing() -> None:
     assert not any(map(monitor.observes, RPCS))
 
 
-def test_a_transaction_is_logged_by_its_keys() -> None:
+def test_a_transaction_is_logged_with_its_keys() -> None:
     put = m.RequestOp(request_put=m.PutRequest(key=b"a", value=b"secret"))
     read = m.RequestOp(request_range=m.RangeRequest(key=b"b"))
     txn = m.TxnRequest(compare=[m.Compare(key=b"c")], success=[put], failure=[read])

@@ -80,7 +80,7 @@ async def test_changes_are_serialized(nursery: trio.Nursery) -> None:
     assert not world.queue.is_due
 
 
-async def test_a_lost_change_is_proposed_again_unchanged(nursery: trio.Nursery) -> None:
+async def test_a_lost_change_is_reproposed_unchanged(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)
@@ -164,7 +164,7 @@ async def test_a_cancelled_change_is_freed(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("is_proposed", [True, False])
-async def test_a_snapshot_times_out_a_proposed_change(nursery: trio.Nursery, *, is_proposed: bool) -> None:
+async def test_installing_a_snapshot_times_out_a_proposed_change(nursery: trio.Nursery, *, is_proposed: bool) -> None:
     world = World(nursery)
     await world.ask(A)
     if is_proposed:

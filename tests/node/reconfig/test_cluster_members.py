@@ -36,7 +36,7 @@ async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
     return sorted((one.name, one.isLearner) for one in answer.members)
 
 
-async def test_one_member_grows_to_three_with_all_data(autojump_clock: MockClock) -> None:
+async def test_a_single_member_grows_to_three_that_have_all_data(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("before", "1")
         for _ in range(2):
@@ -100,7 +100,7 @@ async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockC
 
 
 @pytest.mark.parametrize("limit", [0, 3])
-async def test_max_learners(autojump_clock: MockClock, limit: int) -> None:
+async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: int) -> None:
     async with MemoryCluster(3, max_learners=limit, strict_reconfig_check=False) as cluster:
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
@@ -254,7 +254,7 @@ async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-async def test_a_change_waits_for_a_quorum_and_is_made_once(autojump_clock: MockClock) -> None:
+async def test_a_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, strict_reconfig_check=False) as cluster:
         leader = await cluster.wait_leader()
         followers = cluster.others(leader)
@@ -279,7 +279,7 @@ async def test_a_change_waits_for_a_quorum_and_is_made_once(autojump_clock: Mock
         assert len((await leader.client.call(m.MemberListRequest())).members) == 4
 
 
-async def test_the_leader_is_lost_while_it_makes_a_change(autojump_clock: MockClock) -> None:
+async def test_a_change_survives_the_loss_of_the_leader(autojump_clock: MockClock) -> None:
     """A forwarded change is lost with the leader, so the follower forwards it to the next leader."""
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -295,7 +295,7 @@ async def test_the_leader_is_lost_while_it_makes_a_change(autojump_clock: MockCl
         await cluster.wait_converged()
 
 
-async def test_a_quorum_cannot_be_removed_piece_by_piece(autojump_clock: MockClock) -> None:
+async def test_concurrent_removals_cannot_break_the_quorum(autojump_clock: MockClock) -> None:
     """Two removals are each safe, but not together. The second is validated again after the first."""
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
@@ -371,7 +371,7 @@ async def test_a_member_joins_although_its_first_peer_lags(autojump_clock: MockC
         await cluster.wait_converged()
 
 
-async def test_a_member_that_lost_its_disk_does_not_join_again_as_itself(autojump_clock: MockClock) -> None:
+async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojump_clock: MockClock) -> None:
     """The member has no record of its earlier votes and acknowledgements."""
     async with MemoryCluster(1) as cluster:
         for _ in range(2):

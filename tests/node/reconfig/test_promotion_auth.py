@@ -14,7 +14,7 @@ from trioetcd.node.calls import CallContext
 from trioetcd.testing.cluster import MemoryCluster
 
 
-async def test_the_peer_port_does_not_promote(autojump_clock: MockClock) -> None:
+async def test_the_peer_port_refuses_promotion_when_auth_is_enabled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         [leader] = cluster.members
         learner = await cluster.add_member(is_learner=True)

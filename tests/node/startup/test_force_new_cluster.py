@@ -17,7 +17,7 @@ def forced(member: MemoryMember, *, is_forced: bool = True) -> None:
     member.config = replace(member.config, force_new_cluster=is_forced)
 
 
-async def test_the_last_member_continues_alone_and_accepts_new_members(autojump_clock: MockClock) -> None:
+async def test_a_sole_survivor_forms_a_new_cluster_and_accepts_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for number in range(30):
             await cluster.client.put(f"{number}", "before")
@@ -45,7 +45,7 @@ async def test_the_last_member_continues_alone_and_accepts_new_members(autojump_
         assert (await added.client.get("later")).kvs[0].value == b"2"
 
 
-async def test_the_flag_is_rearmed_by_a_start_without_it(autojump_clock: MockClock) -> None:
+async def test_the_flag_takes_effect_again_after_a_start_without_it(autojump_clock: MockClock) -> None:
     output = LogCapture()
     async with MemoryCluster(3, log=structlog.wrap_logger(None, processors=[output])) as cluster:
         survivor = cluster.members[0]
@@ -68,7 +68,7 @@ async def test_the_flag_is_rearmed_by_a_start_without_it(autojump_clock: MockClo
         assert len((await survivor.client.member_list()).members) == 1
 
 
-async def test_a_learner_becomes_the_voter(autojump_clock: MockClock) -> None:
+async def test_a_surviving_learner_becomes_the_voter(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("a", "1")
         learner = await cluster.add_member(is_learner=True)

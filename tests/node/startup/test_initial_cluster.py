@@ -54,11 +54,11 @@ async def check(cluster: str, own: str, *, resolve: Names | None = None) -> Name
         ("m1=http://h:1,m1=http://h:1", "http://h:1"),
     ],
 )
-async def test_spellings_of_one_url_agree_without_a_resolver(cluster: str, own: str) -> None:
+async def test_equivalent_urls_match_without_name_resolution(cluster: str, own: str) -> None:
     assert (await check(cluster, own)).asked == 0
 
 
-async def test_a_name_agrees_with_its_address() -> None:
+async def test_a_hostname_matches_its_address() -> None:
     assert (await check("m1=http://m1.example:1", "http://10.0.0.1:1")).asked
     await check("m1=http://10.0.0.1:1", "http://m1.example:1")
 
@@ -112,7 +112,7 @@ async def test_initial_flags_apply_only_to_the_first_start(autojump_clock: MockC
             assert not member.parts.membership.knows(compute_member_id(["http://10.0.9.9:2380"], "etcd-cluster"))
 
 
-async def test_a_first_start_that_was_interrupted_needs_the_same_cluster_again(autojump_clock: MockClock) -> None:
+async def test_an_interrupted_first_start_must_be_retried_with_the_same_cluster(autojump_clock: MockClock) -> None:
     """Cut the power at each disk operation. Until the WAL has its first entry, the cluster has no members."""
     refusals: list[str] = []
     for operations in range(1, 40):

@@ -35,13 +35,13 @@ def match(config: MemberConfig, *members: Member) -> Joining:
     return match_cluster(config, cluster_id=9, members=members)
 
 
-def test_ids_come_from_the_cluster_whatever_the_names_and_the_order_of_urls() -> None:
+def test_ids_come_from_the_cluster_regardless_of_names_and_url_order() -> None:
     config = make_config(other="http://localhost:1", new="http://b:2 http://b:1")
     assert peer_urls_to_query(config) == ["http://localhost:1"]
     assert match(config, OLD, NEW) == Joining(cluster_id=9, own=NEW, members=(OLD, NEW))
 
 
-def test_hosts_are_the_same_when_they_share_an_address() -> None:
+def test_hosts_match_when_they_share_an_address() -> None:
     config = make_config(old="http://a:1", new="http://b:1 http://b:2")
     assert hosts_to_resolve(config, [OLD, NEW]) == {"a", "b", "127.0.0.1"}
     with pytest.raises(StartRefused, match="no match found"):

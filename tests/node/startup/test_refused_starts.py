@@ -60,26 +60,26 @@ def segment(member: MemoryMember) -> Path:
     return WAL / name
 
 
-async def test_a_log_without_its_engine(autojump_clock: MockClock) -> None:
+async def test_a_wal_without_its_database_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         member.engines.remove()
         assert "/data/member/db" in await refusal(member)
 
 
-async def test_an_engine_without_its_log(autojump_clock: MockClock) -> None:
+async def test_a_database_without_its_wal_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         member.filesystem.unlink(segment(member))
         assert "no write-ahead log in /data/member/wal" in await refusal(member)
 
 
-async def test_damage_in_the_middle_of_the_log(autojump_clock: MockClock) -> None:
+async def test_damage_in_the_middle_of_the_wal_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         path = segment(member)
         member.filesystem.flip_bit(path, 700)
         assert str(path) in await refusal(member)
 
 
-async def test_a_segment_that_is_missing(autojump_clock: MockClock) -> None:
+async def test_a_missing_wal_segment_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member(wal_segment_bytes=1024) as member:
         names = member.filesystem.list_directory(WAL)
         assert len(names) >= 3
@@ -87,7 +87,7 @@ async def test_a_segment_that_is_missing(autojump_clock: MockClock) -> None:
         assert "/data/member/wal" in await refusal(member)
 
 
-async def test_damage_in_the_only_snapshot_of_a_purged_log(autojump_clock: MockClock) -> None:
+async def test_damage_in_the_only_snapshot_of_a_purged_wal_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member(snapshot_count=9, snapshot_catchup_entries=1, wal_segment_bytes=1024) as member:
         for name in member.filesystem.list_directory(WAL)[:-2]:
             member.filesystem.unlink(WAL / name)
@@ -107,7 +107,7 @@ async def test_a_damaged_snapshot_is_skipped_if_the_log_is_complete(autojump_clo
         assert newest + ".broken" in member.filesystem.list_directory(SNAP)
 
 
-async def test_an_engine_that_is_ahead_of_the_log(autojump_clock: MockClock) -> None:
+async def test_a_database_ahead_of_the_wal_is_rejected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         await member.client.put("a", "1")
@@ -134,7 +134,7 @@ async def test_unrelated_files_are_kept(autojump_clock: MockClock) -> None:
         assert member.filesystem.open(DATA / "thesis.tex").read(0, 100) == b"precious"
 
 
-async def test_the_directory_of_an_etcd(autojump_clock: MockClock) -> None:
+async def test_an_etcd_data_directory_is_rejected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         (member,) = cluster.members
         member.filesystem.make_directory(SNAP)
@@ -142,14 +142,14 @@ async def test_the_directory_of_an_etcd(autojump_clock: MockClock) -> None:
         assert "/data is the data directory of etcd" in await refusal(member)
 
 
-async def test_a_directory_in_use(autojump_clock: MockClock) -> None:
+async def test_a_directory_in_use_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         with member.filesystem.lock(DATA):
             assert "data directory /data is in use" in await refusal(member)
         await member.start()
 
 
-async def test_another_format(autojump_clock: MockClock) -> None:
+async def test_an_unknown_data_format_is_rejected(autojump_clock: MockClock) -> None:
     async with stopped_member() as member:
         (name,) = member.filesystem.list_directory(DATA)
         member.filesystem.overwrite(DATA / name, 0, b"another")

@@ -154,7 +154,7 @@ def test_lease_calls_need_permission_on_attached_keys(machine: StateMachine) -> 
         assert allowed(machine, op) == who, op
 
 
-def test_a_lease_with_many_keys_is_judged_by_the_first_and_the_last(
+def test_access_to_a_lease_with_many_keys_is_checked_by_its_first_and_last_key(
     machine: StateMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(50):
@@ -276,7 +276,7 @@ def test_a_denied_request_changes_nothing(machine: StateMachine) -> None:
     assert machine.digest() == digest
 
 
-def test_alarm_errors_precede_permission_errors(machine: StateMachine) -> None:
+def test_alarm_errors_take_precedence_over_permission_errors(machine: StateMachine) -> None:
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, alarm=m.AlarmType.NOSPACE), "root")
     assert refused(do(machine, put(b"secret"), "reader")) == "NO_SPACE"
     assert refused(do(machine, put(b"secret"))) == "NO_SPACE"

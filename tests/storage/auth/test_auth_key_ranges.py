@@ -48,7 +48,7 @@ def test_adjacent_ranges_are_merged() -> None:
     assert not ranges.covers(b"p", b"q")
 
 
-def test_from_key_needs_an_unbounded_range() -> None:
+def test_an_open_ended_range_needs_an_open_ended_permission() -> None:
     ranges = KeyRanges([(b"a", b"\xff" * 9), (b"b", b"c")])
     assert not ranges.covers(b"a", b"\0")
     assert KeyRanges([(b"a", None), (b"b", b"c")]).covers(b"a", b"\0")

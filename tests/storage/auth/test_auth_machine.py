@@ -119,7 +119,7 @@ def test_listeners_are_notified_of_token_invalidation() -> None:
         assert heard.take() == expected, request
 
 
-def test_a_token_is_granted_with_the_index_of_its_entry() -> None:
+def test_a_token_carries_the_index_of_its_entry() -> None:
     machine = new_machine()
     asked = TokenGranted(name="u", simple_token="abc")
     assert refused(do(machine, asked)) == "AUTH_NOT_ENABLED"

@@ -207,7 +207,7 @@ class Generator:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_random_requests_of_random_users(seed: int) -> None:
+def test_random_requests_from_random_users_match_the_model(seed: int) -> None:
     chance = random.Random(seed)
     generator, model = Generator(chance), Model()
     steady, moved = new_machine(), new_machine()

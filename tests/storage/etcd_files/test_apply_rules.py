@@ -50,7 +50,9 @@ def txn(**put: object) -> m.TxnRequest:
         (OUTDATED_ROOT, m.PutRequest(key=b"own"), False),
     ],
 )
-def test_requests_on_which_all_releases_agree(caller: AuthInfo, op: object, permitted: bool) -> None:
+def test_requests_are_replayed_if_all_etcd_releases_agree_on_them(
+    caller: AuthInfo, op: object, permitted: bool
+) -> None:
     assert was_permitted(state(), caller, op) is permitted
 
 
@@ -65,6 +67,8 @@ def test_requests_on_which_all_releases_agree(caller: AuthInfo, op: object, perm
         (NOBODY, m.DeleteRangeRequest(key=b"other"), (NOSPACE,)),
     ],
 )
-def test_requests_on_which_releases_disagree(caller: AuthInfo, op: object, alarms: tuple[object, ...]) -> None:
+def test_requests_on_which_etcd_releases_disagree_raise_unknown_outcome(
+    caller: AuthInfo, op: object, alarms: tuple[object, ...]
+) -> None:
     with pytest.raises(UnknownOutcome):
         was_permitted(state(*alarms), caller, op)

@@ -76,7 +76,7 @@ def test_damage_is_reported_with_its_location(damage: object, named: str, tmp_pa
         read(path, [b"key"])
 
 
-def test_a_page_with_two_parents_is_damage(tmp_path: Path) -> None:
+def test_a_page_with_two_parents_is_reported_as_damage(tmp_path: Path) -> None:
     """The page's keys would be read twice and its sibling's never. Nested, such pages would take exponential time."""
     write(path := tmp_path / "db", {b"key": [(b"%04d" % number, b"v" * 50) for number in range(1000)]})
     data = bytearray(path.read_bytes())
@@ -89,7 +89,7 @@ def test_a_page_with_two_parents_is_damage(tmp_path: Path) -> None:
         read(path, [b"key"])
 
 
-def test_a_bucket_whose_root_page_was_zeroed_is_damage(tmp_path: Path) -> None:
+def test_a_zeroed_bucket_root_page_is_reported_as_damage(tmp_path: Path) -> None:
     write(path := tmp_path / "db", {b"bucket": [(b"a", bytes(PAGE_BYTES))]})
     before, name, after = path.read_bytes().partition(b"bucket")
     path.write_bytes(before + name + bytes(8) + after[8:])

@@ -72,7 +72,7 @@ def test_a_later_leader_replaces_entries(log: Log) -> None:
     assert indexes(log.folder, 3) == [(4, 2)]
 
 
-def test_entries_that_were_overwritten_before_the_index_do_not_come_back(log: Log) -> None:
+def test_entries_overwritten_before_the_start_index_do_not_reappear(log: Log) -> None:
     log.entries((2, 2), (3, 2))
     assert indexes(log.folder, 1) == [(2, 2), (3, 2)]
     assert indexes(log.folder, 3) == []

@@ -72,7 +72,7 @@ def test_a_state_round_trips(engine: MemoryEngine, tmp_path: Path) -> None:
     assert machines[1].digest() == machines[0].digest()
 
 
-def test_an_empty_state_is_a_database(tmp_path: Path) -> None:
+def test_an_empty_state_is_written_as_a_valid_database(tmp_path: Path) -> None:
     write(MemoryEngine(), tmp_path / "db")
     with BoltReader(tmp_path / "db") as database:
         assert {b"key", b"lease", b"meta", b"authUsers"} <= set(database.buckets)

@@ -25,7 +25,7 @@ class CountingCache(RecordCache):
         return self.reads == reads
 
 
-def test_a_record_is_read_once() -> None:
+def test_a_record_is_read_from_the_engine_only_once() -> None:
     cache = CountingCache()
     assert [cache.load(1), cache.load(1), cache.peek(1)] == 3 * [RECORD]
     assert cache.load(1, Encoding.JSON) == json_of(RECORD)

@@ -44,7 +44,7 @@ def refusal(request: m.TxnRequest, max_txn_ops: int = 128) -> ApiError | None:
     return None
 
 
-def test_keys_are_needed() -> None:
+def test_an_empty_key_is_rejected() -> None:
     empty = ApiError.of(ErrorKind.EMPTY_KEY)
     for check, request in (
         (check_range, m.RangeRequest()),
@@ -59,7 +59,7 @@ def test_keys_are_needed() -> None:
 
 
 @pytest.mark.parametrize("sort", [{"sort_target": 5}, {"sort_order": 9}, {"sort_order": -1}])
-def test_an_unknown_sort_is_refused(sort: dict[str, int]) -> None:
+def test_an_unknown_sort_option_is_rejected(sort: dict[str, int]) -> None:
     with pytest.raises(ApiError) as caught:
         check_range(m.RangeRequest(key=b"k", **sort))
     assert caught.value == ApiError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
@@ -102,7 +102,7 @@ def test_nested_transactions_share_the_op_limit() -> None:
         (txn(delete(b"a", b"\0"), put(b"b")), False),  # as in etcd, an open-ended range never counts as overlapping
     ],
 )
-def test_a_branch_changes_a_key_once(request_: m.TxnRequest, is_duplicate: bool) -> None:
+def test_a_branch_may_change_a_key_only_once(request_: m.TxnRequest, is_duplicate: bool) -> None:
     assert refusal(request_) == (ApiError.of(ErrorKind.DUPLICATE_KEY) if is_duplicate else None)
 
 

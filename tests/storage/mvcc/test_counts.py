@@ -60,7 +60,7 @@ CASES: list[tuple[object, tuple[int, int, int, int, int]]] = [
 
 
 @pytest.mark.parametrize(("op", "expected"), CASES)
-def test_a_request_counts_as_in_etcd(machine: StateMachine, op: object, expected: tuple[int, ...]) -> None:
+def test_requests_are_counted_as_in_etcd(machine: StateMachine, op: object, expected: tuple[int, ...]) -> None:
     before = counted(machine)
     do(machine, op)
     assert tuple(now - then for now, then in zip(counted(machine), before, strict=True)) == expected
@@ -73,7 +73,7 @@ def test_a_read_only_transaction_counts_as_one_range(machine: StateMachine) -> N
     assert counted(machine) == (3, 1, 0, 1, 4)
 
 
-def test_the_end_of_a_lease_deletes_its_keys_one_by_one(machine: StateMachine) -> None:
+def test_lease_revocation_counts_one_delete_per_key(machine: StateMachine) -> None:
     do(machine, m.LeaseGrantRequest(60, 7), m.PutRequest(b"l", lease=7), m.PutRequest(b"m", lease=7))
     do(machine, m.LeaseRevokeRequest(7))
     assert counted(machine) == (0, 3, 2, 1, 6)
@@ -85,7 +85,7 @@ def test_counts_survive_a_reload(machine: StateMachine) -> None:
     assert counted(machine) == (0, 2, 0, 0, 5)
 
 
-def test_removals_of_a_compaction_are_counted(machine: StateMachine) -> None:
+def test_keys_removed_by_compaction_are_counted(machine: StateMachine) -> None:
     do(machine, m.PutRequest(b"a"), m.PutRequest(b"a"))
     do(machine, m.CompactionRequest(revision=machine.store.revision))
     while machine.store.compaction.step():

@@ -25,7 +25,9 @@ def few_recent() -> Iterator[None]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(ranges, st.integers(0, 1)), max_size=100), st.data())
-def test_matches_a_linear_search(wanted: list[tuple[tuple[bytes, bytes | None], int]], data: st.DataObject) -> None:
+def test_lookups_match_a_linear_search(
+    wanted: list[tuple[tuple[bytes, bytes | None], int]], data: st.DataObject
+) -> None:
     index: RangeIndex[int] = RangeIndex()
     held: dict[tuple[tuple[bytes, bytes | None], int], None] = {}
     for one in wanted:
@@ -42,7 +44,7 @@ def test_matches_a_linear_search(wanted: list[tuple[tuple[bytes, bytes | None], 
     assert bool(index) == bool(held)
 
 
-def test_is_rebuilt_as_ranges_come_and_go() -> None:
+def test_the_index_is_rebuilt_as_ranges_are_added_and_removed() -> None:
     index: RangeIndex[int] = RangeIndex()
     count = 200
     for number in range(count):
@@ -55,7 +57,7 @@ def test_is_rebuilt_as_ranges_come_and_go() -> None:
     assert len(index._nodes) < count  # private state shows that removed ranges were cleaned up
 
 
-def test_a_range_that_comes_back_is_found_once() -> None:
+def test_a_range_that_is_added_again_is_found_once() -> None:
     index: RangeIndex[int] = RangeIndex()
     for number in range(3):
         index.add(b"a", b"c%d" % number, number)

@@ -143,7 +143,7 @@ def test_compaction_resumes_after_an_abandoned_read() -> None:
     assert machine.store.compaction.finished_revision == machine.store.revision
 
 
-def test_a_range_over_one_slice_is_returned_unfinished() -> None:
+def test_a_range_larger_than_one_slice_is_returned_unfinished() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40, records=20, size_bytes=1000))
     everything = m.RangeRequest(key=b"\0", range_end=b"\0")
     do(machine, *(m.PutRequest(key=b"%02d" % number) for number in range(20)))
@@ -156,7 +156,7 @@ def test_a_range_over_one_slice_is_returned_unfinished() -> None:
     assert isinstance(read_range(machine.store, everything), Unfinished)
 
 
-def test_revisions_that_cannot_be_read() -> None:
+def test_compacted_and_future_revisions_cannot_be_read() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *(m.PutRequest(key=b"k") for _ in range(9)), m.CompactionRequest(revision=5))
     for revision, kind in ((4, ErrorKind.COMPACTED), (11, ErrorKind.FUTURE_REV)):
@@ -166,7 +166,7 @@ def test_revisions_that_cannot_be_read() -> None:
 
 
 @pytest.mark.parametrize("keys", [100, 2000])
-def test_a_page_at_an_older_revision_costs_the_same_however_many_keys_remain(keys: int) -> None:
+def test_the_cost_of_a_historical_page_is_independent_of_the_remaining_keys(keys: int) -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=40))
     do(machine, *(m.PutRequest(b"k%04d" % number) for number in range(keys)))
     request = m.RangeRequest(b"k", b"l", limit=10, revision=machine.store.revision)
@@ -177,7 +177,7 @@ def test_a_page_at_an_older_revision_costs_the_same_however_many_keys_remain(key
 
 
 @pytest.mark.parametrize("is_finished", [True, False])
-def test_the_response_to_a_write_delays_compaction_until_it_is_finished_or_dropped(is_finished: bool) -> None:
+def test_a_pending_write_response_delays_compaction_until_finished_or_dropped(is_finished: bool) -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SliceSize(keys=1))
     do(machine, *(m.PutRequest(b"k%02d" % number, b"v") for number in range(20)))
     before = machine.store.range(m.RangeRequest(b"k", b"l")).kvs

@@ -39,7 +39,7 @@ def test_a_built_index_is_not_tracked_by_the_gc() -> None:
     assert tracked_lists() - before <= 2  # the lists of maximums for live and dead keys
 
 
-def test_an_untracked_list_is_a_list() -> None:
+def test_an_untracked_list_behaves_like_a_list() -> None:
     revs = untracked([1])
     assert not gc.is_tracked(revs)
     revs += [2, 3]
@@ -49,7 +49,7 @@ def test_an_untracked_list_is_a_list() -> None:
 
 
 @pytest.mark.parametrize("keys_max", [1, 7, 40, 10_000])
-def test_an_index_that_is_built_in_slices_is_in_order(keys_max: int) -> None:
+def test_an_index_built_in_slices_is_sorted(keys_max: int) -> None:
     random = Random(keys_max)
     for keys in (
         [],

@@ -112,7 +112,7 @@ def test_a_watch_from_a_negative_revision_is_refused() -> None:
     assert refused.cancel_reason == "etcdserver: mvcc: required revision has been compacted"
 
 
-def test_cancel_of_an_unknown_id_is_silent() -> None:
+def test_canceling_an_unknown_id_sends_no_response() -> None:
     stream = World().stream()
     stream.cancel(55)
     assert stream.take() is None
@@ -129,7 +129,7 @@ def test_a_transaction_is_one_response() -> None:
     assert delivery.revision == 2
 
 
-def test_filters_and_prev_kv() -> None:
+def test_filters_and_prev_kv_are_applied() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"k", filters=[m.FilterType.NOPUT], prev_kv=True))
@@ -143,7 +143,7 @@ def test_filters_and_prev_kv() -> None:
     assert previous == [None, b"1", b"2"]
 
 
-def test_one_event_object_serves_all_watchers() -> None:
+def test_all_watchers_share_one_event_object() -> None:
     world = World()
     streams = [world.stream(), world.stream()]
     for stream in streams:
@@ -154,7 +154,7 @@ def test_one_event_object_serves_all_watchers() -> None:
     assert len(events) == 1
 
 
-def test_a_start_in_the_past_is_read_from_the_store() -> None:
+def test_a_past_start_revision_is_replayed_from_the_store() -> None:
     world = World()
     world.do(put(b"k", b"1"))
     world.do(put(b"x"))
@@ -171,7 +171,7 @@ def test_a_start_in_the_past_is_read_from_the_store() -> None:
     assert keys_of(drain(stream)[0]) == [(5, b"k")]
 
 
-def test_a_future_start_skips_earlier_events() -> None:
+def test_a_future_start_revision_skips_earlier_events() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=4, progress_notify=True))
@@ -184,7 +184,7 @@ def test_a_future_start_skips_earlier_events() -> None:
     assert keys_of(drain(stream)[0]) == [(4, b"k")]
 
 
-def test_a_start_before_compaction_is_canceled_with_the_revision() -> None:
+def test_a_compacted_start_revision_cancels_the_watch_with_the_compact_revision() -> None:
     world = World()
     for _ in range(4):
         world.do(put(b"k"))
@@ -261,7 +261,7 @@ def test_only_idle_watchers_are_sent_progress() -> None:
     assert drain(stream) == [WatchDelivery(0, 2), WatchDelivery(1, 2)]
 
 
-def test_a_slow_reader_holds_a_bounded_queue_and_misses_nothing() -> None:
+def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
     world = World()
     stream = world.stream(events_max=10)
     woken = []
@@ -309,7 +309,7 @@ def test_the_queue_is_bounded_by_bytes() -> None:
     assert world.hub.has_unsynced
 
 
-def test_a_closed_stream_leaves_nothing_behind() -> None:
+def test_a_closed_stream_leaves_no_watchers_behind() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"k"))
@@ -336,7 +336,7 @@ def test_streams_survive_a_snapshot() -> None:
     assert [revision for revision, _ in told] == [2, 3, 4, 5, 6]
 
 
-def test_fragments() -> None:
+def test_large_responses_are_fragmented() -> None:
     world = World()
     stream = world.stream()
     stream.create(watch(key=b"f", range_end=b"g", fragment=True))

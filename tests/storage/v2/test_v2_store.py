@@ -98,7 +98,7 @@ def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: 
     )
 
 
-def test_members_that_never_served_v2_hash_as_before(machine: StateMachine) -> None:
+def test_the_hash_is_unchanged_on_members_that_never_served_v2(machine: StateMachine) -> None:
     before = machine.pack_without_keys()
     do(machine, V2Request(method="DELETE", path=b"/1/nothing"))
     assert machine.pack_without_keys() == before
@@ -106,7 +106,7 @@ def test_members_that_never_served_v2_hash_as_before(machine: StateMachine) -> N
     assert machine.pack_without_keys() != before
 
 
-def test_a_large_directory_is_removed_at_once_and_its_records_later(
+def test_a_large_directory_disappears_immediately_and_its_records_are_removed_later(
     engine: MemoryEngine, machine: StateMachine
 ) -> None:
     for start in range(0, 2_500, 500):
@@ -142,7 +142,7 @@ def test_a_listing_does_not_see_later_writes(machine: StateMachine) -> None:
     assert whole(machine.v2) != before
 
 
-def test_a_very_deep_key(machine: StateMachine) -> None:
+def test_a_deeply_nested_key_is_handled(machine: StateMachine) -> None:
     path = "/d" * 5_000
     do(machine, put(path, "deep"))
     assert whole(machine.v2).count(b'"nodes"') == 5_000
