@@ -52,7 +52,14 @@ SETTINGS = {
     "snapshot_catchup_entries": 5,
     "slice_size": SliceSize(keys=8, deletions=1),
 }
-DECISIVE = (m.AlarmAction.ACTIVATE, m.AlarmAction.DEACTIVATE, Action.OPEN, Action.DEMOTE, Action.INSTALL)
+DECISIVE = (
+    m.AlarmAction.ACTIVATE,
+    m.AlarmAction.DEACTIVATE,
+    Action.OPEN,
+    Action.DEMOTE,
+    Action.INSTALL,
+    m.MemberListRequest,
+)
 Disturb = Callable[[object, Callable[[], Awaitable[Any]]], Awaitable[Any]]
 
 
@@ -117,7 +124,7 @@ class Simulation:
                     self._chaos.start_soon(self._operate, pair, is_joined, is_forced)
                 with trio.move_on_after(20):
                     await self._records[pair.standby].opened.park()
-                await trio.sleep(2)
+                await trio.sleep(4)  # for rollbacks and late requests
                 self._chaos = None
             for cluster in self._faults:
                 await mend(cluster, DISK_SECONDS)
@@ -197,10 +204,15 @@ class Simulation:
     def _disturbed(self, pair: Pair, sent: list[object] | None = None) -> Pair:
         """Return the pair for one command. Any of its requests may meet a fault, and the decisive ones often do."""
 
+        cut_off_until = dict.fromkeys(self._faults, 0.0)
+
         async def disturb(cluster: MemoryCluster, request: object, send: Callable[[], Awaitable[Any]]) -> Any:
             if sent is not None:
                 sent.append(request)
-            is_decisive = any(getattr(request, "action", None) is one for one in DECISIVE)
+            if self._chaos is not None and trio.current_time() < cut_off_until[cluster]:
+                await trio.sleep(0.5)
+                raise Unavailable(Code.UNAVAILABLE, "no route to the cluster")
+            is_decisive = any(getattr(request, "action", type(request)) is one for one in DECISIVE)
             if self._chaos is None or self.random.random() > (0.4 if is_decisive else 0.004):
                 return await send()
             match self.random.choice(["machine", "late request", "lost response"]):
@@ -208,9 +220,10 @@ class Simulation:
                     self._chaos.start_soon(self._inject_fault, cluster)
                     return await send()
                 case "late request":
-                    self._chaos.start_soon(_send_late, send, self.random.choice([0.5, 3, 10]))
+                    self._chaos.start_soon(_send_late, send, self.random.choice([0.5, 3, 6]))
                 case _:
                     await send()
+            cut_off_until[cluster] = trio.current_time() + self.random.choice([0, 5])  # longer than a promotion's pause
             raise Unavailable(Code.UNAVAILABLE, "the connection broke")
 
         return pair._replace(

@@ -22,7 +22,7 @@ from tests.standby.rig import (
 )
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action
-from trioetcd.client import Client, Compacted, EtcdError
+from trioetcd.client import Client, Compacted, EtcdError, put_op
 from trioetcd.client.blocks import background
 from trioetcd.standby.session import StandbySession, read_status
 from trioetcd.standby.snapshots import Position
@@ -36,6 +36,10 @@ async def write_and_compact(client: Client, count: int = 2) -> None:
     await client.compact(revision)
 
 
+async def hang(_: object) -> None:
+    await trio.sleep_forever()
+
+
 def staged_chunks(pair: Pair) -> int:
     return len([*machine_of(pair.standby).engine.range(META_STANDBY_SNAPSHOT, prefix_end(META_STANDBY_SNAPSHOT))])
 
@@ -45,6 +49,8 @@ async def test_a_standby_behind_a_compaction_recovers(autojump_clock: MockClock,
         client, random = pair.source_client, Random(1)
         async with pair.following():
             await enable_auth(client)
+            for page in range(3):  # the keys are compared in pages
+                await client.txn(success=[put_op(f"old/{page}/{number}", "v") for number in range(100)])
             for _ in range(30):
                 await random_write(client, random)
         await pair.standby.members[2].kill()
@@ -173,9 +179,15 @@ async def test_writes_that_a_forced_promotion_lost_need_confirmation(autojump_cl
     await pair.source_client.put("first", "never copied")
     await pair.force(source=None)
     back = pair.reversed()
-    with pytest.raises(Diverged, match="revisions 3 to 3 are data that only this cluster has"):
+    with pytest.raises(Diverged, match="revisions 3 to 3 exist only on this cluster"):
         await back.rejoin()
     assert await pair.source_client.get_value("first") == b"never copied"
+    with trio.move_on_after(5):
+        stuck = Intercepted(back.standby_client, Action.LOAD, hang)
+        await back._replace(standby_client=stuck).rejoin(may_discard=True)
+    assert "has not finished" in (await read_status(back.standby_client)).error
+    with pytest.raises(Diverged, match="--discard-local-data"):
+        await back.rejoin()
     await back.rejoin(may_discard=True)
     await back.promote()
     assert await pair.source_client.get_value("first") == b"1"

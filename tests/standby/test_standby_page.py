@@ -132,14 +132,24 @@ def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str
     source = cluster_of(kind, page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
     standby = cluster_of("trioetcd", page.folder / "standby", count=1)
     tls = secure(page, [*source, *standby]).context
-    page.environment["ETCDCTL_USER"] = "root:secret"
     promote, unfence = page.blocks("Promoting")
     with running(*source), blocking.connect([urls(source)], tls=tls, credentials=("root", "secret")) as old:
         with blocking.connect([urls(source)], tls=tls) as setup:
             enable_auth(setup)
+        old.call(m.AuthUserAddRequest(name="copier", password="old"))
+        old.call(m.AuthUserGrantRoleRequest(user="copier", role="root"))
+        page.environment["ETCDCTL_USER"] = "copier:old"
         replicator = create_standby(page, source, standby)
         with running(*standby), blocking.connect([urls(standby)], tls=tls, credentials=("late", "pw")) as new:
             wait_verified(page)
+            old.call(m.AuthUserChangePasswordRequest(name="copier", password="new"))
+            assert replicator.wait(60) == 2
+            assert "authentication failed" in page.run(*page.blocks("Monitoring"))
+            del page.environment["ETCDCTL_USER"]
+            follow = page.blocks("Creating a standby")[2].strip()
+            replicator = page.talk(f"{follow} --user copier:old --source-user copier:new")
+            page.environment["ETCDCTL_USER"] = "root:secret"
+            page.wait_for(lambda: "error: -" in page.run(*page.blocks("Monitoring")), "the replicator to recover")
             old.put("leased", "v", lease=old.lease_grant(900, lease_id=9).ID)
             old.put("gone", "v")
             deleted = old.delete("gone").header.revision

@@ -24,7 +24,7 @@ class Action(IntEnum):
     DEMOTE = 6
     """Become a standby and start a session, if the store is at `revision` and `session` is the latest.
 
-    `data` is a `StandbyResponse` with the `source_id` and `checksum` to continue from.
+    `data` is a `StandbyResponse` with the `source_id`, `checksum` and `error` to start with.
     """
     LOAD = 7
     """Store `data` as chunk number `revision` of a snapshot of the source."""

@@ -26,7 +26,7 @@ from trioetcd.standby.source import SCAN_SECONDS, Caller, Runtime, Source, call
 from trioetcd.storage.changes import Diverged
 
 DISCARD_ADVICE: Final = (
-    "Save it with `trioetcd snapshot save` if you need it, then run `trioetcd standby rejoin --discard-local-data`"
+    "Save a snapshot if you need this cluster's data, then run `trioetcd standby rejoin --discard-local-data`"
 )
 _PAGE_KEYS: Final = 200
 
@@ -93,17 +93,22 @@ async def rejoin(*, source: Client, standby: Caller, may_discard: bool, runtime:
         raise Diverged("the source is fenced or corrupt: --source-endpoints must be the cluster that accepts writes")
     is_behind = await cluster.is_compacted(revision)
     if difference := await _local_changes(own, standby, cluster):
+        has_joined = own.active and own.source_id == cluster.cluster_id and not own.error
+        if has_joined and not (may_discard and is_behind):
+            return Rejoined(revision, has_resynced=False)
         if not may_discard:
-            if own.active and own.source_id == cluster.cluster_id and not own.error:
-                return Rejoined(revision, has_resynced=False)  # `follow` takes it from here
             raise Diverged(f"{difference}. {DISCARD_ADVICE}")
         if not is_behind:  # watchers would miss the change, and members could not compare their hashes
             raise Diverged(
-                f"{difference}. To discard it, the source must be compacted at a revision above {revision}: run "
+                f"{difference}. To discard its data, the source must be compacted at a revision above {revision}: run "
                 "`trioetcd compaction`, or restore the source with --bump-revision and --mark-compacted"
             )
-    checksum = 0 if is_behind else (await read_status(source)).checksum
-    session = await StandbySession.demote(standby, own, source_id=cluster.cluster_id, checksum=checksum)
+    initial = StandbyResponse(source_id=cluster.cluster_id)
+    if is_behind:
+        initial.error = "`standby rejoin` has not finished copying the source's data"  # cleared by INSTALL
+    else:
+        initial.checksum = (await read_status(source)).checksum
+    session = await StandbySession.demote(standby, own, initial)
     if is_behind:
         async with background() as nursery:
             nursery.start_soon(session.keep)
@@ -121,7 +126,7 @@ async def _local_changes(own: StandbyResponse, standby: Caller, source: Source) 
     if theirs.source_id != header.cluster_id or not 0 < theirs.promoted_revision <= header.revision:
         return "the source was not promoted from this cluster, so this cluster may have data that the source lacks"
     if theirs.promoted_revision < header.revision:
-        return f"revisions {theirs.promoted_revision + 1} to {header.revision} are data that only this cluster has"
+        return f"revisions {theirs.promoted_revision + 1} to {header.revision} exist only on this cluster"
     # A cluster that 0.3.0 promoted has no record of its auth revision at the time.
     copied = theirs.promoted_auth_revision or (await source.auth_version())[0]
     if (await call(standby, m.AuthStatusRequest())).authRevision != copied:

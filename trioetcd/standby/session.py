@@ -77,10 +77,9 @@ class StandbySession:
         return cls(standby, await _send(standby, StandbyRequest(Action.CLAIM)))
 
     @classmethod
-    async def demote(cls, cluster: Caller, seen: StandbyResponse, *, source_id: int, checksum: int) -> StandbySession:
+    async def demote(cls, cluster: Caller, seen: StandbyResponse, initial: StandbyResponse) -> StandbySession:
         """Make a cluster a standby and start a session, provided that it has not changed since `seen` was read."""
-        data = encode(StandbyResponse(source_id=source_id, checksum=checksum))
-        request = StandbyRequest(Action.DEMOTE, seen.session, data=data, revision=header_of(seen).revision)
+        request = StandbyRequest(Action.DEMOTE, seen.session, data=encode(initial), revision=header_of(seen).revision)
         return cls(cluster, await _send(cluster, request))
 
     async def replicator(self, source: Client, runtime: Runtime) -> Replicator:

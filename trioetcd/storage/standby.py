@@ -136,7 +136,11 @@ class Standby(Component):
                 state.alarms.deactivate(alarm.memberID, alarm.alarm)
         reset_remaining_ttls(state.leases)
         self.status = StandbyResponse(
-            active=True, session=request.session + 1, source_id=given.source_id, checksum=given.checksum
+            active=True,
+            session=request.session + 1,
+            source_id=given.source_id,
+            checksum=given.checksum,
+            error=given.error,
         )
 
     def _load(self, request: StandbyRequest) -> None:

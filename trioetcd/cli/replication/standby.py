@@ -219,7 +219,9 @@ async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: 
             ).run()
             click.echo(f"Promoted at revision {promoted.revision}. Writes paused for {promoted.pause_seconds:.3f} s.")
             click.echo(f"The hashes matched at revision {promoted.verified_revision}.")
-            click.echo("Stop the source now: it rejects writes, but its reads are becoming stale.")
+            click.echo(
+                "Stop the source now, or make it a standby: it rejects writes, but its reads are becoming stale."
+            )
             return
     raise Refusal("interrupted; check `trioetcd standby status`", Exit.INTERRUPTED)
 
@@ -240,7 +242,8 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
         click.echo(f"At least revisions {revision + 1} to {last.source_revision} are lost.")
     if last.error:
         click.echo(f"Replication had failed: {escape_line(last.error)}")
-    click.echo("The revision was bumped and compacted, so clients will reload their caches. Never restart the source.")
+    click.echo("The revision was bumped and compacted, so clients will reload their caches.")
+    click.echo("Keep clients away from the source until `trioetcd standby rejoin` has succeeded.")
 
 
 @standby.command()
