@@ -220,6 +220,10 @@ def no_collector() -> Iterator[None]:
     gc.unfreeze()
 
 
+def live_connection_types() -> set[str]:
+    return {type(one).__name__ for one in gc.get_objects()} & OF_A_CONNECTION
+
+
 @pytest.mark.usefixtures("no_collector")
 async def test_closed_connections_are_freed_without_garbage_collection(network: AnyPort) -> None:
     """Otherwise, thousands of closed connections leave half a million objects, whose collection takes a second."""
@@ -235,7 +239,8 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
             received = b""
             while answer not in received:
                 received += await stream.receive_some()
+            assert live_connection_types(), "OF_A_CONNECTION must name the classes that serve a connection"
             await stream.aclose()
         with trio.fail_after(10):
-            while {type(one).__name__ for one in gc.get_objects()} & OF_A_CONNECTION:  # noqa: ASYNC110 # no event tells
+            while live_connection_types():  # noqa: ASYNC110 # no event tells
                 await trio.sleep(0.01)

@@ -239,8 +239,11 @@ async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
     autojump_clock: MockClock, mode: CrashMode
 ) -> None:
     async with one_far_behind() as (cluster, behind):
+        seen: list[str] = []
+        installs(behind, seen)
         cluster.heal()
         await cluster.wait_converged()
+        assert any("db.snap" in what for what in seen)
         await behind.kill(mode)
         await behind.start()
         await cluster.wait_converged()
@@ -249,10 +252,14 @@ async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
 async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
+            seen: list[str] = []
+            installs(behind, seen)
+            before = behind.parts.machine.store.revision
             cluster.heal()
             await cluster.wait_for(
-                lambda: behind.parts.machine.store.revision > 20, "the first of the state", timeout_seconds=10
+                lambda before=before: behind.parts.machine.store.revision > before, "a snapshot", timeout_seconds=10
             )
+            assert any("db.snap" in what for what in seen)
             await fall_behind(cluster, behind)
         cluster.heal()
         await cluster.wait_converged()
@@ -286,8 +293,11 @@ async def test_a_killed_member_with_an_old_log_is_caught_up(autojump_clock: Mock
         behind = await follower_of(cluster)
         await behind.kill(CrashMode.TORN)
         await put_many(cluster, 40)
+        seen: list[str] = []
+        installs(behind, seen)
         await behind.start()
         await cluster.wait_converged()
+        assert any("db.snap" in what for what in seen)
         await behind.kill(CrashMode.DROP)
         await behind.start()
         await cluster.wait_converged()

@@ -12,6 +12,7 @@ async def test_waiting_on_a_set_signal_returns_immediately() -> None:
     signal.set()
     signal.set()
     await signal.wait()
+    assert not signal.is_set, "one wait must consume both signals"
     with trio.move_on_after(0) as scope:
         await signal.wait()
     assert scope.cancelled_caught
@@ -38,6 +39,10 @@ async def test_a_cancelled_wait_loses_no_signal() -> None:
     with trio.move_on_after(0):
         await signal.wait()
     signal.set()
+    with trio.move_on_after(0) as scope:
+        await signal.wait()
+    assert scope.cancelled_caught
+    assert signal.is_set
     await signal.wait()
 
 

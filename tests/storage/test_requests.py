@@ -75,6 +75,7 @@ def test_a_damaged_proposal_decodes_or_raises_malformed_proposal(proposal: Propo
     for damaged in (bytes(raw), bytes(raw[:-1])):
         with suppress(MalformedProposal):
             decode_proposal(damaged)
+        with suppress(MalformedProposal):
             proposal_id(damaged)
 
 

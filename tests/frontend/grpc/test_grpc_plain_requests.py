@@ -66,6 +66,6 @@ async def test_a_watch_ends_when_the_listener_stops(tcp: bool) -> None:
         await client.flush()
         answer = client.answers[stream_id]
         await client.until(lambda: b"created" in answer.data)
-        server.listener.stop(grace_seconds=5)
+        server.listener.stop(grace_seconds=60)  # the watch must end without waiting for the grace period
         with trio.fail_after(5):
             await client.until(lambda: answer.has_ended or answer.reset is not None)

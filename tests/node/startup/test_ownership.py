@@ -8,7 +8,7 @@ import pytest
 
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, null_logger, open_sink
-from trioetcd.node.startup.ownership import check_owner, write_owner
+from trioetcd.node.startup.ownership import OWN_NAME, check_owner, owner_of, write_owner
 from trioetcd.storage.filesystem import OsFileSystem
 
 
@@ -17,8 +17,10 @@ def test_a_new_directory_is_marked_as_ours(tmp_path: Path) -> None:
     check_owner(filesystem, data_dir, null_logger())
     filesystem.make_directory(data_dir)
     check_owner(filesystem, data_dir, null_logger())
+    assert owner_of(filesystem, data_dir) is None
     write_owner(filesystem, data_dir)
-    write_owner(filesystem, data_dir)
+    assert owner_of(filesystem, data_dir) == OWN_NAME
+    write_owner(filesystem, data_dir)  # every start repeats it
     check_owner(filesystem, data_dir, null_logger())
 
 
