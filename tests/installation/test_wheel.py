@@ -127,6 +127,12 @@ def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Pa
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
+def test_the_storage_model_passes_with_plyvel_next(wheel: Path, tmp_path: Path) -> None:
+    require("cc")
+    python = install(tmp_path, wheel, *PINNED, python=find_python(NEWEST_WITH_LEVELDB, tmp_path))
+    assert "passed on LevelDB 1.23" in run(python, "-m", "tests.storage.model", "--seed=100", "--count=8", cwd=ROOT)
+
+
 def test_the_newest_python_needs_no_compiler(wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """PyYAML has no wheel for this version, but falls back to pure Python."""
     require_full_run()
