@@ -111,7 +111,7 @@ async def test_an_observer_sees_even_short_lived_leaders(autojump_clock: MockClo
         nursery.cancel_scope.cancel()
 
 
-async def test_an_observation_survives_a_compaction(autojump_clock: MockClock) -> None:
+async def test_an_observer_that_keeps_up_is_unaffected_by_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         (member,) = cluster.members
         observer = Observer(member)
@@ -126,6 +126,21 @@ async def test_an_observation_survives_a_compaction(autojump_clock: MockClock) -
         await campaign(member, 1, b"3")
         await cluster.wait_for(lambda: observer.values == [b"1", b"2", b"3"], "all three")
         nursery.cancel_scope.cancel()
+
+
+async def test_a_lagging_observer_skips_to_the_current_leader_after_a_compaction(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        await grant(member, 1)
+        leader = await campaign(member, 1, b"first")
+        async with aclosing(member.services.election.observe(m.LeaderRequest(name=b"e"), ANYONE)) as responses:
+            assert (await anext(responses)).kv.value == b"first"
+            for value in (b"compacted", b"current"):
+                await resign(member, leader)
+                leader = await campaign(member, 1, value)
+            await member.client.compact(leader.rev)
+            with trio.fail_after(5):
+                assert (await anext(responses)).kv.value == b"current"
 
 
 async def test_a_candidate_without_a_key_cannot_win(autojump_clock: MockClock) -> None:
