@@ -51,11 +51,11 @@ ON_PURPOSE: dict[str, str] = {
         "With auth enabled, these calls require a user with permission. etcd 3.5.1 does not check the caller; 3.5.28 "
         "and later do (CVE-2026-33413, CVE-2023-32082).",
     ),
-    "a transaction in a transaction": (
+    "an anonymous nested transaction": (
         "Permissions are checked in nested transactions. etcd 3.5.1 skips the check; 3.5.28 and later perform it "
         "(CVE-2026-33343)."
     ),
-    "alice's transaction in a transaction": "Permissions are checked in nested transactions (CVE-2026-33343).",
+    "alice's nested transaction": "Permissions are checked in nested transactions (CVE-2026-33343).",
     "previous value of a put in a transaction": (
         "Returning the previous value requires read permission, as in etcd 3.5.30 and later (CVE-2026-44283)."
     ),
@@ -63,34 +63,36 @@ ON_PURPOSE: dict[str, str] = {
         "Attaching a key to a lease requires permission on the lease's other keys, as in etcd 3.5.30 and later "
         "(CVE-2026-44283)."
     ),
-    "a watch from a key on, of which the key alone may be read": (
+    "an open-ended watch with permission for only its first key": (
         "An open-ended watch requires read permission on its whole range, as in etcd 3.5.33 and later (CVE-2026-73499)."
     ),
     **dict.fromkeys(
         (
             *(f"{who}, /v3/maintenance/{what}" for who in STRANGERS for what in ("defragment 4", "hash 5")),
-            *("snapshot of nobody's", "snapshot of alice's", "snapshot with a bad token"),
+            *("snapshot without a token", "snapshot as alice", "snapshot with a bad token"),
         ),
         "These auth errors have a specific status code, as in etcd 3.7. etcd 3.5.1 returns UNKNOWN.",
     ),
     **dict.fromkeys(
-        ("nobody, /v3/auth/status 6", "alice, /v3/auth/status 6", "enabled, as nobody sees it"),
+        ("nobody, /v3/auth/status 6", "alice, /v3/auth/status 6", "auth status without a token"),
         "AuthStatus needs no token, as in etcd 3.7, because clients use it to decide whether to log in.",
     ),
     **dict.fromkeys(
         (
-            *("a watch of nobody's", "watches of alice's", "a watch of one who is not there"),
-            *("a refused watch leaves the others", "a watch goes on when its right ends"),
+            *("a watch without a token", "watches as alice", "a watch as an unknown user"),
+            *("a rejected watch does not affect others", "a watch continues after its permission is revoked"),
             *(f"alice watches {key!r} to {end!r}" for key, end in REFUSED_WATCHES),
         ),
         "A rejected watch is reported with ID -1, as in later etcd releases, so that clients cannot confuse it with "
         "another watch.",
     ),
-    "made later": (
+    "a token issued in the future": (
         "A token with an issue time in the future is accepted, as in etcd 3.7, so that it works on a member whose "
         "clock is behind the issuer's."
     ),
-    "the root role as another": "The root role is listed with full access regardless of its grants, as in etcd 3.7.",
+    "the root role managed like any other": (
+        "The root role is listed with full access regardless of its grants, as in etcd 3.7."
+    ),
     **dict.fromkeys(
         (
             *("an unknown sort order", "an unknown sort order and a target"),
@@ -120,15 +122,17 @@ ON_PURPOSE: dict[str, str] = {
             *("text with < > & within an error", "an unknown filter name"),
             *("target in lower case", "result in lower case", "sort given in digits as text"),
             *("sort order in lower case", "sort target in lower case"),
-            *("no words of its own", "an action that is none", "unknown kinds of permissions"),
+            *("unknown alarm actions and types", "an unknown downgrade action", "unknown kinds of permissions"),
         ),
         "An unknown enum name is treated as an unset field, as in etcd 3.6 and later.",
     ),
-    "cancel none": "Cancelling a downgrade succeeds when none is in progress, as in etcd 3.6 and later.",
+    "cancel without a downgrade in progress": (
+        "Cancelling a downgrade succeeds when none is in progress, as in etcd 3.6 and later."
+    ),
     "a watch with a bad token": (
         "The cancel reason is the one that makes clients log in again, as in etcd 3.5.5 and later (etcd issue 12385)."
     ),
-    "a refused watch beside one of its ID": (
+    "a rejected watch next to an active one": (
         "A rejected watch is reported with ID -1, as in later etcd releases. etcd 3.5.1 reports the ID of another "
         "watch, which then appears to be canceled."
     ),
@@ -136,7 +140,7 @@ ON_PURPOSE: dict[str, str] = {
         "A token with an old auth revision gets the error that clients of later etcd releases recognize. etcd 3.5.1 "
         "returns an internal error message."
     ),
-    "nobody's question about roles while the space is full": (
+    "anonymous role request during a NOSPACE alarm": (
         "Permissions are still checked during a NOSPACE alarm. etcd 3.5.1 skips the checks, so that even an "
         "unauthenticated caller can add users."
     ),
@@ -144,11 +148,11 @@ ON_PURPOSE: dict[str, str] = {
     "a token while auth is off": (
         "Tokens are ignored while auth is disabled, as in later etcd releases. etcd 3.5.1 rejects them."
     ),
-    "both alarms, one is taken back": (
+    "one of two alarms is disarmed": (
         "Disarming one of two alarms leaves the other in force, as in etcd 3.6. etcd 3.5 accepts all requests again "
         "until it restarts, even in a corrupt cluster."
     ),
-    "what only reads, without any room": (
+    "transactions that need no space, over quota": (
         "A transaction that needs no space is served when the quota is exceeded, as in etcd 3.5.7 and later. etcd "
         "3.5.1 rejects it."
     ),
@@ -156,11 +160,11 @@ ON_PURPOSE: dict[str, str] = {
         "A campaign fails if the candidate's key was deleted while it waited, as a lock request does. etcd reports "
         "that the candidate was elected."
     ),
-    "locked by another's key": (
+    "a waiter's key is recreated": (
         "A waiter does not acquire the lock through a key that another call recreated with the same lease, because "
         "other waiters may be queued before the new key. etcd only checks that the key exists."
     ),
-    "a learner is moved": (
+    "a learner's peer URLs are updated": (
         "A learner remains a learner when its peer URLs are updated, as in later etcd 3.5 releases. etcd 3.5.1 then "
         "lists it as a voter."
     ),
@@ -171,9 +175,7 @@ ON_PURPOSE: dict[str, str] = {
         "An invalid HTTP/2 preface gets an HTTP/2 response, as RFC 9113 section 3.4 allows. etcd closes the "
         "connection without responding."
     ),
-    "Expect on a path that is not there": (
-        "The connection stays open, because the request body arrived with the headers."
-    ),
+    "Expect on an unknown path": ("The connection stays open, because the request body arrived with the headers."),
 }
 
 OVER_GRPC: dict[str, str] = {
@@ -183,18 +185,18 @@ OVER_GRPC: dict[str, str] = {
 """The equivalent of `ON_PURPOSE` for cases sent over gRPC."""
 
 BESIDE_NEWEST: dict[str, str] = {
-    **{name: ON_PURPOSE[name] for name in ("elected without its lease", "locked by another's key")},
+    **{name: ON_PURPOSE[name] for name in ("elected without its lease", "a waiter's key is recreated")},
     "a token in other fields": OVER_GRPC["a token in other fields"],
     **dict.fromkeys(
         ("8 keys", "14 keys", "45 keys"),
         "Keys that tie in a sort are ordered as in etcd 3.5.1. The order depends on Go's sort algorithm, which "
         "changed in Go 1.19.",
     ),
-    "what the transactions leave": (
+    "keys left by the transactions": (
         "A keys-only range includes lease IDs, as in etcd 3.5. etcd 3.7 serves it from its index, which has none."
     ),
     **dict.fromkeys(
-        ("request alone", "request in camel case", "request after a cancel", "two requests in one"),
+        ("progress request without a watch", "request in camel case", "request after a cancel", "two requests in one"),
         "A progress request on a stream without watches returns the revision, as in etcd 3.5. etcd 3.7 does not "
         "respond.",
     ),
@@ -235,7 +237,7 @@ DELIBERATE: tuple[Deliberate, ...] = (
         for what, body in {"action": {"action": 7}, "kind": {"action": "ACTIVATE", "alarm": 7}}.items()
     ),
     Deliberate(
-        "hashKV has a path of its own",
+        "HashKV has its own path",
         (Call("/v3/maintenance/hashkv", {}),),
         200,
         '"hash":',

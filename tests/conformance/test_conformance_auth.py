@@ -147,8 +147,8 @@ RULES_OF_ADMINISTRATION = (
     *(case(f"a bad token, {call.path} {number}", *bogus(call)) for number, call in enumerate(ADMINISTRATION)),
     *(case(f"alice, {call.path} {number}", ALICE, *alice(call)) for number, call in enumerate(ADMINISTRATION)),
     *(case(f"a member with bad URLs, of {who}", *before, *who_asks(*(Call("/v3/cluster/member/add", body) for body in ({}, {"peerURLs": ["bad"]})))) for who, before, who_asks in (("nobody", (), lambda *steps: steps), ("a bad token", (), bogus), ("alice", (ALICE,), alice), ("root", (ROOT,), root))),
-    case("snapshot of nobody's", SNAPSHOT),
-    case("snapshot of alice's", ALICE, *alice(SNAPSHOT)),
+    case("snapshot without a token", SNAPSHOT),
+    case("snapshot as alice", ALICE, *alice(SNAPSHOT)),
     case("snapshot with a bad token", *bogus(SNAPSHOT)),
     case("root looks", ROOT, *root(auth("status"), auth("user/get", name="alice"), auth("user/get", name="none"), auth("user/list"), auth("role/get", role="r1"), auth("role/get", role="none"), auth("role/list"), auth("role/get", role="root"), Call("/v3/maintenance/alarm", {}), Call("/v3/cluster/member/list", {}, hide=("ID",)), Call("/v3/maintenance/status", {}, hide=SIZES))),
     case("root may not end itself", ROOT, *root(auth("user/delete", name="root"), auth("user/revoke", name="root", role="root"), auth("role/delete", role="root"), auth("enable"), auth("status"))),
@@ -168,11 +168,11 @@ TOKENS = (
 )  # fmt: skip
 
 WATCHES = (
-    case("a watch of nobody's", watching(watch("foo")), Take()),
-    case("watches of alice's", ALICE, *alice(watching(watch("foo", watch_id=4), watch("secret"), watch("k", "l", watch_id=7), watch("j", "l", watch_id=9), watch("a", "e", watch_id=12), watch("w5", "\0", watch_id=13), watch("foo"))), Take(7)),
+    case("a watch without a token", watching(watch("foo")), Take()),
+    case("watches as alice", ALICE, *alice(watching(watch("foo", watch_id=4), watch("secret"), watch("k", "l", watch_id=7), watch("j", "l", watch_id=9), watch("a", "e", watch_id=12), watch("w5", "\0", watch_id=13), watch("foo"))), Take(7)),
     *(case(f"alice watches {key!r} to {end!r}", ALICE, *alice(watching(watch(key, end))), Take()) for key, end in (("foo", None), ("secret", None), ("k", "l"), ("k", "k5"), ("k", "m"), ("j", "l"), ("k5", "k"), ("k", "k"), ("", None), ("", "\0"), ("\0", "\0"), ("w", "x"), ("w5", "\0"), ("fop", "foo"), ("foo", "foo\0"), ("foo", "foo\0\0"))),
-    case("a refused watch leaves the others", ALICE, ROOT, *alice(watching(watch("foo", watch_id=5))), Take(), Send(watch("secret", watch_id=6)), Take(), *root(put("secret"), put("foo")), Take(), Send({"cancel_request": {"watch_id": 5}}), Take()),
-    case("a watch goes on when its right ends", ALICE, ROOT, *alice(watching(watch("k1"))), Take(), *root(auth("user/revoke", name="alice", role="r1"), put("k1")), Take(), Send(watch("k1", watch_id=3)), Take(), *root(auth("user/grant", user="alice", role="r1"))),
+    case("a rejected watch does not affect others", ALICE, ROOT, *alice(watching(watch("foo", watch_id=5))), Take(), Send(watch("secret", watch_id=6)), Take(), *root(put("secret"), put("foo")), Take(), Send({"cancel_request": {"watch_id": 5}}), Take()),
+    case("a watch continues after its permission is revoked", ALICE, ROOT, *alice(watching(watch("k1"))), Take(), *root(auth("user/revoke", name="alice", role="r1"), put("k1")), Take(), Send(watch("k1", watch_id=3)), Take(), *root(auth("user/grant", user="alice", role="r1"))),
     case("root watches", ROOT, *root(watching(watch("\0", "\0"), watch("secret"))), Take(2)),
 )  # fmt: skip
 
@@ -207,15 +207,15 @@ CLOSED = (
     *(case(f"closed to alice: {call.path}", ALICE, ROOT, *root(put("leased", lease=99)), *alice(call)) for call in (
         lease("timetolive", ID=99, keys=True), lease("leases"), lease("keepalive", ID=99), compact(1), Call("/v3/maintenance/alarm", {"action": "DEACTIVATE", "alarm": "NOSPACE"}), Call("/v3/maintenance/transfer-leadership", {"targetID": 5}), Call("/v3/maintenance/downgrade", {"action": "VALIDATE", "version": "3.4.0"}),
     )),
-    case("a transaction in a transaction", txn(success=({"request_txn": {"success": [op_get("secret")]}},))),
-    case("alice's transaction in a transaction", ALICE, *alice(txn(success=({"request_txn": {"failure": [op_get("secret")]}},)))),
+    case("an anonymous nested transaction", txn(success=({"request_txn": {"success": [op_get("secret")]}},))),
+    case("alice's nested transaction", ALICE, *alice(txn(success=({"request_txn": {"failure": [op_get("secret")]}},)))),
     case("Bearer", ALICE, replace(get("foo"), headers={"Authorization": "Bearer $ALICE"})),
     case("a watch with a bad token", *bogus(watching(watch("foo"))), Take()),
-    case("a watch from a key on, of which the key alone may be read", ALICE, *alice(watching(watch("foo", "\0"))), Take()),
-    case("a refused watch beside one of its ID", ALICE, *alice(watching(watch("foo"), watch("secret"))), Take(2)),
+    case("an open-ended watch with permission for only its first key", ALICE, *alice(watching(watch("foo", "\0"))), Take()),
+    case("a rejected watch next to an active one", ALICE, *alice(watching(watch("foo"), watch("secret"))), Take(2)),
     case("previous value of a put in a transaction", ALICE, *alice(txn(success=(op_put("w1", prev_kv=True),)))),
     case("a lease for a put in a transaction", ALICE, *alice(txn(success=(op_put("foo", lease=99),)))),
-    case("nobody's question about roles while the space is full", ROOT, *root(Call("/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"})), auth("role/list")),
+    case("anonymous role request during a NOSPACE alarm", ROOT, *root(Call("/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"})), auth("role/list")),
 )  # fmt: skip
 
 

@@ -50,7 +50,7 @@ TOKENS: tuple[tuple[str, dict[str, str]], ...] = (
     ("a user's that is not there", made("none")),
     ("with more claims", made(aud="x", sub=5, more=[1])),
     ("not yet", made(nbf=FAR)),
-    ("made later", made(iat=FAR)),
+    ("a token issued in the future", made(iat=FAR)),
     ("long over", signed(username="alice", revision=REVISION, exp=1_000_000_000)),
     ("of another secret", signed(secret=b"x" * 64, username="alice", revision=REVISION, exp=FAR)),
     ("of another method", signed("HS512", username="alice", revision=REVISION, exp=FAR)),
@@ -70,7 +70,7 @@ CASES = (
     case("administration at an earlier revision", *(with_headers(call, made(revision=1)) for call in CALLS[-2:])),
     case("a signed token whose revision is old", *(with_headers(call, made(revision=1)) for call in CALLS)),
     case("a watch", Open((watch("foo"),), headers=made()), Take()),
-    case("a watch of one who is not there", Open((watch("foo"),), headers=made("none")), Take()),
+    case("a watch as an unknown user", Open((watch("foo"),), headers=made("none")), Take()),
 )  # fmt: skip
 
 

@@ -30,9 +30,9 @@ AUTH = (
     case("no fields at all", *(auth(path) for path in ("user/get", "user/delete", "user/changepw", "user/grant", "user/revoke", "role/get", "role/delete", "role/grant", "role/revoke"))),
     case("unknown kinds of permissions", auth("role/add", name="unknown"), *(auth("role/grant", name="unknown", perm={"permType": kind, "key": b64("q")}) for kind in ("NONE", "read")), auth("role/delete", role="unknown")),
     case("wrong fields", *(Call(f"/v3/auth/{path}", body) for path, body in (("user/add", b'{"name": 5}'), ("user/add", b"{"), ("user/add", b'{"name": "n", "options": 5}'), ("role/grant", b'{"name": "r1", "perm": {"key": "?"}}'), ("authenticate", b"[]"), ("authenticate", None)))),
-    case("the root role as another", auth("role/delete", role="root"), auth("user/grant", user="alice", role="root"), auth("role/add", name="root"), grant("root", "READ", "x"), auth("role/get", role="root"), auth("role/delete", role="root"), auth("role/get", role="root"), auth("user/get", name="root")),
+    case("the root role managed like any other", auth("role/delete", role="root"), auth("user/grant", user="alice", role="root"), auth("role/add", name="root"), grant("root", "READ", "x"), auth("role/get", role="root"), auth("role/delete", role="root"), auth("role/get", role="root"), auth("user/get", name="root")),
     case("grants", auth("user/grant", user="alice", role="nope"), auth("user/grant", user="nobody", role="root"), auth("user/grant", user="root", role="root"), auth("user/grant", user="alice", role="r1"), auth("user/get", name="alice"), auth("user/revoke", name="alice", role="nope")),
-    case("enabled, as nobody sees it", auth("enable"), auth("status")),
+    case("auth status without a token", auth("enable"), auth("status")),
     case("enabled", get("foo"), put("foo"), delete("foo"), txn(), auth("user/list"), auth("authenticate", name="root", password="no"), auth("authenticate", name="nobody", password="no"), Call("/v3/auth/authenticate", {"name": "alice", "password": "apw2"}, hide=("token",), save={"TOKEN": "token"}), Call("/health", None, "GET")),
 )  # fmt: skip
 

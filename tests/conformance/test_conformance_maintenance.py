@@ -56,7 +56,7 @@ ALARMS = (
     case("of a kind that is none", alarm("GET", 7), alarm("DEACTIVATE", 7), alarm("GET", -1)),
     case("none is raised", alarm("ACTIVATE", "NONE"), alarm("ACTIVATE"), alarm("ACTIVATE", "NONE", 4), alarm()),
     case("none is taken back", alarm("DEACTIVATE", "NONE"), alarm("DEACTIVATE"), alarm("DEACTIVATE", "CORRUPT")),
-    case("no words of its own", alarm("RAISE"), alarm("ACTIVATE", "FULL"), alarm("ACTIVATE", "nospace"), maintain("alarm", {"memberID": "x"}), maintain("alarm", {"member_id": 3, "extra": 1})),
+    case("unknown alarm actions and types", alarm("RAISE"), alarm("ACTIVATE", "FULL"), alarm("ACTIVATE", "nospace"), maintain("alarm", {"memberID": "x"}), maintain("alarm", {"member_id": 3, "extra": 1})),
     case(
         "NOSPACE",
         alarm("ACTIVATE", "NOSPACE"),
@@ -138,7 +138,7 @@ ALARMS = (
         put("ns"),
     ),
     case("both alarms", alarm("ACTIVATE", "NOSPACE", 4), alarm("ACTIVATE", "CORRUPT", 77), put("ns"), delete("ns"), STATUS, alarm(), health("?exclude=CORRUPT"), health("?exclude=NOSPACE")),
-    case("both alarms, one is taken back", alarm("DEACTIVATE", "CORRUPT", 77), put("", "v"), Call("/v3/lease/grant", {"TTL": 10, "ID": 99})),
+    case("one of two alarms is disarmed", alarm("DEACTIVATE", "CORRUPT", 77), put("", "v"), Call("/v3/lease/grant", {"TTL": 10, "ID": 99})),
     case("both alarms, the other is taken back", alarm("DEACTIVATE", "NOSPACE", 4), alarm(), put("ns")),
 )  # fmt: skip
 
@@ -197,9 +197,9 @@ DOWNGRADES = (
     *(case(f"validate {version!r}", downgrade("VALIDATE", version)) for version in VERSIONS),
     case("no version", downgrade("VALIDATE"), downgrade("ENABLE"), maintain("downgrade", {}), maintain("downgrade", None)),
     case("no action", maintain("downgrade", {"version": "3.2.0"})),
-    case("an action that is none", downgrade(7, "3.2.0"), downgrade("BEGIN", "3.2.0")),
+    case("an unknown downgrade action", downgrade(7, "3.2.0"), downgrade("BEGIN", "3.2.0")),
     case("enable, refused", downgrade("ENABLE", "3.2.0"), downgrade("ENABLE", "3.5.0"), downgrade("ENABLE", "x")),
-    case("cancel none", downgrade("CANCEL"), downgrade("CANCEL", "3.2.0")),
+    case("cancel without a downgrade in progress", downgrade("CANCEL"), downgrade("CANCEL", "3.2.0")),
 )  # fmt: skip
 
 

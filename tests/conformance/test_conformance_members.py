@@ -152,7 +152,7 @@ LEARNERS = (
         members("promote", ID="$ADDED"),
         SETTLE,
     ),
-    case("a learner is moved", add("http://l:4"), SETTLE, members("update", ID="$ADDED", peerURLs=["http://l:5"])),
+    case("a learner's peer URLs are updated", add("http://l:4"), SETTLE, members("update", ID="$ADDED", peerURLs=["http://l:5"])),
 )  # fmt: skip
 
 

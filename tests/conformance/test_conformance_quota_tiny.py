@@ -46,7 +46,7 @@ FULL = case(
     alarm("GET"),
 )
 READS = case(
-    "what only reads, without any room",
+    "transactions that need no space, over quota",
     *(replace(txn(success=(op,)), hide=("revision",)) for op in (op_get("a"), op_delete("a"))),
 )
 

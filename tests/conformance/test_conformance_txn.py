@@ -186,7 +186,7 @@ OPERATIONS = (
     case("all or nothing", txn(success=(op_put("aa", "1"), op_put("ab", "1", ignore_value=True))), get("aa")),
     case("headers within", txn(success=(op_put("h1"), op_get("h1"), op_delete("h1"), nested(success=(op_get("h1"),))))),
     case("too large", txn(success=(op_put("l1", "x" * 800_000), op_put("l2", "x" * 800_000)))),
-    case("what the transactions leave", get("\0", "\0", keys_only=True), delete("\0", "\0")),
+    case("keys left by the transactions", get("\0", "\0", keys_only=True), delete("\0", "\0")),
 )  # fmt: skip
 
 

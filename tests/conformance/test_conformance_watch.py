@@ -149,7 +149,7 @@ HISTORY = (
 
 PROGRESS_CASES = (
     case("request", Open((watch("w1"),)), CREATED, Send(PROGRESS), Take()),
-    case("request alone", Open((PROGRESS,)), Take(seconds=UNANSWERED_SECONDS)),
+    case("progress request without a watch", Open((PROGRESS,)), Take(seconds=UNANSWERED_SECONDS)),
     case("request in camel case", Open(({"progressRequest": {}},)), Take(seconds=UNANSWERED_SECONDS)),
     case("request after events", Open((watch("w1"),)), CREATED, put("w1"), EVENT, Send(PROGRESS), Take(), put("other"), Send(PROGRESS), Take()),
     case("two requests", Open((watch("w1"),)), CREATED, Send(PROGRESS), Take(), Send(PROGRESS), Take()),
