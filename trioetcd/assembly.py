@@ -180,7 +180,7 @@ class Assembly:
             wall_clock=self._environment.wall_seconds,
             log=self._environment.log,
             overview=self._overview.get,
-            contains_defects=self._environment.contains_defects,
+            isolates_errors=self._environment.contains_defects,
         )
 
     def make_background_tasks(self) -> list[Run]:
@@ -191,7 +191,7 @@ class Assembly:
         progress_seconds = config.watch_progress_notify_interval_seconds
         runs: list[Run] = [
             components.task_times.run,
-            components.gone_leader.run,
+            components.fast_failover.run,
             components.compactor.run,
             components.defragmenter.run,
             components.leaderless.run,

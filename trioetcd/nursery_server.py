@@ -28,9 +28,9 @@ from trioetcd.node.consensus.ticking import advance_first_election, tick_loop
 from trioetcd.node.environment import Environment, RunBlocking
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.monitoring.member_view import MemberView
-from trioetcd.node.parking import cancel_at
 from trioetcd.node.startup.bootstrap import Recovered, recover
 from trioetcd.node.startup.preflight import Listeners, check_environment, listening
+from trioetcd.parking import cancel_at
 from trioetcd.peer.bootstrapping import fetch_peer_members, probe_cluster
 
 __all__ = ["run_member"]

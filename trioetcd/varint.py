@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import Final
 
-_HIGHS_MAX: Final = 8192
+_CACHED_MAX: Final = 8192
 
 
 class VarintOverflow(ValueError):
     """A varint does not fit in 64 bits."""
 
 
-class Highs(dict[int, bytes]):
+class HighBitsCache(dict[int, bytes]):
     """Caches the encodings of a number's high bits (all but the lowest seven), which often repeat."""
 
     def __missing__(self, number: int) -> bytes:
@@ -24,19 +24,19 @@ class Highs(dict[int, bytes]):
             out.append(rest & 0x7F | 0x80)
             rest >>= 7
         out.append(rest)
-        if len(self) >= _HIGHS_MAX:
+        if len(self) >= _CACHED_MAX:
             self.clear()
         encoded = self[number] = bytes(out)
         return encoded
 
 
-HIGHS: Final = Highs()
+HIGH_BITS: Final = HighBitsCache()
 BYTES: Final = tuple(bytes((number,)) for number in range(256))
 
 
 def varint(number: int) -> bytes:
     """Encode an unsigned number of at most 64 bits."""
-    return BYTES[number] if number < 128 else BYTES[number & 0x7F | 0x80] + HIGHS[number >> 7]
+    return BYTES[number] if number < 128 else BYTES[number & 0x7F | 0x80] + HIGH_BITS[number >> 7]
 
 
 def varint_size(number: int) -> int:

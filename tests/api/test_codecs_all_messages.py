@@ -130,7 +130,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
         patch.object(go_scanner, "LONG_BYTES", 4),
         patch.object(json_large, "_PIECE_BYTES", 8),
     ):
-        message, size = run_to_completion(json_codec.decode_in_steps(cls, text, size_max=1 << 30))
+        message, size = run_to_completion(json_codec.decode_in_slices(cls, text, size_max=1 << 30))
     assert size == proto_codec.encoded_size(message)
     return message
 
@@ -138,7 +138,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
 def _from_protobuf_in_steps(cls: type, data: bytes) -> object:
     """Decode protobuf with the incremental decoder, using tiny steps."""
     with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_STEP", 16):
-        return run_to_completion(proto_codec.decode_in_steps(cls, data))
+        return run_to_completion(proto_codec.decode_in_slices(cls, data))
 
 
 def _google_json(message: Any) -> str:

@@ -140,7 +140,7 @@ def test_an_oversized_message_is_measured_without_being_decoded() -> None:
     body = b'{"success":[%b]}' % b",".join([b'{"request_put":{"key":"YQ=="}}'] * 1000)
     size = proto_codec.encoded_size(json_codec.decode(m.TxnRequest, body))
     for size_max, count in ((size, 1000), (size - 1, 0)):
-        message, found = run_to_completion(json_codec.decode_in_steps(m.TxnRequest, body, size_max=size_max))
+        message, found = run_to_completion(json_codec.decode_in_slices(m.TxnRequest, body, size_max=size_max))
         assert (len(message.success), found) == (count, size)
 
 

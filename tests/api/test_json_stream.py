@@ -69,7 +69,7 @@ def test_an_unterminated_value_is_rejected_at_the_size_limit() -> None:
     [(b"{}" * 20_000, 20_000), (b'{"x":[%b{}]}' % (b"{}," * 20_000), 1), (b'{"x":[%b' % (b"{}," * 20_000), 0)],
 )
 def test_large_input_is_decoded_in_steps(data: bytes, count: int) -> None:
-    steps = json_codec.StreamDecoder(m.WatchRequest).feed_in_steps(data)
+    steps = json_codec.StreamDecoder(m.WatchRequest).feed_in_slices(data)
     for _ in range(9):
         next(steps)
     assert run_to_completion(steps) == [m.WatchRequest()] * count

@@ -164,7 +164,7 @@ def test_repeated_occurrences_of_a_message_are_merged_without_recopying() -> Non
 
 
 def _decode_in_steps(cls: type, data: bytes) -> tuple[object, int]:
-    steps, count = proto_codec.decode_in_steps(cls, data), 0
+    steps, count = proto_codec.decode_in_slices(cls, data), 0
     while True:
         count += 1
         try:
@@ -181,7 +181,7 @@ def test_memory_use_does_not_grow_with_nesting(depth: int) -> None:
     data = proto_codec.encode(txn)
     tracemalloc.start()
     try:
-        next(proto_codec.decode_in_steps(m.TxnRequest, data))
+        next(proto_codec.decode_in_slices(m.TxnRequest, data))
         assert tracemalloc.get_traced_memory()[1] < len(data), "the first step runs outside the concurrency limit"
         decoded, _ = _decode_in_steps(m.TxnRequest, data)
         assert tracemalloc.get_traced_memory()[1] < 2 * len(data)

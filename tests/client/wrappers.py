@@ -183,7 +183,7 @@ def _member(node: Any) -> str:
         body = body or f"self._handle.value.{node.name}"
     elif block := re.fullmatch(r"(?:AbstractAsyncContextManager|AsyncIterator)\[(.+)\]", returns):
         returns = f"AbstractAsyncContextManager[{block[1]}]"
-        wrapper = block[1] if block[1] in CLASSES else "facade.as_it_is"
+        wrapper = block[1] if block[1] in CLASSES else "facade.unwrapped"
         body = f"self.runner.block(lambda: self._inner.{call}, {wrapper})"
     elif node.name == "transact":
         start, body = "async def", "await self.runner.transact(self._inner.attempts(), function, Transaction)"

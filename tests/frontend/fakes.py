@@ -103,7 +103,7 @@ class FakeLease:
         self.lease_keep_alive = Batched(self._keep_first_alive)
 
     @contextmanager
-    def following(self, context: CallContext, end: Callable[[], None]) -> Iterator[None]:
+    def on_leader_loss(self, context: CallContext, end: Callable[[], None]) -> Iterator[None]:
         yield
 
     async def _keep_first_alive(self, requests, context):

@@ -24,14 +24,14 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.network import MemoryNetwork
 
 
-async def ask(member: FakeMember, log: Path, *, contains_defects: bool, ask_again: bool = False) -> None:
+async def ask(member: FakeMember, log: Path, *, isolates_errors: bool, ask_again: bool = False) -> None:
     """Send a request that triggers the bug. With `ask_again`, send another on a new connection."""
     network = MemoryNetwork()
     listener = ClientListener(
         listeners=[network.listen("server", "http://server:1")],
         routes=build_routes(member=member, max_request_bytes=1_000_000),
         log=make_logger(LogConfig(format="json"), sink=open_sink([str(log)])),
-        contains_defects=contains_defects,
+        isolates_errors=isolates_errors,
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(listener.run)
@@ -52,12 +52,12 @@ async def test_a_defect_ends_one_connection(member: FakeMember, tmp_path: Path) 
 
     member.services.kv.ranging = fail
     log = tmp_path / "log"
-    await ask(member, log, contains_defects=True, ask_again=True)
+    await ask(member, log, isolates_errors=True, ask_again=True)
     [line] = log.read_text().splitlines()
     assert "closed a client connection after an internal error" in line
     assert "KeyError: 'of this request'" in line
     with pytest.RaisesGroup(pytest.RaisesExc(KeyError), flatten_subgroups=True):
-        await ask(member, log, contains_defects=False)
+        await ask(member, log, isolates_errors=False)
 
 
 async def test_a_defect_in_a_handshake_ends_one_connection(member: FakeMember, tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ async def test_a_defect_in_a_handshake_ends_one_connection(member: FakeMember, t
         listeners=[TlsListener(below, DefectiveTls())],  # type: ignore[arg-type] # a fake that raises
         routes=build_routes(member=member, max_request_bytes=1_000_000),
         log=make_logger(LogConfig(format="json"), sink=open_sink([str(log)])),
-        contains_defects=True,
+        isolates_errors=True,
     )
     port = below.socket.getsockname()[1]
     async with trio.open_nursery() as nursery:
@@ -85,7 +85,7 @@ async def test_storage_damage_stops_the_member(member: FakeMember, tmp_path: Pat
 
     member.services.kv.ranging = fail
     with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
-        await ask(member, tmp_path / "log", contains_defects=True)
+        await ask(member, tmp_path / "log", isolates_errors=True)
 
 
 async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> None:
@@ -104,7 +104,7 @@ async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> N
         raise error
 
     member.services.kv.begin_put, member.services.kv.finish_put = begin, finish
-    async with serving(member, tcp=True, contains_defects=True) as server:
+    async with serving(member, tcp=True, isolates_errors=True) as server:
         if protocol == "grpc":
             client = await server.client()
             await client.start("/etcdserverpb.KV/Put", m.PutRequest(key=b"k"), end=True)

@@ -24,7 +24,7 @@ from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import DateField, Request
 from trioetcd.node.calls import CallContext, WouldBlock, run_two_steps
-from trioetcd.node.parking import Parked, Waiter
+from trioetcd.parking import Parked, Waiter
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 

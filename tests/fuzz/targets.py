@@ -67,13 +67,13 @@ def _pieces(data: bytes) -> list[bytes]:
     return [data[start : start + size] for start in range(0, len(data), size)]
 
 
-def _codec(encode: Callable, decode: Callable, decode_in_steps: Callable, error: type[Exception]) -> Target:
+def _codec(encode: Callable, decode: Callable, decode_in_slices: Callable, error: type[Exception]) -> Target:
     """The first byte selects the message type. The decoders for small and large messages must agree."""
 
     def parse(data: bytes) -> None:
         kind, body = type(_MESSAGES[sum(data[:1]) % len(_MESSAGES)]), data[1:]
         try:
-            stepwise = decode_in_steps(kind, body)
+            stepwise = decode_in_slices(kind, body)
         except error:
             stepwise = None
         try:
@@ -89,14 +89,14 @@ def _codec(encode: Callable, decode: Callable, decode_in_steps: Callable, error:
 
 def protobuf(_: Path) -> Target:
     def in_steps(kind: type, data: bytes) -> object:
-        return run_to_completion(proto_codec.decode_in_steps(kind, data))
+        return run_to_completion(proto_codec.decode_in_slices(kind, data))
 
     return _codec(proto_codec.encode, proto_codec.decode, in_steps, proto_codec.ProtoError)
 
 
 def json(_: Path) -> Target:
     def in_steps(kind: type, data: bytes) -> object:
-        return run_to_completion(json_codec.decode_in_steps(kind, data, size_max=1 << 20))[0]
+        return run_to_completion(json_codec.decode_in_slices(kind, data, size_max=1 << 20))[0]
 
     return _codec(json_codec.encode, json_codec.decode, in_steps, json_codec.JsonError)
 

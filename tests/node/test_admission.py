@@ -18,8 +18,8 @@ from trioetcd.node.admission import Admission
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.parking import Parked
 from trioetcd.node.service.registry import SERVED
+from trioetcd.parking import Parked
 from trioetcd.raft.types import StateType
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember

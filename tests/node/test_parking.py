@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.node.parking import Parked, Signal
+from trioetcd.parking import Parked, Signal
 
 
 async def test_waiting_on_a_set_signal_returns_immediately() -> None:

@@ -288,7 +288,7 @@ async def test_an_unexpected_exception_closes_only_one_peer_connection(autojump_
 
     lines = LogCapture()
     (client, server), (next_client, next_server) = memory_stream_pair(), memory_stream_pair()
-    parts = {"wall_clock": fail, "contains_defects": True}
+    parts = {"wall_clock": fail, "isolates_errors": True}
     await nursery.start(listening(one, Listener(server, next_server), lines, **parts).run)
     with pytest.raises(ServerGone):
         await ClientConnection(client, host="m1").request("GET", "/raft/probing", [], b"")
@@ -300,7 +300,7 @@ async def test_an_unexpected_handshake_exception_closes_only_one_peer_connection
     lines = LogCapture()
     client, server = await connected()
     listener = TlsListener(Listener(server), DefectiveTls())
-    await nursery.start(listening(one, listener, lines, contains_defects=True).run)
+    await nursery.start(listening(one, listener, lines, isolates_errors=True).run)
     async with client:
         assert await client.receive_some() == b""
     assert [entry["event"] for entry in lines.entries] == ["closed a peer connection after an unexpected error"]

@@ -69,7 +69,7 @@ LIMITS = {
     "trioetcd.node.components._MESSAGE_BYTES_MAX": [1000],
     "trioetcd.node.components._INFLIGHT_MESSAGES_MAX": [8],
     "trioetcd.storage.containers.SortedKeys.PART_KEYS": [4],
-    "trioetcd.storage.machine._FLUSH_STEP_KEYS": [2],
+    "trioetcd.storage.machine._FLUSH_SLICE_KEYS": [2],
     "trioetcd.storage.mvcc.cache._OVERHEAD_BYTES": [4 << 20],  # leaves space for only a few records
     "trioetcd.storage.mvcc.compaction._DELETIONS_PER_WRITE": [3],
     COMPACTION_STEP: [(2,)],

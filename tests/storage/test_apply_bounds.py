@@ -101,12 +101,12 @@ def test_a_large_response_is_never_held_in_memory_at_once(machine: StateMachine,
     results = []
     machine.apply([entry(machine, *ENTRIES[name])], lambda _, found: results.extend(found))
     with allocates_at_most(20 * VALUE_BYTES):
-        size, pieces = run_to_completion(sliced.proto_slices(run_to_completion(results[0].steps), 1 << 30))
+        size, pieces = run_to_completion(sliced.proto_slices(run_to_completion(results[0].slices), 1 << 30))
         assert sum(map(len, pieces)) == size > 100 * VALUE_BYTES
 
 
 def deliveries(machine: StateMachine, stream: WatchStream) -> list[Any]:
-    while run_to_completion(machine.watch_hub.catch_up_steps()):
+    while run_to_completion(machine.watch_hub.catch_up_slices()):
         continue
     return [one for one in iter(stream.take, None) if not one.created]
 

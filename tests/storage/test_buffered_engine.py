@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from trioetcd.storage.engine import MemoryEngine
-from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
+from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
 
 KEYS = [bytes([number]) for number in range(12)]
 
 
-def flush_forever(engine: BufferedEngine) -> WriteSteps:
+def flush_forever(engine: BufferedEngine) -> WriteSlices:
     while True:
         yield from engine.flush(2)
         yield None

@@ -20,7 +20,7 @@ from trioetcd.storage.machine import Committed, OnResults, StateMachine
 from trioetcd.storage.mvcc import watch_hub
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream
 from trioetcd.storage.requests import Proposal, RaftRequest
-from trioetcd.storage.slices import SliceSize, Unfinished, first_step, run_to_completion
+from trioetcd.storage.slices import SliceSize, Unfinished, first_slice, run_to_completion
 
 KEYS = [b"k%02d" % number for number in range(40)]
 SMALL = SliceSize(keys=3, records=4, deletions=2)
@@ -69,7 +69,7 @@ class Member:
 
     def hear(self) -> None:
         """Let the watchers catch up."""
-        while run_to_completion(self.machine.watch_hub.catch_up_steps()):
+        while run_to_completion(self.machine.watch_hub.catch_up_slices()):
             continue
         while (delivery := self.stream.take()) is not None:
             assert not delivery.canceled
@@ -182,7 +182,7 @@ def test_prev_kvs_of_a_large_deletion_are_read_in_steps() -> None:
     result, taken = member.results[2][0], 0
     while isinstance(result, Unfinished):
         next(steps)
-        result, taken = first_step(result.steps), taken + 1
+        result, taken = first_slice(result.slices), taken + 1
     assert taken >= 300 // SMALL.keys - 4, "apply may read at most four slices"
     assert [kv.key for kv in result.prev_kvs] == [b"%04d" % number for number in range(300)]
 
@@ -251,10 +251,10 @@ def test_watchers_get_the_events_of_a_large_deletion_despite_a_compaction() -> N
     assert (machine.store.revision, machine.store.compact_revision) == (43, 43)
     for _ in range(3):
         machine.store.compaction.step()
-        run_to_completion(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_slices())
         write_all(machine)
     while machine.store.compaction.step():
-        run_to_completion(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_slices())
     told = [one for one in iter(stream.take, None) if isinstance(one, WatchDelivery)]
     events = [event for one in told for event in one.response(m.ResponseHeader()).events]
     assert [event.kv.key for event in events] == [*KEYS, b"k"]
@@ -271,7 +271,7 @@ def test_deferred_watchers_survive_a_compaction(monkeypatch: pytest.MonkeyPatch)
     requests = PUTS[0], PUTS[1], m.CompactionRequest(revision=43)
     machine.apply([Committed(2, 1, Proposal(2, tuple(map(RaftRequest, requests))))])
     while machine.store.compaction.step():
-        run_to_completion(machine.watch_hub.catch_up_steps())
+        run_to_completion(machine.watch_hub.catch_up_slices())
     assert [keys_told(stream) for stream in streams] == [[KEYS[0]]] * 3
 
 
@@ -301,11 +301,11 @@ def test_a_watcher_created_mid_entry_gets_the_remaining_events(is_behind: bool) 
     next(steps)
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"other", start_revision=machine.store.revision if is_behind else 0))
-    run_to_completion(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_slices())
     for _ in steps:
         continue
     write_all(machine)
-    run_to_completion(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_slices())
     assert keys_told(stream) == [b"other"]
 
 
@@ -314,12 +314,12 @@ def test_a_historical_watch_is_served_while_a_large_deletion_is_written() -> Non
     apply_whole(machine, Committed(2, 1, Proposal(2, (RaftRequest(DELETION),))))
     stream = WatchStream(machine.watch_hub, lambda: None)
     stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2))
-    assert not run_to_completion(machine.watch_hub.catch_up_steps()), (
+    assert not run_to_completion(machine.watch_hub.catch_up_slices()), (
         "catch-up must wait until the deletion is fully written"
     )
     assert keys_told(stream) == KEYS
     write_all(machine)
-    run_to_completion(machine.watch_hub.catch_up_steps())
+    run_to_completion(machine.watch_hub.catch_up_slices())
     assert keys_told(stream) == KEYS
 
 
@@ -330,12 +330,12 @@ def test_a_deletion_during_catch_up_is_delivered(monkeypatch: pytest.MonkeyPatch
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(2)]
     for stream, start in zip(streams, (2, 40), strict=True):
         stream.create(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=start))
-    catching_up = machine.watch_hub.catch_up_steps()
+    catching_up = machine.watch_hub.catch_up_slices()
     next(catching_up)  # the first is canceled
     apply_whole(machine, Committed(3, 1, Proposal(3, (RaftRequest(DELETION),))))
     run_to_completion(catching_up)
     write_all(machine)
-    while run_to_completion(machine.watch_hub.catch_up_steps()):
+    while run_to_completion(machine.watch_hub.catch_up_slices()):
         continue
     assert keys_told(streams[1]) == [*KEYS[-2:], *KEYS]
 

@@ -1,6 +1,6 @@
 """Incrementally encodes responses that would otherwise block the event loop or use too much memory.
 
-Such a response has a `SlicedKvs` in place of its key-value pairs. The concatenated pieces equal the ordinary encoding.
+Such a response has a `SlicedKvs` in place of its key-value pairs. The concatenated slices equal the ordinary encoding.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def is_sliced(response: object) -> bool:
 
 
 def json_slices(response: object) -> Iterator[bytes]:
-    """Yield the response's JSON in pieces."""
+    """Yield the response's JSON in slices."""
     large: list[SlicedKvs] = []
     texts = json_encode.encode(_with_placeholders(response, large)).split(_PLACEHOLDER_TEXT)
     yield texts[0]
@@ -93,7 +93,7 @@ def _op_with_placeholders(op: m.ResponseOp, large: list[SlicedKvs]) -> m.Respons
 
 
 def proto_slices(response: object, bytes_max: int) -> Generator[None, None, tuple[int, Iterator[bytes]]]:
-    """Measure a response in steps, because gRPC sends the length first. Return the size and the encoded pieces.
+    """Measure a response in slices, because gRPC sends the length first. Return the size and the encoded chunks.
 
     Raises RESOURCE_EXHAUSTED as soon as the size exceeds `bytes_max`.
     """
@@ -102,17 +102,17 @@ def proto_slices(response: object, bytes_max: int) -> Generator[None, None, tupl
     return layout.size_bytes, _coalesce(chain.from_iterable(layout.parts))
 
 
-def _coalesce(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Join runs of small pieces, such as headers and length prefixes, so that each does not cost a write."""
+def _coalesce(slices: Iterable[bytes]) -> Iterator[bytes]:
+    """Join runs of small chunks, such as headers and length prefixes, so that each does not cost a write."""
     small = bytearray()
-    for piece in pieces:
-        if small and len(small) + len(piece) > _SMALL_BYTES:
+    for chunk in slices:
+        if small and len(small) + len(chunk) > _SMALL_BYTES:
             yield bytes(small)
             small.clear()
-        if len(piece) > _SMALL_BYTES:
-            yield piece
+        if len(chunk) > _SMALL_BYTES:
+            yield chunk
         else:
-            small += piece
+            small += chunk
     if small:
         yield bytes(small)
 
@@ -154,19 +154,19 @@ class _Layout:
 
     def _add_kvs(self, response: object) -> Iterator[None]:
         kept: list[bytes] = []
-        for piece in _encode_kvs(response):
-            kept.append(self._count(piece))
+        for chunk in _encode_kvs(response):
+            kept.append(self._count(chunk))
             if self.size_bytes > KEPT_BYTES_MAX:
                 kept.clear()
             yield
         self.parts.append(kept or _encode_kvs(response))
 
-    def _count(self, piece: bytes) -> bytes:
-        self.size_bytes += len(piece)
+    def _count(self, chunk: bytes) -> bytes:
+        self.size_bytes += len(chunk)
         if self.size_bytes > self._bytes_max:
             text = f"grpc: trying to send message larger than max ({self.size_bytes} vs. {self._bytes_max})"
             raise ApiError(Code.RESOURCE_EXHAUSTED, text)
-        return piece
+        return chunk
 
 
 def _encode_kvs(response: object) -> Iterator[bytes]:

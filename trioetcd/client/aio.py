@@ -437,7 +437,7 @@ class Barrier(facade.Facade[Runner, core.Barrier]):
         released if this process dies. If the lease is lost or the key is deleted, the block is cancelled and
         LeaseLost is raised.
         """
-        return self.runner.block(lambda: self._inner.hold(ttl=ttl), facade.as_it_is)
+        return self.runner.block(lambda: self._inner.hold(ttl=ttl), facade.unwrapped)
 
     async def wait(self) -> None:
         """Wait until the barrier is not held."""
@@ -583,7 +583,7 @@ class Queue(facade.Facade[Runner, core.Queue]):
         If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
         seconds. Raises LeaseLost if another worker may have received the item before the block finished.
         """
-        return self.runner.block(lambda: self._inner.work(ttl=ttl), facade.as_it_is)
+        return self.runner.block(lambda: self._inner.work(ttl=ttl), facade.unwrapped)
 
 
 class Registration(facade.RegistrationBase[Runner]):

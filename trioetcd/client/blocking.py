@@ -436,7 +436,7 @@ class Barrier(facade.Facade[Runner, core.Barrier]):
         released if this process dies. If the lease is lost or the key is deleted, the block is interrupted and
         LeaseLost is raised.
         """
-        return self.runner.block(lambda: self._inner.hold(ttl=ttl), facade.as_it_is)
+        return self.runner.block(lambda: self._inner.hold(ttl=ttl), facade.unwrapped)
 
     def wait(self) -> None:
         """Wait until the barrier is not held."""
@@ -566,7 +566,7 @@ class Queue(blocking_runner.QueueBase):
         If the block raises or is cancelled, the item returns to the queue. If this process dies, it returns after `ttl`
         seconds. Raises LeaseLost if another worker may have received the item before the block finished.
         """
-        return self.runner.block(lambda: self._inner.work(ttl=ttl), facade.as_it_is)
+        return self.runner.block(lambda: self._inner.work(ttl=ttl), facade.unwrapped)
 
 
 class Registration(facade.RegistrationBase[Runner]):

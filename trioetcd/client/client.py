@@ -26,7 +26,7 @@ from trioetcd.client.recipes.mirror import Mirror, open_mirror
 from trioetcd.client.recipes.queue import Queue
 from trioetcd.client.recipes.registration import Registration, open_registration
 from trioetcd.client.recipes.transaction import Attempts, Transaction
-from trioetcd.client.transport.channel import Channel, Credentials, Session
+from trioetcd.client.transport.channel import AuthSession, Channel, Credentials
 from trioetcd.client.transport.endpoints import OpenStream, network, parse_endpoints
 from trioetcd.client.transport.link import Link, Transport
 from trioetcd.client.transport.links import Links
@@ -130,7 +130,7 @@ async def open_channel(
                 tasks=tasks,
             ),
         )
-        session = Session(None if credentials is None else Credentials.of(credentials))
+        session = AuthSession(None if credentials is None else Credentials.of(credentials))
         try:
             yield Channel(links=links, session=session, retry_seconds=retry_seconds, random=random)
         finally:

@@ -98,7 +98,7 @@ class Facade(Generic[RunnerT, T]):
         return Handle(make(handle.value), recreate=partial(self._derive, make), block=handle.block)
 
 
-def as_it_is(_: BaseRunner, handle: Handle[T]) -> T:
+def unwrapped(_: BaseRunner, handle: Handle[T]) -> T:
     """Return the wrapped value itself, which needs no facade because it has no async methods."""
     return handle.value
 

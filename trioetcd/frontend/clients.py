@@ -75,7 +75,7 @@ class ClientFrontEnd:
             date=DateField(self._environment.wall_seconds),
             connections_max=METRICS_CONNECTIONS_MAX,
             name="metrics",
-            contains_defects=self._environment.contains_defects,
+            isolates_errors=self._environment.contains_defects,
         )
 
     def _make(self, listeners: Sequence[Listener], routes: Table, *, grpc: GrpcServer | None) -> ClientListener:
@@ -89,7 +89,7 @@ class ClientFrontEnd:
             date=DateField(self._environment.wall_seconds),
             connections_max=connections_max // 2 if self._config.listen_client_http_urls else connections_max,
             reader=self._reader,
-            contains_defects=self._environment.contains_defects,
+            isolates_errors=self._environment.contains_defects,
         )
 
     def _make_grpc(self) -> GrpcServer:

@@ -15,22 +15,22 @@ CONCURRENCY_MAX: Final = 4
 _running: Final[trio.lowlevel.RunVar[trio.Semaphore]] = trio.lowlevel.RunVar("large requests that are decoded")
 
 
-async def decode_large(steps: Generator[Any, None, T]) -> T:
-    """Wait for a decoding slot, then run `steps`, yielding to the event loop between them."""
+async def decode_large(slices: Generator[Any, None, T]) -> T:
+    """Wait for a decoding slot, then run `slices`, yielding to the event loop between them."""
     try:
         running = _running.get()
     except LookupError:
         running = trio.Semaphore(CONCURRENCY_MAX)
         _running.set(running)
     async with running:
-        return await run_slices(steps)
+        return await run_slices(slices)
 
 
-async def decode_soon(steps: Generator[Any, None, T]) -> T:
-    """Like `decode_large`, but run the first step immediately. Most requests need only one."""
+async def decode_soon(slices: Generator[Any, None, T]) -> T:
+    """Like `decode_large`, but run the first slice immediately. Most requests need only one."""
     try:
-        next(steps)
+        next(slices)
     except StopIteration as end:
         result: T = end.value
         return result
-    return await decode_large(steps)
+    return await decode_large(slices)

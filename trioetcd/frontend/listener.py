@@ -54,13 +54,13 @@ class ClientListener:
         name: str = "client",
         date: DateField | None = None,
         reader: EpollReader | None = None,
-        contains_defects: bool = False,
+        isolates_errors: bool = False,
     ) -> None:
         """`secure_routes` applies to TLS connections and defaults to `routes`. `name` appears in the log.
 
         If `reader` is given, the caller must run it; otherwise the listener creates its own.
 
-        With `contains_defects`, an unexpected exception is logged and closes only the affected connection.
+        With `isolates_errors`, an unexpected exception is logged and closes only the affected connection.
         """
         self._listeners = listeners
         self._routes = routes
@@ -75,7 +75,7 @@ class ClientListener:
         self._reaper = Reaper()
         self._own_reader = EpollReader.create() if reader is None else None
         self._reader = self._own_reader or reader
-        self._isolates_errors = contains_defects
+        self._isolates_errors = isolates_errors
         self._sessions: set[Session] = set()
         self._accepting = trio.CancelScope()
         self._grace = trio.CancelScope()

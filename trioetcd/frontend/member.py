@@ -12,10 +12,10 @@ from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
 
 
-class Following(Protocol):
+class LeaderMonitor(Protocol):
     """Closes streams that require a leader when the member has none."""
 
-    def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
+    def on_leader_loss(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
         """During the block, invoke `end` if the RPC requires a leader and the member has had none for too long."""
         ...
 
@@ -37,7 +37,7 @@ class Services(Protocol):
         ...
 
     @property
-    def lease(self) -> Following:
+    def lease(self) -> LeaderMonitor:
         """The lease service, which also closes require-leader streams when the leader is lost."""
         ...
 

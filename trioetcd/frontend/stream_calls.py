@@ -20,8 +20,8 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import Services
 from trioetcd.node.calls import Batched, CallContext
-from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import InlineSender, WatchSession
+from trioetcd.parking import Signal
 
 _REQUESTS_AHEAD_MAX: Final = 16_384
 """Reading pauses when a keep-alive stream has this many pending requests."""
@@ -48,7 +48,7 @@ class StreamingCall(Protocol):
 
 
 OpenCall = Callable[[CallContext], AbstractAsyncContextManager[StreamingCall]]
-_Following = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
+_OnLeaderLoss = Callable[[CallContext, Callable[[], None]], AbstractContextManager[None]]
 _ServerStreamingMethod = Callable[[Any, CallContext], AsyncGenerator[object, None]]
 
 
@@ -60,26 +60,26 @@ def find_call(rpc: Rpc, services: Services) -> OpenCall | None:
     if rpc.name == "Watch":
         return _watch_opener(method)
     opener = _batched_opener(method) if rpc.client_streaming else _server_streaming_opener(method)
-    return _require_leader_opener(opener, services.lease.following)
+    return _require_leader_opener(opener, services.lease.on_leader_loss)
 
 
-def _require_leader_opener(open_call: OpenCall, following: _Following) -> OpenCall:
+def _require_leader_opener(open_call: OpenCall, on_leader_loss: _OnLeaderLoss) -> OpenCall:
     """Wrap `open_call` so that require-leader calls fail after a long time without a leader, as in etcd.
 
     Watches handle this themselves, because they first deliver their buffered events.
     """
 
     @asynccontextmanager
-    async def open_following(context: CallContext) -> AsyncIterator[StreamingCall]:
+    async def open_guarded(context: CallContext) -> AsyncIterator[StreamingCall]:
         async with open_call(context) as call:
             if not context.require_leader:
                 yield call
                 return
             guarded = _RequireLeaderCall(call)
-            with following(context, guarded.end_leaderless):
+            with on_leader_loss(context, guarded.end_leaderless):
                 yield guarded
 
-    return open_following
+    return open_guarded
 
 
 class _RequireLeaderCall:

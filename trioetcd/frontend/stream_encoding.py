@@ -26,7 +26,7 @@ async def prepare_protobuf(response: WatchMessage) -> None:
 
 
 def is_large(response: object) -> TypeGuard[WatchMessage]:
-    """Return True if encoding the response in one step would block the event loop."""
+    """Return True if encoding the response in one slice would block the event loop."""
     if not isinstance(response, WatchMessage):
         return False
     count = len(response.delivery.events)
@@ -44,8 +44,8 @@ async def _encode_events(delivery: WatchDelivery, encode: Callable[[SharedEvent]
                 left_events, left_bytes = _EVENTS_PER_SLICE, _BYTES_PER_SLICE
                 yield True
 
-    steps = slices()
-    while await next_slice(steps):
+    remaining = slices()
+    while await next_slice(remaining):
         continue
 
 

@@ -19,7 +19,7 @@ from trioetcd.frontend.member import Services
 from trioetcd.metrics import CallMonitor, RpcCalls
 from trioetcd.metrics.rpcs import CallStart
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock
-from trioetcd.node.parking import Waiter
+from trioetcd.parking import Waiter
 
 _OK: Final = int(Code.OK)
 _Method = Callable[[object, CallContext], Awaitable[object]]

@@ -9,7 +9,7 @@ import trio
 
 from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
 from trioetcd.api.go_compat.scanner import LONG_BYTES
-from trioetcd.api.json_codec import JsonError, decode, decode_in_steps, decode_unsliced, encode, encode_unary_error
+from trioetcd.api.json_codec import JsonError, decode, decode_in_slices, decode_unsliced, encode, encode_unary_error
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import is_sliced, json_slices
@@ -119,11 +119,11 @@ class UnaryHandler:
     async def _send_in_slices(self, connection: ServerConnection, head: bytes, response: object) -> None:
         """Stream a large response while encoding it, keeping only one chunk in memory."""
         await connection.start_stream_prepared(head)
-        pieces = json_slices(response)
+        slices = json_slices(response)
         try:
-            while (piece := await next_slice(pieces)) is not None:
-                self._calls.sent_bytes += len(piece)
-                await connection.send_chunk(piece)
+            while (chunk := await next_slice(slices)) is not None:
+                self._calls.sent_bytes += len(chunk)
+                await connection.send_chunk(chunk)
         except EngineClosed as error:
             raise trio.BrokenResourceError("a snapshot was installed while sending the response") from error
         await connection.end_stream()
@@ -166,7 +166,7 @@ class UnaryHandler:
         size_max = self._message_bytes_max
         message: object = decode_unsliced(self.request_class, body)
         if message is None:
-            message, size = await decode_large(decode_in_steps(self.request_class, body, size_max=size_max))
+            message, size = await decode_large(decode_in_slices(self.request_class, body, size_max=size_max))
         else:  # JSON is never shorter than the message in protobuf
             size = encoded_size(message) if len(body) > size_max else 0
         if size > size_max:

@@ -145,7 +145,7 @@ class JsonWire:
         except BadBody as error:
             raise JsonError(str(error)) from error
         self._calls.received_bytes += len(data)
-        requests = await decode_soon(self._decoder.feed_in_steps(data)) if data else self._decoder.finish()
+        requests = await decode_soon(self._decoder.feed_in_slices(data)) if data else self._decoder.finish()
         if self._decoder.error is not None:  # invalid data followed these requests
             self._requests_ended = True
         if not data:

@@ -15,7 +15,7 @@ from trioetcd.client import Client, EtcdError, Tls, connect
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, Url, parse_url
 from trioetcd.join.membership import RETRY_SECONDS, Added, ChangeRefused, add_learner, promote, remove
 from trioetcd.log import Logger
-from trioetcd.node.parking import cancel_at
+from trioetcd.parking import cancel_at
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -23,7 +23,7 @@ from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import Batched, CallContext, TwoSteps, WouldBlock, peer_urls_of
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
-from trioetcd.node.parking import Waiter
+from trioetcd.parking import Waiter
 
 Method = Callable[..., Any]
 """A service method.

@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.schema import Encoding
-from trioetcd.node.parking import Parked, Waiter
+from trioetcd.parking import Parked, Waiter
 
 
 class CallContext(NamedTuple):

@@ -18,7 +18,7 @@ from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.commit_notices import CommitNotices
 from trioetcd.node.consensus.driver import RaftDriver
-from trioetcd.node.consensus.gone_leader import GoneLeader
+from trioetcd.node.consensus.fast_failover import FastFailover
 from trioetcd.node.consensus.handover import Handover
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -38,12 +38,12 @@ from trioetcd.node.maintenance.defragment import Defragmenter
 from trioetcd.node.maintenance.downgrade import Downgrades
 from trioetcd.node.maintenance.quota import Quota
 from trioetcd.node.membership import MembershipView
-from trioetcd.node.parking import Signal
 from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import ReconfigCheck
 from trioetcd.node.reconfig.promotion import Promotion
 from trioetcd.node.startup.bootstrap import Recovered
+from trioetcd.parking import Signal
 from trioetcd.raft import Config, RawNode
 from trioetcd.storage.growth import PUT_OVERHEAD_BYTES
 
@@ -134,7 +134,7 @@ class Components:
             election_ticks=config.election_ticks,
             log=environment.log,
         )
-        self.gone_leader = self._make_gone_leader()
+        self.fast_failover = self._make_fast_failover()
 
     def _make_core(self) -> RawNode:
         """Create the Raft core, starting from the state machine's applied index."""
@@ -321,8 +321,8 @@ class Components:
             log=self._environment.log,
         )
 
-    def _make_gone_leader(self) -> GoneLeader:
-        return GoneLeader(
+    def _make_fast_failover(self) -> FastFailover:
+        return FastFailover(
             driver=self.driver,
             leadership=self.leadership,
             random=self._environment.random,

@@ -11,8 +11,8 @@ from outcome import Error, Outcome, Value
 
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.parking import cancel_at
 from trioetcd.node.protocols import ForwardFailed
+from trioetcd.parking import cancel_at
 
 T = TypeVar("T")
 

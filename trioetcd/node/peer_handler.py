@@ -39,7 +39,7 @@ class PeerHandler:
         self._member.components.driver.report_reachable()
 
     def report_gone(self, member_id: int) -> None:
-        self._member.components.gone_leader.note(member_id)
+        self._member.components.fast_failover.note(member_id)
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
         self._member.components.driver.report_snapshot(member_id, ok=ok)

@@ -1,7 +1,7 @@
 """Runs large requests in slices so that they do not block the event loop.
 
-A large request is a generator that processes one slice per step (`storage/slices.py`). A fair lock allows only one
-step per event loop iteration across all such requests, so other clients wait for at most one slice.
+A large request is a generator that yields after each slice (`storage/slices.py`). A fair lock allows only one
+slice per event loop iteration across all such requests, so other clients wait for at most one slice.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ def _slice_lock() -> trio.Lock:
         return _lock.get()
 
 
-async def next_slice(pieces: Iterator[T]) -> T | None:
+async def next_slice(slices: Iterator[T]) -> T | None:
     """Return the next item, computed in its own event loop iteration, or None when exhausted."""
     async with _slice_lock():
-        return next(pieces, None)
+        return next(slices, None)
 
 
-async def run_as_slice(step: Callable[[], None]) -> None:
+async def run_as_slice(function: Callable[[], None]) -> None:
     """Run one slice-sized function in its own event loop iteration."""
     async with _slice_lock():
-        step()
+        function()
 
 
-async def run_slices(steps: Generator[Any, None, T]) -> T:
-    """Run a generator one step per event loop iteration and return its result. Always closes the generator."""
-    with closing(steps):
+async def run_slices(slices: Generator[Any, None, T]) -> T:
+    """Run a generator one slice per event loop iteration and return its result. Always closes the generator."""
+    with closing(slices):
         while True:
             async with _slice_lock():
                 try:
-                    next(steps)
+                    next(slices)
                 except StopIteration as end:
                     result: T = end.value
                     return result

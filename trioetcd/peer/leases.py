@@ -27,8 +27,8 @@ from trioetcd.api.schema import message, nested
 from trioetcd.net.http11 import Response
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.node.lease_primary import RETRY_ONE
-from trioetcd.node.parking import Parked
 from trioetcd.node.protocols import ForwardFailed
+from trioetcd.parking import Parked
 from trioetcd.peer.protocols import RaftHandler
 from trioetcd.peer.requests import forward
 from trioetcd.peer.transport import Transport

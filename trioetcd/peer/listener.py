@@ -98,7 +98,7 @@ class Reply(NamedTuple):
 Serve = Callable[[Exchange], Awaitable[Reply | None]]
 
 
-class Route(NamedTuple):
+class PeerRoute(NamedTuple):
     """A path and its handler. With `has_rest`, the path is followed by one variable segment."""
 
     path: str
@@ -119,9 +119,9 @@ class PeerListener:
         wall_clock: Callable[[], float],
         log: Logger,
         overview: Callable[[], Mapping[str, object]] = dict,
-        contains_defects: bool = False,
+        isolates_errors: bool = False,
     ) -> None:
-        """With `contains_defects`, an unexpected exception is logged and closes only the affected connection."""
+        """With `isolates_errors`, an unexpected exception is logged and closes only the affected connection."""
         self._overview = overview
         self._listeners = listeners
         self._transport = transport
@@ -129,7 +129,7 @@ class PeerListener:
         self._handler = handler
         self._wall_clock = wall_clock
         self._log = log
-        self._isolates_errors = contains_defects
+        self._isolates_errors = isolates_errors
         self._snapshots = SnapshotReceiver(handler=handler, inbox=transport.inbox, log=log)
         self._limits = Limits(idle_seconds=max(IDLE_SECONDS, transport.timeouts.response_seconds))
         self._limit = ConnectionLimit(CONNECTIONS_MAX, listener="peer", log=log)
@@ -139,24 +139,24 @@ class PeerListener:
             (b"X-Server-Version", self._local.version.encode()),
         )
         streams = [
-            Route(f"/raft/stream/{kind.value}", "GET", self._stream_of(kind), has_rest=True) for kind in StreamKind
+            PeerRoute(f"/raft/stream/{kind.value}", "GET", self._stream_of(kind), has_rest=True) for kind in StreamKind
         ]
         self._routes = {
             route.path: route
             for route in (
-                Route("/raft", "POST", self._post_messages),
+                PeerRoute("/raft", "POST", self._post_messages),
                 *streams,
-                Route("/raft/snapshot", "POST", self._post_snapshot),
-                Route("/raft/probing", "GET", self._probing),
-                Route("/version", "GET", self._version),
-                Route("/members", "GET", self._members),
-                Route("/members/hashkv", "GET", self._hash_kv),
-                Route(OVERVIEW_PATH, "GET", self._own_overview),
-                Route("/downgrade/enabled", "GET", self._downgrade_enabled),
-                Route(PROMOTE_PATH, "POST", self._promote, has_rest=True),
-                Route(KEEP_ALIVE_PATH, "POST", self._lease_route(handle_keep_alive)),
-                Route(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),
-                Route(BATCH_PATH, "POST", self._lease_route(handle_batch, _JSON)),
+                PeerRoute("/raft/snapshot", "POST", self._post_snapshot),
+                PeerRoute("/raft/probing", "GET", self._probing),
+                PeerRoute("/version", "GET", self._version),
+                PeerRoute("/members", "GET", self._members),
+                PeerRoute("/members/hashkv", "GET", self._hash_kv),
+                PeerRoute(OVERVIEW_PATH, "GET", self._own_overview),
+                PeerRoute("/downgrade/enabled", "GET", self._downgrade_enabled),
+                PeerRoute(PROMOTE_PATH, "POST", self._promote, has_rest=True),
+                PeerRoute(KEEP_ALIVE_PATH, "POST", self._lease_route(handle_keep_alive)),
+                PeerRoute(INTERNAL_PATH, "POST", self._lease_route(handle_internal)),
+                PeerRoute(BATCH_PATH, "POST", self._lease_route(handle_batch, _JSON)),
             )
         }
 
@@ -231,7 +231,7 @@ class PeerListener:
         except BodyTooLarge as error:
             return _text(413, str(error))
 
-    def _find(self, path: str) -> tuple[Route | None, str]:
+    def _find(self, path: str) -> tuple[PeerRoute | None, str]:
         if (route := self._routes.get(path)) is not None and not route.has_rest:
             return route, ""
         parent, _, rest = path.rpartition("/")

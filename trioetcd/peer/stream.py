@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from trioetcd.net.tls.reasons import TlsFailure
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
 from trioetcd.peer.guarded import GuardedStream

@@ -10,8 +10,8 @@ import trio
 
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.environment import Dialer
-from trioetcd.node.parking import Signal
 from trioetcd.node.protocols import PeerInfo, TransportStatus
+from trioetcd.parking import Signal
 from trioetcd.peer.headers import PeerHeaders, PeerIdentity
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.link import Link

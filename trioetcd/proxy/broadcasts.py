@@ -20,7 +20,7 @@ from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.proxy.upstream import STREAM_ERRORS, Upstream, to_api_error
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID

@@ -128,7 +128,7 @@ class ProxySettings(NamedTuple):
     """See `ProxyServices`."""
     logs_calls: bool = False
     """Log every call at debug level."""
-    contains_defects: bool = False
+    isolates_errors: bool = False
     """See `ClientListener`."""
 
 
@@ -167,7 +167,7 @@ async def run_proxy(
                 routes=Routes(_proxy_pages(view, upstream, Cors(())), cors=Cors(()), has_gateway=False),
                 log=log,
                 connections_max=METRICS_CONNECTIONS_MAX,
-                contains_defects=settings.contains_defects,
+                isolates_errors=settings.isolates_errors,
             )
             await background.start(metrics_listener.run)
         listener = ClientListener(
@@ -179,7 +179,7 @@ async def run_proxy(
                 streams_max=settings.streams_max,
             ),
             log=log,
-            contains_defects=settings.contains_defects,
+            isolates_errors=settings.isolates_errors,
         )
         async with trio.open_nursery() as clients:
             await clients.start(listener.run)

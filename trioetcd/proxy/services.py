@@ -26,7 +26,7 @@ RANGE: Final = RPC_BY_NAME["Range"]
 
 
 class _Leases:
-    def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:  # noqa: ARG002
+    def on_leader_loss(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:  # noqa: ARG002
         """Do nothing: require-leader is forwarded, and the member enforces it."""
         return nullcontext()
 

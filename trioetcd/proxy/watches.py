@@ -20,8 +20,8 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.client.transport.channel import STALE_TOKEN
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import InlineSender, WatchMessage
+from trioetcd.parking import Signal
 from trioetcd.proxy.broadcasts import Broadcaster, Topic, Watcher
 from trioetcd.proxy.upstream import Upstream
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice
 from typing import Final, TypeVar
 
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
 _untrack.argtypes = (ctypes.py_object,)
@@ -256,8 +256,8 @@ class SortedKeys(Sequence[bytes]):
         self._offsets = None
 
 
-def sort_in_slices(keys: Iterable[bytes], lasts: Sequence[bytes], keys_max: int) -> Steps[SortedKeys]:
-    """Sort many keys incrementally, about `keys_max` per step.
+def sort_in_slices(keys: Iterable[bytes], lasts: Sequence[bytes], keys_max: int) -> Slices[SortedKeys]:
+    """Sort many keys incrementally, about `keys_max` per slice.
 
     `lasts` holds sorted boundary keys that divide the input into buckets of similar size. Sorting each bucket is more
     than twice as fast as merging sorted runs.

@@ -14,7 +14,7 @@ from trioetcd.storage.v2.request import V2Request
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES: Final = 64
 COPIES_MAX: Final = 16
-"""Limit on `copied_values` for requests that share a log entry, and for entries that share an apply step."""
+"""Limit on `copied_values` for requests that share a log entry, and for entries that share an apply slice."""
 _GROWING_METHODS: Final = frozenset({"PUT", "POST"})
 
 

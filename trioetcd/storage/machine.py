@@ -27,7 +27,7 @@ from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.components import COMPONENTS, ComponentContext
 from trioetcd.storage.downgrade import Downgrade
 from trioetcd.storage.engine import Engine, Reader, View
-from trioetcd.storage.engine.buffered import BufferedEngine, WriteSteps
+from trioetcd.storage.engine.buffered import BufferedEngine, WriteSlices
 from trioetcd.storage.growth import COPIES_MAX, LEASE_BYTES, copied_values, is_refused_when_full
 from trioetcd.storage.internal_ops import (
     HistoryExpired,
@@ -48,7 +48,7 @@ from trioetcd.storage.mvcc.versions import end_of
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, META_QUOTA_CREDIT, POSITION
-from trioetcd.storage.slices import SLICE_SIZE, Allowance, SliceSize, Steps, run_to_completion
+from trioetcd.storage.slices import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
 from trioetcd.storage.standby import READ_ONLY, Standby
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
@@ -57,7 +57,7 @@ from trioetcd.storage.writes import PendingWrites
 EMPTY_BYTES: Final = 16 << 10
 """The size of an empty database, and the minimum of `used_bytes`. As in etcd, a smaller quota admits nothing."""
 
-_FLUSH_STEP_KEYS: Final = 5000  # about a millisecond
+_FLUSH_SLICE_KEYS: Final = 5000  # about a millisecond
 
 _PACKER: Final = msgpack.Packer()
 """Encodes the position for every batch. Unlike `packb`, it reuses its buffer."""
@@ -235,9 +235,9 @@ class StateMachine:
         return 0 if lease is None else len(lease.keys)
 
     def apply_in_slices(self, entry: Committed, *, on_results: OnResults = _ignore_results) -> Iterator[None]:
-        """Apply a durable entry that deletes many keys. Reads, but not writes, may run between steps.
+        """Apply a durable entry that deletes many keys. Reads, but not writes, may run between slices.
 
-        Each step publishes the changes of the requests that it completes. When iteration ends, the entire entry is
+        Each slice publishes the changes of the requests that it completes. When iteration ends, the entire entry is
         visible and the next entry may be applied. `write_behind` finishes updating the index and the engine.
         """
         store, slice_size = self.store, self._slice_size.deletions
@@ -249,11 +249,11 @@ class StateMachine:
         results: list[object] = []
         store.keys_left = slice_size
         for request in entry.proposal.requests:
-            store.is_watched = True  # a watcher may have joined between two steps
+            store.is_watched = True  # a watcher may have joined between two slices
             before, pending = store.revision, len(store.pending_deletions)
             results.append(self._run(request))
             if deletions := store.pending_deletions[pending:]:
-                self.watch_hub.leave_to_store(before + 1, deletions)
+                self.watch_hub.unsync_for_deletions(before + 1, deletions)
             self.watch_hub.publish(store.take_changes())
             if store.keys_left < slice_size / 2:
                 yield
@@ -262,8 +262,8 @@ class StateMachine:
         self._is_within_entry = False
         on_results(entry.proposal.id, results)
 
-    def write_behind(self) -> WriteSteps:
-        """Flush the engine's write buffer, and finish any large deletions. Entries may be applied between steps.
+    def write_behind(self) -> WriteSlices:
+        """Flush the engine's write buffer, and finish any large deletions. Entries may be applied between slices.
 
         Every write holds complete entries and their position. If the iteration is abandoned, the engine stays at an
         earlier entry, and later entries are replayed from the WAL.
@@ -273,13 +273,13 @@ class StateMachine:
             self._flush()
             self.watch_hub.written()
         else:
-            yield from self._engine.flush(_FLUSH_STEP_KEYS)
+            yield from self._engine.flush(_FLUSH_SLICE_KEYS)
 
-    def _finish_deletions(self) -> WriteSteps:
+    def _finish_deletions(self) -> WriteSlices:
         store, writes, size = self.store, self._writes, self._slice_size.keys
         is_more, backlog = True, math.inf
         while is_more:
-            yield from self._engine.flush(_FLUSH_STEP_KEYS)  # the large batch must not overtake earlier entries
+            yield from self._engine.flush(_FLUSH_SLICE_KEYS)  # the large batch must not overtake earlier entries
             batch = self._engine.large_batch()
             while self._has_work_left():
                 yield from store.finish_deletions(batch)
@@ -302,7 +302,7 @@ class StateMachine:
 
     @property
     def is_behind(self) -> bool:
-        """True from the first step of `apply_in_slices` until `write_behind` has finished the deletion."""
+        """True from the first slice of `apply_in_slices` until `write_behind` has finished the deletion."""
         return self.store.unwritten_from is not None
 
     def apply_conf_change(
@@ -486,7 +486,7 @@ class StateMachine:
         """Whether the engine has all applied entries. False while a large deletion is being written."""
         return self.written is self.applied
 
-    def scan(self, engine: Engine) -> Steps[Scanned]:
+    def scan(self, engine: Engine) -> Slices[Scanned]:
         """Scan an engine in slices to prepare for `reload`. The engine may be closed afterward."""
         return scan_in_slices(engine, self._slice_size.keys)
 

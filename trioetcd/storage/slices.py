@@ -1,7 +1,7 @@
 """Splits large requests into slices, so that other requests are served in between.
 
-Work that grows with the data is a generator that does one slice per step. A task of the node runs it and yields to the
-scheduler after each step. Slices are measured in keys and bytes rather than time, so that simulations are repeatable.
+Work that grows with the data is a generator that yields after each slice. A task of the node runs it and yields to the
+scheduler in between. Slices are measured in keys and bytes rather than time, so that simulations are repeatable.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
-Steps = Generator[None, None, T]
+Slices = Generator[None, None, T]
 """Work in slices. The generator's return value is the result."""
 
 
@@ -21,7 +21,7 @@ class SliceSize(NamedTuple):
 
     keys: int = 1_000  # looked up in the index, or sorted
     records: int = 250  # read from the engine
-    deletions: int = 1_000  # applied in one step
+    deletions: int = 1_000  # applied in one slice
     tombstones: int = 250  # written in the background after a large deletion
     size_bytes: int = 1 << 20  # read or encoded
 
@@ -33,7 +33,7 @@ UNLIMITED: Final = SliceSize(keys=sys.maxsize, records=sys.maxsize, size_bytes=s
 
 
 class Allowance:
-    """The remaining read budget for the current step."""
+    """The remaining read budget for the current slice."""
 
     __slots__ = ("keys", "records", "size_bytes")
 
@@ -48,34 +48,34 @@ class Allowance:
 
 
 class Unfinished(Generic[T]):
-    """Work that needs more steps. Dropping it closes the generator, which releases its resources."""
+    """Work that needs more slices. Dropping it closes the generator, which releases its resources."""
 
-    __slots__ = ("steps",)
+    __slots__ = ("slices",)
 
-    def __init__(self, steps: Steps[T]) -> None:
-        self.steps = steps
+    def __init__(self, slices: Slices[T]) -> None:
+        self.slices = slices
 
 
-def first_step(steps: Steps[T]) -> T | Unfinished[T]:
-    """Run one step, and return the result if the work is complete."""
+def first_slice(slices: Slices[T]) -> T | Unfinished[T]:
+    """Run one slice, and return the result if the work is complete."""
     try:
-        next(steps)
+        next(slices)
     except StopIteration as end:
         result: T = end.value
         return result
-    return Unfinished(steps)
+    return Unfinished(slices)
 
 
-def run_to_completion(steps: Generator[Any, None, T]) -> T:
-    """Run all steps and return the result."""
+def run_to_completion(slices: Generator[Any, None, T]) -> T:
+    """Run all slices and return the result."""
     while True:
         try:
-            next(steps)
+            next(slices)
         except StopIteration as end:
             result: T = end.value
             return result
 
 
 def complete(result: T | Unfinished[T]) -> T:
-    """Run any remaining steps and return the result."""
-    return run_to_completion(result.steps) if isinstance(result, Unfinished) else result
+    """Run any remaining slices and return the result."""
+    return run_to_completion(result.slices) if isinstance(result, Unfinished) else result

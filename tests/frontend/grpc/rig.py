@@ -219,7 +219,7 @@ async def serving(
     keepalive: Keepalive | None = None,
     streams_max: int = 2**31 - 1,
     max_request_bytes: int = 1_572_864,
-    contains_defects: bool = False,
+    isolates_errors: bool = False,
 ) -> AsyncIterator[Server]:
     if tcp:
         [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -240,7 +240,7 @@ async def serving(
         routes=build_routes(member=member, max_request_bytes=max_request_bytes),  # type: ignore[arg-type] # a fake
         grpc=GrpcServer(methods=methods, keepalive=keepalive, streams_max=streams_max),
         log=null_logger(),
-        contains_defects=contains_defects,
+        isolates_errors=isolates_errors,
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(client_listener.run)

@@ -256,7 +256,7 @@ async def test_others_are_served_while_a_large_message_is_decoded() -> None:
 async def test_a_large_put_is_decoded_without_spawning_a_task() -> None:
     data = proto_codec.encode(m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7))
     with pytest.raises(StopIteration) as end:
-        next(proto_codec.decode_in_steps(m.PutRequest, data))
+        next(proto_codec.decode_in_slices(m.PutRequest, data))
     assert end.value.value == m.PutRequest(key=b"k", value=bytes(1 << 20), lease=7)
 
 

@@ -35,7 +35,7 @@ async def test_streams_end_after_three_election_timeouts_without_a_leader(
     def lead(member: int) -> None:
         leadership.update(lead=member, state=StateType.FOLLOWER, term=1)
 
-    with streams.following(lambda: ended.append(trio.current_time())):
+    with streams.on_leader_loss(lambda: ended.append(trio.current_time())):
         await trio.sleep(2.9)
         lead(2)
         await trio.sleep(10)
@@ -69,7 +69,7 @@ async def test_thousands_of_streams_end_in_batches(autojump_clock: MockClock, nu
     await nursery.start(streams.run)
     with ExitStack() as stack:
         for _ in range(1000):
-            stack.enter_context(streams.following(lambda: ended_in.update([turns])))
+            stack.enter_context(streams.on_leader_loss(lambda: ended_in.update([turns])))
         trio.lowlevel.add_instrument(Turns())
         await trio.sleep(100)
     assert ended_in.total() == 1000

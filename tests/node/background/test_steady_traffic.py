@@ -33,7 +33,7 @@ class Crowd:
 
     def write(self):
         do(self.machine, PUT)
-        run_to_completion(self.machine.watch_hub.catch_up_steps())
+        run_to_completion(self.machine.watch_hub.catch_up_slices())
         while (delivery := self.stream.take()) is not None:
             assert not delivery.canceled
             assert all(event.prev_kv for event in delivery.events if event.kv.version > 1)
@@ -78,7 +78,7 @@ def test_every_lagging_watcher_makes_progress(machine):
     crowd = Crowd(machine)
     for _ in range(20):
         do(machine, PUT, PUT)
-        run_to_completion(machine.watch_hub.catch_up_steps(limit=1))
+        run_to_completion(machine.watch_hub.catch_up_slices(limit=1))
     served = {delivery.watch_id for delivery in iter(crowd.stream.take, None) if delivery.events}
     assert served == set(range(9))
 

@@ -11,7 +11,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.node.consensus import proposals
-from trioetcd.node.parking import Parked
+from trioetcd.parking import Parked
 from trioetcd.raft.types import Message, MessageType
 from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.requests import RaftRequest

@@ -19,7 +19,7 @@ from trioetcd.node.consensus.proposals import (
     WAITING_REQUESTS_MAX,
     Proposals,
 )
-from trioetcd.node.parking import Parked, Signal
+from trioetcd.parking import Parked, Signal
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.v2.request import V2Request
 

@@ -12,8 +12,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.parking import Signal
 from trioetcd.node.reconfig.changes import Reconfiguration
+from trioetcd.parking import Signal
 from trioetcd.raft.types import ConfChange, ConfChangeType
 from trioetcd.storage.machine import Outcome
 from trioetcd.storage.members import SUPERSEDED, Member, decode_member_context

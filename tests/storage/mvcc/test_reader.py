@@ -19,7 +19,7 @@ from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs
 from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.txn import read_txn
-from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_step, run_to_completion
+from trioetcd.storage.slices import SliceSize, Unfinished, complete, first_slice, run_to_completion
 
 
 def change(machine: StateMachine, random: Random) -> None:
@@ -113,7 +113,7 @@ def test_sliced_reads_match_the_model(seed: int, followed_max: int, monkeypatch:
         answer = read_range(machine.store, request)
         while isinstance(answer, Unfinished):
             change(machine, random)
-            answer = first_step(answer.steps)
+            answer = first_slice(answer.slices)
             steps += 1
         kvs = answer.kvs
         if isinstance(answer.kvs, StoredKvs):
@@ -137,7 +137,7 @@ def test_compaction_resumes_after_an_abandoned_read() -> None:
     reading = read_range(machine.store, m.RangeRequest(key=b"\0", range_end=b"\0"))
     do(machine, m.CompactionRequest(revision=machine.store.revision))
     assert all(machine.store.compaction.step() for _ in range(10))
-    reading.steps.close()
+    reading.slices.close()
     while machine.store.compaction.step():
         continue
     assert machine.store.compaction.finished_revision == machine.store.revision
@@ -185,7 +185,7 @@ def test_a_pending_write_response_delays_compaction_until_finished_or_dropped(is
     requests = m.DeleteRangeRequest(b"k", b"l", prev_kv=True), m.PutRequest(b"k19"), m.CompactionRequest(23)
     machine.apply([entry(machine, *requests)], lambda _, found: results.extend(found))
     assert all(machine.store.compaction.step() for _ in range(10))
-    response = run_to_completion(results[0].steps) if is_finished else None
+    response = run_to_completion(results[0].slices) if is_finished else None
     results.clear()
     assert not all(machine.store.compaction.step() for _ in range(10))
     assert response is None or finish(response).prev_kvs == before

@@ -162,7 +162,7 @@ def test_a_past_start_revision_is_replayed_from_the_store() -> None:
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=2, prev_kv=True))
     assert world.hub.has_unsynced
-    assert not run_to_completion(world.hub.catch_up_steps())
+    assert not run_to_completion(world.hub.catch_up_slices())
     created, past = drain(stream)
     assert created.created
     assert keys_of(past) == [(2, b"k"), (4, b"k")]
@@ -192,7 +192,7 @@ def test_a_compacted_start_revision_cancels_the_watch_with_the_compact_revision(
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=3))
     stream.create(watch(key=b"k", start_revision=4))
-    run_to_completion(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_slices())
     deliveries = drain(stream)
     assert [one.canceled for one in deliveries] == [False, False, True, False]
     assert (deliveries[2].watch_id, deliveries[2].compact_revision, deliveries[2].revision) == (0, 4, 0)
@@ -207,7 +207,7 @@ def test_a_compacted_watch_keeps_its_id_until_canceled() -> None:
     world.compact(4)
     stream = world.stream()
     stream.create(watch(key=b"a", start_revision=2, watch_id=1))
-    run_to_completion(world.hub.catch_up_steps(100))
+    run_to_completion(world.hub.catch_up_slices(100))
     drain(stream)
     stream.create(watch(key=b"a", watch_id=1))
     assert drain(stream)[0].cancel_reason == "mvcc: duplicate watch ID provided on the WatchStream"
@@ -227,7 +227,7 @@ def test_a_deletion_at_the_compact_revision_is_sent() -> None:
     world.machine.reload(world.machine._engine)  # as after a restart
     stream = world.stream()
     stream.create(watch(key=b"k", start_revision=3))
-    run_to_completion(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_slices())
     assert keys_of(drain(stream)[1]) == [(3, b"k")]
 
 
@@ -240,7 +240,7 @@ def test_progress_is_sent_when_all_watchers_are_synced() -> None:
     stream.create(watch(key=b"k", start_revision=1))
     stream.request_progress()
     assert [one.created for one in drain(stream)] == [True]
-    run_to_completion(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_slices())
     events, progress = drain(stream)
     assert keys_of(events) == [(2, b"k")]
     assert progress == WatchDelivery(-1, 2)
@@ -270,7 +270,7 @@ def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
     for _ in range(100):
         world.do(put(b"k"))
     assert world.hub.has_unsynced
-    assert not run_to_completion(world.hub.catch_up_steps())
+    assert not run_to_completion(world.hub.catch_up_slices())
     revisions = []
     while True:
         deliveries = drain(stream)
@@ -278,7 +278,7 @@ def test_a_slow_reader_has_a_bounded_queue_and_misses_no_event() -> None:
         revisions += [event.mod_revision for one in deliveries for event in one.events]
         if not world.hub.has_unsynced:
             break
-        run_to_completion(world.hub.catch_up_steps(4))
+        run_to_completion(world.hub.catch_up_slices(4))
     assert revisions == list(range(2, 102))
     assert woken
 
@@ -291,7 +291,7 @@ def test_catch_up_builds_one_response_in_several_steps() -> None:
             world.do(put(b"k", value))
         stream = world.stream()
         stream.create(watch(key=b"k", start_revision=1))
-        steps = len(list(world.hub.catch_up_steps()))
+        steps = len(list(world.hub.catch_up_slices()))
         _, missed = drain(stream)
         assert len(missed.events) == count
         assert steps > 1
@@ -331,7 +331,7 @@ def test_streams_survive_a_snapshot() -> None:
     for _ in range(5):
         other.do(put(b"k"))
     world.machine.reload(other.machine._engine)  # the state of a member that is ahead
-    run_to_completion(world.hub.catch_up_steps())
+    run_to_completion(world.hub.catch_up_slices())
     told = [pair for one in drain(stream) for pair in keys_of(one)]
     assert [revision for revision, _ in told] == [2, 3, 4, 5, 6]
 
@@ -426,7 +426,7 @@ def test_guarantees_hold_under_slow_readers_and_compactions(plan: list[tuple[obj
             reader.read(world, 100)
         if not world.hub.has_unsynced:
             break
-        run_to_completion(world.hub.catch_up_steps(2))
+        run_to_completion(world.hub.catch_up_slices(2))
     for reader in readers:
         reader.read(world, 100)
         for record in [*reader.records.values(), *reader.done]:
@@ -464,7 +464,7 @@ def run_step(world: World, readers: list[Reader], step: tuple[object, ...]) -> N
         case ("notify", int(who)):
             readers[who].stream.notify_progress()
         case ("catch up", int(limit)):
-            run_to_completion(world.hub.catch_up_steps(limit))
+            run_to_completion(world.hub.catch_up_slices(limit))
         case ("compact", int(back)):
             world.do(m.CompactionRequest(revision=revision - back))
             world.machine.store.compaction.step(2)
@@ -491,7 +491,7 @@ def test_excess_watchers_of_a_key_catch_up_from_the_store() -> None:
     told = [[keys_of(one) for one in drain(stream)] for stream in streams]
     assert told.count([[(2, b"k")]]) == 1_000
     world.do(put(b"k"))
-    while run_to_completion(world.hub.catch_up_steps()):
+    while run_to_completion(world.hub.catch_up_slices()):
         pass
     for stream, first in zip(streams, told, strict=True):
         later = [keys_of(one) for one in drain(stream)]
@@ -511,4 +511,4 @@ def test_compaction_and_progress_notices_are_sent_in_slices() -> None:
         stream.create(watch(key=b"k", start_revision=1))
         drain(stream)
     world.compact(4)
-    assert told_in_each_step(world.hub.catch_up_steps(), streams) == [512, 512, 276]
+    assert told_in_each_step(world.hub.catch_up_slices(), streams) == [512, 512, 276]

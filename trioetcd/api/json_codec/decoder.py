@@ -18,7 +18,7 @@ from trioetcd.api.json_codec.compiled import DECODERS
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
 _DENSE_BYTES_MAX: Final = 32 << 10
-"""The limit on non-string JSON decoded in one step. It costs up to 1 ms per 20 KiB."""
+"""The limit on non-string JSON decoded in one slice. It costs up to 1 ms per 20 KiB."""
 _QUOTES_MAX: Final = 4096
 _FEW_VALUES_BYTES_MAX: Final = 4 << 20
 
@@ -54,17 +54,17 @@ def decode_single(cls: type[T], data: bytes) -> T | None:
 
 
 def decode_unsliced(cls: type[T], data: bytes) -> T | None:
-    """Like `decode`, but return None if the input is expensive enough to need `decode_in_steps`."""
+    """Like `decode`, but return None if the input is expensive enough to need `decode_in_slices`."""
     if len(data) <= LONG_BYTES:
         return decode(cls, data)
     return decode_single(cls, data) if len(data) <= _DENSE_BYTES_MAX or _has_few_values(data) else None
 
 
-def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Generator[None, None, tuple[T, int]]:
+def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Generator[None, None, tuple[T, int]]:
     """Import `large.py` on demand and decode incrementally."""
     from trioetcd.api.json_codec import large as json_large  # noqa: PLC0415 # few bodies need it
 
-    return json_large.decode_in_steps(cls, data, size_max=size_max)
+    return json_large.decode_in_slices(cls, data, size_max=size_max)
 
 
 def _has_few_values(data: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Decodes large JSON in steps of about a millisecond, with the same results and errors as `exact.py`.
+"""Decodes large JSON in slices of about a millisecond, with the same results and errors as `exact.py`.
 
 The scanner first validates the text incrementally and records where long values end. Long values can then be split
 level by level without rescanning, and short values are passed to the regular decoders.
@@ -24,18 +24,18 @@ from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, contains_itsel
 from trioetcd.varint import varint_size
 
 T = TypeVar("T")
-Steps = Generator[None, None, T]
+Slices = Generator[None, None, T]
 
 _GAP: Final = re.compile(rb"[ \t\r\n,:]*+")
 _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++')
-_PARTS_PER_STEP: Final = 256
-_DROPPED_PER_STEP: Final = 4096
+_PARTS_PER_SLICE: Final = 256
+_DROPPED_PER_SLICE: Final = 4096
 _PIECE_BYTES: Final = 65_536
-"""The number of string bytes decoded per step."""
+"""The number of string bytes decoded per slice."""
 Part = tuple[int, int] | None
 
 
-def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Steps[tuple[T, int]]:
+def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Slices[tuple[T, int]]:
     """Like `json_codec.decode`, but return both the message and its protobuf size.
 
     If the size exceeds `size_max`, repeated fields may be incomplete and the caller must reject the message.
@@ -51,11 +51,11 @@ def decode_in_steps(cls: type[T], data: bytes, *, size_max: int) -> Steps[tuple[
     if text is None:
         return cls(), 0
     shift = data.index(text[:1])  # length of the leading whitespace
-    large = _StepwiseDecoder(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
+    large = _SlicedDecoder(text, {start - shift: end - shift for start, end in scanner.long_ends.items()}, size_max)
     return (yield from large.message(cls, 0, len(text), 0))
 
 
-class _StepwiseDecoder:
+class _SlicedDecoder:
     """An incremental decoder for validated JSON."""
 
     def __init__(self, text: bytes, long_ends: dict[int, int], size_max: int) -> None:
@@ -63,7 +63,7 @@ class _StepwiseDecoder:
         self._long_ends = long_ends
         self._size_max = size_max
 
-    def message(self, cls: type[T], start: int, end: int, depth: int) -> Steps[tuple[T, int]]:
+    def message(self, cls: type[T], start: int, end: int, depth: int) -> Slices[tuple[T, int]]:
         """Decode the message between two offsets, and return it with its protobuf size."""
         text = self._text
         if end - start <= LONG_BYTES:
@@ -87,7 +87,7 @@ class _StepwiseDecoder:
                 name = None
         return (yield from self._build(cls, members, depth))
 
-    def _build(self, cls: type[T], members: dict[bytes, tuple[int, int]], depth: int) -> Steps[tuple[T, int]]:
+    def _build(self, cls: type[T], members: dict[bytes, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:
         values: dict[str, Any] = {}
         sizes: dict[str, int] = {}  # saves measuring lists and nested messages twice
         chosen: dict[str, str] = {}
@@ -120,7 +120,7 @@ class _StepwiseDecoder:
         size = encoded_size(cls(**{name: value for name, value in values.items() if name not in sizes}))
         return cls(**values), size + sum(sizes.values())
 
-    def _list(self, cls: type, spec: FieldSpec, start: int, depth: int) -> Steps[tuple[list[Any], int]]:
+    def _list(self, cls: type, spec: FieldSpec, start: int, depth: int) -> Slices[tuple[list[Any], int]]:
         """Decode a repeated field and return it with its size. The list is emptied if it exceeds the limit."""
         text = self._text
         if text[start] != 0x5B:
@@ -144,11 +144,11 @@ class _StepwiseDecoder:
             if size <= self._size_max:
                 values.append(value)
         while values and size > self._size_max:
-            del values[-_DROPPED_PER_STEP:]
+            del values[-_DROPPED_PER_SLICE:]
             yield
         return values, size
 
-    def _long_bytes(self, start: int, end: int) -> Steps[bytes | None]:
+    def _long_bytes(self, start: int, end: int) -> Slices[bytes | None]:
         """Decode a long base64 string, or return None if it is not standard padded base64."""
         decoded: list[bytes] = []
         rest = b""
@@ -171,15 +171,15 @@ class _StepwiseDecoder:
     def _parts(self, start: int) -> Iterator[Part]:
         """Yield the (start, end) offsets of a container's elements, or of its alternating keys and values.
 
-        Yield None at the end of each step.
+        Yield None at the end of each slice.
         """
         text, long_ends = self._text, self._long_ends
         position = start + 1
-        step_end, left = position + LONG_BYTES, _PARTS_PER_STEP
+        slice_end, left = position + LONG_BYTES, _PARTS_PER_SLICE
         while True:
-            if position >= step_end or not left:
+            if position >= slice_end or not left:
                 yield None
-                step_end, left = position + LONG_BYTES, _PARTS_PER_STEP
+                slice_end, left = position + LONG_BYTES, _PARTS_PER_SLICE
             gap = _GAP.match(text, position, position + LONG_BYTES)
             assert gap is not None, "the pattern matches the empty string"
             start = gap.end()

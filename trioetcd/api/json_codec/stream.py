@@ -32,15 +32,15 @@ class StreamDecoder(Generic[T]):
 
     def feed(self, data: bytes) -> list[T]:
         """Return the messages that `data` completes. Raises JsonError if the first of them is invalid."""
-        steps = self.feed_in_steps(data)
+        slices = self.feed_in_slices(data)
         while True:
             try:
-                next(steps)
+                next(slices)
             except StopIteration as end:
                 messages: list[T] = end.value
                 return messages
 
-    def feed_in_steps(self, data: bytes) -> Generator[None, None, list[T]]:
+    def feed_in_slices(self, data: bytes) -> Generator[None, None, list[T]]:
         """Like `feed`, but yield every few milliseconds."""
         if self.error is not None:
             raise self.error
@@ -78,7 +78,7 @@ class StreamDecoder(Generic[T]):
                 self._scanner = Scanner()
                 message = json_decode.decode_unsliced(self._cls, value)
                 if message is None:
-                    message, _ = yield from json_decode.decode_in_steps(self._cls, value, size_max=len(value))
+                    message, _ = yield from json_decode.decode_in_slices(self._cls, value, size_max=len(value))
                 messages.append(message)
             if left <= 0:
                 yield

@@ -20,7 +20,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.proto_codec.wire import DELIMITED, by_number, is_packed, tag_of
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
-from trioetcd.varint import BYTES, HIGHS, varint, varint_size
+from trioetcd.varint import BYTES, HIGH_BITS, varint, varint_size
 
 _HIGH_MASK: Final = (1 << 57) - 1
 
@@ -73,7 +73,7 @@ def _encode_header(header: m.ResponseHeader) -> bytes:
     around = _headers.get(origin)
     if around is None:
         before = encode(m.ResponseHeader(header.cluster_id, header.member_id)) + _REVISION_TAG
-        after = HIGHS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
+        after = HIGH_BITS[revision >> 7] + encode(m.ResponseHeader(raft_term=header.raft_term))
         if len(_headers) >= _HEADERS_MAX:
             _headers.clear()
         around = b"\x0a" + varint(len(before) + 1 + len(after)) + before, after
@@ -132,14 +132,14 @@ def _number(name: str, spec: FieldSpec, tag: int | None = None) -> str:
     if spec.wire_type in (WireType.INT64, WireType.ENUM):  # negative values are sign-extended to 64 bits
         table = _table(tag)
         return (
-            f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + highs[{name} >> 7 & {_HIGH_MASK}]"
+            f"{table}[{name}] if 0 <= {name} < 128 else {table}[{name} & 127 | 128] + high[{name} >> 7 & {_HIGH_MASK}]"
         )
     return _unsigned(name, tag)
 
 
 def _unsigned(name: str, tag: int | None) -> str:
     table = _table(tag)
-    return f"{table}[{name}] if {name} < 128 else {table}[{name} & 127 | 128] + highs[{name} >> 7]"
+    return f"{table}[{name}] if {name} < 128 else {table}[{name} & 127 | 128] + high[{name} >> 7]"
 
 
 def _table(tag: int | None) -> str:
@@ -179,7 +179,9 @@ def _number_of(spec: FieldSpec, value: str) -> str:
 
 
 _ENCODERS: Final = Compiled(
-    "proto encoder", _encode_source, {"plain": BYTES, "highs": HIGHS, "tagged": tagged, "encode_header": _encode_header}
+    "proto encoder",
+    _encode_source,
+    {"plain": BYTES, "high": HIGH_BITS, "tagged": tagged, "encode_header": _encode_header},
 )
 _SIZES: Final = Compiled("proto size", _size_source, {"varint_size": varint_size})
 

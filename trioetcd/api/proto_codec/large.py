@@ -1,4 +1,4 @@
-"""Decodes large protobuf messages in steps of about a millisecond, by feeding pieces to the generated decoders."""
+"""Decodes large protobuf messages in slices of about a millisecond, by feeding pieces to the generated decoders."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from trioetcd.api.schema import FieldSpec, fields_of
 from trioetcd.varint import VarintOverflow, read_varint, varint
 
 T = TypeVar("T")
-Steps = Generator[None, None, T]
+Slices = Generator[None, None, T]
 
 UNSLICED_BYTES_MAX: Final = 16 << 10
-"""Any message up to this size decodes within a few milliseconds, so it needs no steps."""
+"""Any message up to this size decodes within a few milliseconds, so it needs no slices."""
 SHORT_BYTES: Final = 4096
 """Within a large message, fields up to this size are decoded in one piece."""
-_STEP: Final = 8192
-"""The work of one step, in bytes of short fields."""
+_SLICE_BYTES: Final = 8192
+"""The work of one slice, in bytes of short fields."""
 _FIELD_COST: Final = 8  # charged in addition to the size, because tiny fields cost the most per byte
 _LONG_FIELD_COST: Final = 32
 _VARINT_BYTES_MAX: Final = 10
 _START_GROUP: Final = 3
 
 
-def decode_in_steps(cls: type[T], data: bytes) -> Steps[T]:
-    """Like `proto_codec.decode`. A message that consists of a few long values takes a single step."""
+def decode_in_slices(cls: type[T], data: bytes) -> Slices[T]:
+    """Like `proto_codec.decode`. A message that consists of a few long values takes a single slice."""
     message = cls()
-    yield from _StepwiseDecoder(data).merge(message, 0, len(data), 0)
+    yield from _SlicedDecoder(data).merge(message, 0, len(data), 0)
     return message
 
 
@@ -38,12 +38,12 @@ def _fields_by_tag(cls: type) -> dict[int, FieldSpec]:
     return {tag_of(spec, packed=packed): spec for spec in fields_of(cls) for packed in (False, is_packed(spec))}
 
 
-class _StepwiseDecoder:
+class _SlicedDecoder:
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._budget = _STEP
+        self._budget = _SLICE_BYTES
 
-    def merge(self, message: object, position: int, end: int, depth: int) -> Steps[None]:
+    def merge(self, message: object, position: int, end: int, depth: int) -> Slices[None]:
         """Merge the fields between two positions into `message`."""
         data = self._data
         pending = position  # the start of a run of short fields that are not decoded yet
@@ -66,13 +66,13 @@ class _StepwiseDecoder:
                     self._budget -= _FIELD_COST + position - start
                 if self._budget <= 0:
                     _merge(message, data[pending:position], depth)
-                    pending, self._budget = position, _STEP
+                    pending, self._budget = position, _SLICE_BYTES
                     yield
         except (IndexError, VarintOverflow) as error:
             raise malformed(type(message), end, error) from None
         _merge(message, data[pending:end], depth)
 
-    def _merge_long_field(self, message: object, start: int, end: int, depth: int) -> Steps[None]:
+    def _merge_long_field(self, message: object, start: int, end: int, depth: int) -> Slices[None]:
         data = self._data
         cls: type = type(message)
         tag, position = read_varint(data, start)
@@ -87,8 +87,8 @@ class _StepwiseDecoder:
             yield from self.merge(value[-1] if spec.repeated else value, position, end, depth + 1)
         elif is_packed(spec) and position < end:
             while position < end:
-                stop = min(position + _STEP, end)
-                while stop < min(end, position + _STEP + _VARINT_BYTES_MAX) and data[stop - 1] > 127:
+                stop = min(position + _SLICE_BYTES, end)
+                while stop < min(end, position + _SLICE_BYTES + _VARINT_BYTES_MAX) and data[stop - 1] > 127:
                     stop += 1
                 _merge(message, varint(tag) + varint(stop - position) + data[position:stop], depth)
                 position = stop

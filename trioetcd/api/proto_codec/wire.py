@@ -13,7 +13,7 @@ from trioetcd.varint import read_varint
 
 DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100
-_FIELDS_PER_STEP: Final = 1024
+_FIELDS_PER_SLICE: Final = 1024
 
 
 class ProtoError(Exception):
@@ -58,10 +58,10 @@ def skip_field(data: bytes, position: int, tag: int) -> int:
             length, position = read_varint(data, position)
             return position + length
         case 3:
-            steps = skip_group(data, position, tag)
+            slices = skip_group(data, position, tag)
             while True:
                 try:
-                    next(steps)
+                    next(slices)
                 except StopIteration as end:
                     after: int = end.value
                     return after
@@ -77,7 +77,7 @@ def skip_group(data: bytes, position: int, tag: int) -> Generator[None, None, in
     proto3 has no groups, but an unknown field may still be one. It extends to the matching end tag (wire type 4).
     """
     tags = [tag]  # start tags of the open groups
-    left = _FIELDS_PER_STEP
+    left = _FIELDS_PER_SLICE
     while tags:
         if len(tags) > _GROUP_NESTING_MAX:
             raise ProtoError(f"groups nest deeper than {_GROUP_NESTING_MAX} at byte {position}")
@@ -91,5 +91,5 @@ def skip_group(data: bytes, position: int, tag: int) -> Generator[None, None, in
         left -= 1
         if not left:
             yield
-            left = _FIELDS_PER_STEP
+            left = _FIELDS_PER_SLICE
     return position

@@ -54,7 +54,7 @@ def run_grpc_proxy(options: Mapping[str, Any]) -> int:
         streams_max=options["max_concurrent_streams"],
         is_ordered=options["experimental_serializable_ordering"],
         logs_calls=logs_calls,
-        contains_defects=True,
+        isolates_errors=True,
     )
     try:
         trio.run(partial(_run, options, settings, log=log))

@@ -79,7 +79,7 @@ async def serving_status(
         routes=Routes(pages, cors=cors, has_gateway=False),
         log=log,
         connections_max=METRICS_CONNECTIONS_MAX,
-        contains_defects=True,
+        isolates_errors=True,
     )
     async with beside(listener.run):
         yield

@@ -103,7 +103,7 @@ class Caller(Protocol):
         """Fail over to the next endpoint."""
 
 
-class Session:
+class AuthSession:
     """The auth token shared by a client's calls: None until authenticated, and empty if auth is disabled."""
 
     def __init__(self, credentials: Credentials | None) -> None:
@@ -134,7 +134,7 @@ class Channel:
         self,
         *,
         links: Links,
-        session: Session,
+        session: AuthSession,
         retry_seconds: float,
         random: Random,
         methods: Mapping[type[Any], Method] = METHODS,
@@ -154,7 +154,7 @@ class Channel:
 
     def with_token(self, token: str) -> Channel:
         """Return a channel that sends the given auth token, or no token if it is empty."""
-        session = Session(None)
+        session = AuthSession(None)
         session.token = token
         return Channel(links=self._links, session=session, retry_seconds=self._retry_seconds, random=self._random)
 
@@ -191,7 +191,7 @@ class Channel:
 
     def forwarding(self, token: str, method: Method, request_type: type[Any]) -> Channel:
         """Return a channel on which the gRPC proxy forwards one RPC with its client's metadata."""
-        session = Session(None)
+        session = AuthSession(None)
         session.token = token
         return Channel(
             links=self._links,

@@ -16,7 +16,7 @@ from trioetcd.net.tls.client import secure_as_client
 from trioetcd.net.tls.handshake import SecureStream
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
-from trioetcd.net.tls.session import Session, StandardSession
+from trioetcd.net.tls.session import StandardSession, TlsSession
 
 _NO_COMMON_PROTOCOL: Final = "no application protocol"
 """OpenSSL's text for the alert that a server sends when ALPN fails."""
@@ -48,7 +48,7 @@ class SecureConnector:
             raise
 
 
-def _session_factory(tls: Tls, protocol: str) -> Callable[[str], Session]:
+def _session_factory(tls: Tls, protocol: str) -> Callable[[str], TlsSession]:
     from trioetcd.net.tls.contexts import client_context  # noqa: PLC0415 # an `ssl.SSLContext` works without pyOpenSSL
 
     ca = None if tls.ca is None else NamedFile("ca", Path(tls.ca))

@@ -9,7 +9,7 @@ import trio
 
 from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.net.sockets import pace
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 
 
 class CallTasks:

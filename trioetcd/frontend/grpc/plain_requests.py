@@ -19,7 +19,7 @@ from trioetcd.net.http2 import NO_TRAILERS, ErrorCode, RequestHeaders, Stream, e
 from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 
 _METHOD: Final = re.compile(rb"[A-Za-z]{1,20}")
 _TARGET: Final = re.compile(rb"[!-~]+")

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_steps
+from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices
 from trioetcd.api.services import Rpc
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
@@ -27,9 +27,9 @@ from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import Stream
 from trioetcd.net.sockets import pace
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parking import Signal
 from trioetcd.node.service.watch import WatchMessage
 from trioetcd.node.slicing import run_as_slice
+from trioetcd.parking import Signal
 
 _KEPT_BYTES_MAX: Final = 1 << 20
 
@@ -168,7 +168,7 @@ class GrpcWire(TaskCall, Wire):
         try:
             if len(data) <= UNSLICED_BYTES_MAX:
                 return decode(self._request_class, data)
-            return await decode_large(decode_in_steps(self._request_class, data))
+            return await decode_large(decode_in_slices(self._request_class, data))
         except ProtoError as error:
             raise internal(f"grpc: failed to unmarshal the received message: {error.go_message}") from error
 

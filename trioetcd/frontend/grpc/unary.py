@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_steps, encode
+from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
 from trioetcd.api.services import Rpc
 from trioetcd.api.sliced import KEPT_BYTES_MAX, is_sliced, proto_slices
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
@@ -32,7 +32,7 @@ from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext, Deferred
 from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The maximum response size, as in etcd."""
@@ -52,10 +52,10 @@ class UnaryMethod(MessageMethod):
             if len(data) <= UNSLICED_BYTES_MAX:
                 message: object = decode(self._request_class, data)
             else:
-                steps: Steps[object] = decode_in_steps(self._request_class, data)
-                next(steps)  # a message with only a few large values finishes in one step
+                slices: Slices[object] = decode_in_slices(self._request_class, data)
+                next(slices)  # a message with only a few large values finishes in one slice
                 stream.owner = owner = TaskCall()
-                session.tasks.start(partial(self._call_large, session, stream, owner, steps, len(data), context))
+                session.tasks.start(partial(self._call_large, session, stream, owner, slices, len(data), context))
                 return
         except StopIteration as end:
             message = end.value
@@ -76,7 +76,7 @@ class UnaryMethod(MessageMethod):
         session: GrpcSession,
         stream: Stream,
         owner: TaskCall,
-        steps: Steps[object],
+        slices: Slices[object],
         size: int,
         context: CallContext,
     ) -> None:
@@ -85,7 +85,7 @@ class UnaryMethod(MessageMethod):
             return
         with owner.scope:
             try:
-                message = await decode_large(steps)
+                message = await decode_large(slices)
             except ProtoError as error:
                 session.refuse(stream, _undecodable(error))
                 return
@@ -128,7 +128,7 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
     async with backpressure.large_responses:
         await backpressure.wait_capacity()
         try:
-            size, pieces = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
+            size, slices = await run_slices(proto_slices(response, _SENT_BYTES_MAX))
         except EngineClosed as error:
             raise ApiError(
                 Code.UNAVAILABLE, "etcdserver: a snapshot was installed while reading the response"
@@ -139,12 +139,12 @@ async def _respond_any(rpc: UnaryRpc, session: GrpcSession, stream: Stream, resp
         rpc.calls.sent_bytes += size
         session.connection.start(stream, HEAD)
         session.connection.send(stream, prefix(size))
-        while (piece := await next_slice(pieces)) is not None:
-            size -= len(piece)
+        while (chunk := await next_slice(slices)) is not None:
+            size -= len(chunk)
             if size < held_bytes:
                 backpressure.encoded_bytes -= held_bytes - size
                 held_bytes = size
-            session.connection.send(stream, piece)
+            session.connection.send(stream, chunk)
             session.flush()
             await call.wait_drained(stream)
             await session.wait_sent()

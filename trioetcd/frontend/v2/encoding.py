@@ -161,10 +161,10 @@ class NodeEncoder:
         elif self._in_order:
             starts = range(0, len(names), _UNSLICED_SORT_MAX)
             runs = (names[start : start + _UNSLICED_SORT_MAX] for start in starts)
-            steps = sort_runs(runs, len(names), key=bytes, descending=False)
+            slices = sort_runs(runs, len(names), key=bytes, descending=False)
             while True:
                 try:
-                    next(steps)
+                    next(slices)
                 except StopIteration as end:
                     names = end.value
                     break

@@ -154,23 +154,23 @@ class KeysHandler:
             encoder = NodeEncoder(
                 view, now=self._keys.now(), recursive=parsed.change.recursive, in_order=parsed.in_order
             )
-            pieces = encoder.encode(node, path)
-            first = next(pieces)
-            if not isinstance(node, Directory) or (second := await next_slice(pieces)) is None:
+            slices = encoder.encode(node, path)
+            first = next(slices)
+            if not isinstance(node, Directory) or (second := await next_slice(slices)) is None:
                 await connection.respond_prepared(head, first)
                 return
             if request.method == "HEAD":
                 size = len(first) + len(second)
-                while (piece := await next_slice(pieces)) is not None:
-                    size += len(piece)
+                while (chunk := await next_slice(slices)) is not None:
+                    size += len(chunk)
                 await connection.respond_prepared(head, bytes(size))  # only the length is sent
                 return
             await connection.start_stream_prepared(head)
-            piece = first + second
-            while piece is not None:
-                if piece:
-                    await connection.send_chunk(piece)
-                piece = await next_slice(pieces)
+            chunk = first + second
+            while chunk is not None:
+                if chunk:
+                    await connection.send_chunk(chunk)
+                chunk = await next_slice(slices)
             await connection.end_stream()
 
     async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:

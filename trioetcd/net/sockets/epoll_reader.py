@@ -113,7 +113,7 @@ class EpollReader:
         """Return True if enough requests are in progress to batch their responses."""
         return self._burst >= _GATHER_FROM or self._watched - len(self._waiting) + self.calls.count >= _GATHER_FROM
 
-    def more_may_be_there(self, fd: int) -> None:
+    def mark_readable(self, fd: int) -> None:
         """Mark the socket as still readable after a read that filled its buffer."""
         self._ready.add(fd)
 

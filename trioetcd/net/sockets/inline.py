@@ -7,7 +7,7 @@ from typing import Protocol
 
 import trio
 
-from trioetcd.net.sockets.outbox import Gathered
+from trioetcd.net.sockets.outbox import BufferedOutput
 
 
 class InlineReceiver(Protocol):
@@ -67,11 +67,11 @@ class InlineStream(trio.abc.HalfCloseableStream):
         """Like `send_soon`, but buffer any remainder. Do not start another call until `unsent` is empty."""
 
     @abstractmethod
-    def flush_soon(self, sender: Gathered) -> None:
+    def flush_soon(self, sender: BufferedOutput) -> None:
         """Flush `sender`, which buffers output for this stream, by the next event loop iteration."""
 
     @abstractmethod
-    def gather(self, sender: Gathered) -> None:
+    def gather(self, sender: BufferedOutput) -> None:
         """Flush `sender` in the next event loop iteration, so that more output can accumulate."""
 
     @abstractmethod

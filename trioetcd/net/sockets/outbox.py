@@ -18,10 +18,12 @@ from typing import Final, Protocol
 
 import trio
 
+from trioetcd.parking import Signal
+
 _GROUP: Final = 16
 
 
-class Gathered(Protocol):
+class BufferedOutput(Protocol):
     """A connection's buffered output: `InlineOutput` for gRPC, and otherwise the `LeanSocketStream` itself."""
 
     def flush(self) -> bool:
@@ -37,10 +39,10 @@ class Outbox:
     """A queue of streams with buffered output, flushed by `run`."""
 
     def __init__(self) -> None:
-        self.streams: Final[list[Gathered]] = []
+        self.streams: Final[list[BufferedOutput]] = []
         """If this list is not empty, a flush is already scheduled and appending is equivalent to `add`."""
-        self.group: list[Gathered] = []
-        self._sender: trio.lowlevel.Task | None = None  # set while the task is waiting
+        self.group: list[BufferedOutput] = []
+        self._due = Signal()
         self.is_held = False
         """Suppresses wakeups. The code that sets it must clear it and call `flush` before yielding."""
 
@@ -48,15 +50,15 @@ class Outbox:
         """Flush all streams now, leaving any remainder to `run`."""
         self.streams.extend([stream for stream in self._take() if not stream.flush()])
         if self.streams:
-            self._wake()
+            self._due.set()
 
-    def add(self, stream: Gathered) -> None:
+    def add(self, stream: BufferedOutput) -> None:
         """Flush the stream in the next event loop iteration."""
         self.streams.append(stream)
         if not self.is_held:
-            self._wake()
+            self._due.set()
 
-    def add_to_group(self, stream: Gathered) -> None:
+    def add_to_group(self, stream: BufferedOutput) -> None:
         """Flush the stream when its group is full, or in the next event loop iteration at the latest."""
         group = self.group
         if len(group) == _GROUP:  # flush first, because the new stream may still get more output
@@ -64,37 +66,20 @@ class Outbox:
             group.clear()
         group.append(stream)
         if not self.is_held:
-            self._wake()
+            self._due.set()
 
-    def _take(self) -> list[Gathered]:
+    def _take(self) -> list[BufferedOutput]:
         streams, self.group = self.streams + self.group, []
         self.streams.clear()
         return streams
-
-    def _wake(self) -> None:
-        if self._sender is not None:
-            trio.lowlevel.reschedule(self._sender)
-            self._sender = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Flush queued streams until canceled."""
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:
-                await self._wait()
+                await self._due.wait()
                 for stream in self._take():
                     if not stream.flush():
                         nursery.start_soon(stream.finish_sending)
                     del stream  # or the last connection stays in memory while this task waits
-
-    async def _wait(self) -> None:
-        if self.streams or self.group:
-            await trio.lowlevel.checkpoint()
-            return
-        self._sender = trio.lowlevel.current_task()
-
-        def abort(_: object) -> trio.lowlevel.Abort:
-            self._sender = None
-            return trio.lowlevel.Abort.SUCCEEDED
-
-        await trio.lowlevel.wait_task_rescheduled(abort)

@@ -13,7 +13,7 @@ import trio
 
 from trioetcd.net.sockets.epoll_reader import EpollReader
 from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
-from trioetcd.net.sockets.outbox import Gathered
+from trioetcd.net.sockets.outbox import BufferedOutput
 
 _RECEIVE_BYTES = 65_536
 _KEEPALIVE_SECONDS: Final = 15
@@ -46,7 +46,7 @@ class LeanSocketStream(InlineStream):
         self._receive = sock.recv
         self._reader = reader
         self.calls = InlineCalls() if reader is None else reader.calls
-        self._gathered: list[Gathered] = [] if reader is None else reader.outbox.streams  # empty after closing
+        self._gathered: list[BufferedOutput] = [] if reader is None else reader.outbox.streams  # empty after closing
         self._send = sock.send
         self.unsent: bytes | memoryview = b""  # buffered by `send_soon`
         self._finishing = trio.Lock()
@@ -100,7 +100,7 @@ class LeanSocketStream(InlineStream):
                 await self._wait_input()
                 data = self._receive(size)
                 if self._reader is not None and len(data) == size:
-                    self._reader.more_may_be_there(self._fd)
+                    self._reader.mark_readable(self._fd)
                 return data
             except BlockingIOError:
                 continue  # spurious wakeup
@@ -123,7 +123,7 @@ class LeanSocketStream(InlineStream):
                 raise trio.BrokenResourceError(f"connection lost: {error}") from error
             if len(data) in (size, seen):
                 if self._reader is not None:
-                    self._reader.more_may_be_there(self._fd)
+                    self._reader.mark_readable(self._fd)
                 return data
             if self._reader is None:
                 await trio.sleep(_PEEK_RETRY_SECONDS)
@@ -157,7 +157,7 @@ class LeanSocketStream(InlineStream):
             self._should_return = True
         if len(data) == _RECEIVE_BYTES:  # epoll will not report the remaining data again
             assert self._reader is not None
-            self._reader.more_may_be_there(self._fd)
+            self._reader.mark_readable(self._fd)
             self._should_return = True
         return self._should_return
 
@@ -207,7 +207,7 @@ class LeanSocketStream(InlineStream):
             self.unsent = b"".join((self.unsent, rest)) if self.unsent else rest
             reader.outbox.add(self)
 
-    def flush_soon(self, sender: Gathered) -> None:
+    def flush_soon(self, sender: BufferedOutput) -> None:
         """Flush `sender` now, or in a batch when under load. Requires a reader."""
         reader = self._reader
         assert reader is not None, "batched sends require a reader"
@@ -216,7 +216,7 @@ class LeanSocketStream(InlineStream):
         elif not sender.flush():
             reader.outbox.add(sender)
 
-    def gather(self, sender: Gathered) -> None:
+    def gather(self, sender: BufferedOutput) -> None:
         assert self._reader is not None, "batched sends require a reader"
         self._reader.outbox.add(sender)
 

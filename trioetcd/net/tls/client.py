@@ -16,7 +16,7 @@ from trioetcd.net.tls.handshake import Handshake, SecureStream
 from trioetcd.net.tls.names import allowlist_violation
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
-from trioetcd.net.tls.session import Session
+from trioetcd.net.tls.session import TlsSession
 
 
 class TlsClient:
@@ -44,7 +44,7 @@ class TlsClient:
         self._log.warning("failed to reload peer TLS files; keeping the previous ones", error=str(error))
 
 
-async def secure_as_client(sock: socket.socket, new_session: Callable[[str], Session], *, host: str) -> SecureStream:
+async def secure_as_client(sock: socket.socket, new_session: Callable[[str], TlsSession], *, host: str) -> SecureStream:
     """Run the handshake on a non-blocking socket that is connected to `host`. The caller sets the deadline.
 
     On failure, closes the socket and raises `OSError`.

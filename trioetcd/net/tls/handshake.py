@@ -11,7 +11,7 @@ import trio
 from trioetcd.net.sockets import EpollReader, LeanSocketStream
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.secure_socket import SecureSocket
-from trioetcd.net.tls.session import Session
+from trioetcd.net.tls.session import TlsSession
 
 _RECEIVE_BYTES: Final = 16_384
 _HANDSHAKE_BYTES_MAX: Final = 256 * 1024
@@ -39,7 +39,7 @@ class SecureStream(LeanSocketStream):
         self.certificate: Final = sock.session.certificate
         self._secure_socket = sock
         if reader is not None:
-            reader.more_may_be_there(self._fd)  # data may have arrived with the last handshake message
+            reader.mark_readable(self._fd)  # data may have arrived with the last handshake message
 
     async def _wait_input(self) -> None:
         if self._secure_socket.has_received:
@@ -51,7 +51,7 @@ class SecureStream(LeanSocketStream):
 class Handshake:
     """Runs either side of a handshake on a non-blocking socket. `cpu_lock` is held during each computation step."""
 
-    def __init__(self, sock: socket.socket, session: Session, *, cpu_lock: trio.Lock | None = None) -> None:
+    def __init__(self, sock: socket.socket, session: TlsSession, *, cpu_lock: trio.Lock | None = None) -> None:
         self._socket = sock
         self._session = session
         self._cpu_lock = cpu_lock or trio.Lock()

@@ -16,7 +16,7 @@ from OpenSSL import SSL, crypto
 
 from trioetcd.net.tls.names import parse_address
 from trioetcd.net.tls.reasons import TlsFailure, explain
-from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, RECORD_BYTES_MAX, Session
+from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, RECORD_BYTES_MAX, TlsSession
 from trioetcd.net.tls.verification import Trust, Verification
 
 _ffi: Final[Any] = Binding().ffi
@@ -60,12 +60,12 @@ class Context:
                 lambda _, offered: next((name for name in names if name in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
             )
 
-    def accept(self) -> Session:
+    def accept(self) -> TlsSession:
         connection = SSL.Connection(self._context)
         connection.set_accept_state()
         return self._session(connection, None)
 
-    def connect(self, host: str) -> Session:
+    def connect(self, host: str) -> TlsSession:
         """Create a client session. Raises `TlsFailure` if `host` cannot be encoded as a server name."""
         connection = SSL.Connection(self._context)
         connection.set_connect_state()
@@ -77,7 +77,7 @@ class Context:
             connection.set_tlsext_host_name(host.removesuffix(".").encode())
         return self._session(connection, host)
 
-    def _session(self, connection: SSL.Connection, host: str | None) -> Session:
+    def _session(self, connection: SSL.Connection, host: str | None) -> TlsSession:
         verification = None if self._trust is None else Verification(self._trust, host)
         connection.set_app_data(verification)
         return _OpenSslSession(connection, verification, self._buffer)
@@ -91,7 +91,7 @@ def _verify_callback(connection: SSL.Connection, certificate: crypto.X509, code:
     return verification.permits(certificate, code, depth)
 
 
-class _OpenSslSession(Session):
+class _OpenSslSession(TlsSession):
     def __init__(self, connection: SSL.Connection, verification: Verification | None, buffer: Any) -> None:
         self.is_ended = False
         self._connection = connection  # owns the three pointers below

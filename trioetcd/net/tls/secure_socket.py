@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from trioetcd.net.tls.reasons import TlsFailure
-from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, Session
+from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, TlsSession
 
 _RECEIVE_BYTES: Final = 65_536
 _UNSENT_BYTES_MAX: Final = 2 * ENCRYPT_BYTES_MAX + 16_384
@@ -31,7 +31,7 @@ class SecureSocket(socket.socket):
 
     __slots__ = ("_decrypted", "_owed", "_unsent", "has_received", "session")
 
-    def __init__(self, sock: socket.socket, session: Session) -> None:
+    def __init__(self, sock: socket.socket, session: TlsSession) -> None:
         """Raises `TlsFailure`, without taking the socket, if an alert arrived with the last handshake message."""
         self._decrypted = session.decrypt(b"")  # plaintext that `recv` has not returned yet
         super().__init__(sock.family, sock.type, sock.proto, fileno=sock.detach())

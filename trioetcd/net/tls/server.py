@@ -17,7 +17,7 @@ from trioetcd.net.tls.names import allowlist_violation
 from trioetcd.net.tls.peer_address import may_connect_from
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
-from trioetcd.net.tls.session import Session
+from trioetcd.net.tls.session import TlsSession
 
 HANDSHAKE_SECONDS: Final = 10.0
 """The handshake deadline, measured from when the connection is accepted."""
@@ -118,7 +118,7 @@ class TlsServer:
             secure.close()
             raise
 
-    async def _admit(self, session: Session, remote: str) -> str | None:
+    async def _admit(self, session: TlsSession, remote: str) -> str | None:
         """Apply the allowlist, the peer address check and the CRL. Return the user, if any. Raises `TlsFailure`."""
         config, certificate = self._config, session.certificate
         if certificate is None:  # this listener does not request client certificates

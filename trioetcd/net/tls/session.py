@@ -15,7 +15,7 @@ ENCRYPT_BYTES_MAX: Final = 65_536
 """The most plaintext per `encrypt` call. It bounds what a connection buffers when its socket is full."""
 
 
-class Session(Protocol):
+class TlsSession(Protocol):
     """Converts between plaintext and TLS records, without I/O. Methods raise `TlsFailure`."""
 
     protocol: str | None = None
@@ -43,7 +43,7 @@ class Session(Protocol):
         """Queue a close_notify alert, unless the session has failed. Receiving remains possible."""
 
 
-class StandardSession(Session):
+class StandardSession(TlsSession):
     """A client session that the `ssl` module verifies, exactly as the context's owner configured it."""
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:

@@ -9,7 +9,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.metrics import Durations
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.storage.machine import StateMachine
 
 PAUSE_SECONDS: Final = 0.002  # about one slice's duration; etcd's 10 ms would barely keep up with puts

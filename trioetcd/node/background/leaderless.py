@@ -28,7 +28,7 @@ class LeaderlessStreams:
         self._ends: dict[object, Callable[[], None]] = {}
 
     @contextmanager
-    def following(self, end: Callable[[], None]) -> Iterator[None]:
+    def on_leader_loss(self, end: Callable[[], None]) -> Iterator[None]:
         """Register `end` to be called on prolonged leader loss, for the duration of the block."""
         key = object()
         self._ends[key] = end

@@ -7,8 +7,8 @@ from random import Random
 import trio
 
 from trioetcd.node.background.compaction import Compactor
-from trioetcd.node.parking import Signal
 from trioetcd.node.slicing import run_slices
+from trioetcd.parking import Signal
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 
@@ -34,7 +34,7 @@ class WatchResync:
 
     async def _catch_up(self) -> bool:
         try:
-            return await run_slices(self._hub.catch_up_steps())
+            return await run_slices(self._hub.catch_up_slices())
         except EngineClosed:
             return True  # a snapshot replaced the store, so retry on the new one
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.raft import RawNode
 
 COMMIT_NOTICE_DELAY_SECONDS: Final = 0.002

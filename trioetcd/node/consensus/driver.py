@@ -28,9 +28,9 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.environment import RunBlocking
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.parking import Signal
 from trioetcd.node.protocols import Transport
 from trioetcd.node.reconfig.changes import Reconfiguration
+from trioetcd.parking import Signal
 from trioetcd.raft import ForeignLog, ProposalDropped, RaftInvariantError, RawNode, Ready, StepPeerNotFound
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, NO_NODE, Message, MessageType, SoftState

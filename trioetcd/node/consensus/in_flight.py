@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
-from trioetcd.node.parking import Waiter
+from trioetcd.parking import Waiter
 from trioetcd.storage.requests import RaftRequest, proposal_id
 
 

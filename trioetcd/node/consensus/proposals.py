@@ -20,7 +20,7 @@ from trioetcd.api.proto_codec import encoded_size
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
-from trioetcd.node.parking import Parked, Signal, Waiter
+from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import make
 from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.requests import (

@@ -19,7 +19,7 @@ import trio
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.parking import Parked, Signal, Waiter
+from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import ReadState
 
 RETRY_SECONDS: Final = 0.5

@@ -25,8 +25,8 @@ from trioetcd.metrics import Durations
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.environment import RunBlocking
-from trioetcd.node.parking import Signal
 from trioetcd.node.slicing import run_slices
+from trioetcd.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Message, Snapshot, SnapshotMetadata
 from trioetcd.storage.engine import View

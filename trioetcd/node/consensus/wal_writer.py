@@ -16,7 +16,7 @@ from functools import partial
 import trio
 
 from trioetcd.node.environment import RunBlocking
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import APP_RESP, Entry, HardState, Message, Snapshot, SnapshotMetadata
 from trioetcd.storage.snapshots import SnapshotFiles

@@ -17,8 +17,8 @@ from typing import Final
 import trio
 
 from trioetcd.node.environment import RunBlocking
-from trioetcd.node.parking import Signal
-from trioetcd.storage.engine.buffered import WriteSteps
+from trioetcd.parking import Signal
+from trioetcd.storage.engine.buffered import WriteSlices
 from trioetcd.storage.machine import StateMachine
 
 FLUSH_SECONDS: Final = 0.1
@@ -52,7 +52,7 @@ class WriteBehind:
         self._writing = trio.Lock()
         self._has_work = Signal()
         self._may_be_due = Signal()
-        self._waiters = trio.lowlevel.ParkingLot()  # woken after every step; the writer hurries while there are any
+        self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
         self._written_put_bytes = 0  # `counts.put_bytes` when the last completed write started
 
@@ -112,12 +112,12 @@ class WriteBehind:
                 while not (self._waiting or machine.is_behind or machine.engine.weight >= FLUSH_BYTES):
                     await self._may_be_due.wait()
             async with self._writing:
-                await self._run_steps(machine.write_behind())
+                await self._run_slices(machine.write_behind())
             self._waiters.unpark_all()
 
-    async def _run_steps(self, steps: WriteSteps) -> None:
+    async def _run_slices(self, slices: WriteSlices) -> None:
         resumed = self._clock()
-        for write in steps:
+        for write in slices:
             self._waiters.unpark_all()
             if write is None:
                 is_paced = self._machine.is_behind and not self._waiting

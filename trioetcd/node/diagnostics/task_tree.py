@@ -20,7 +20,7 @@ _TASKS_PER_SECOND: Final = 1000
 """Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
 
 
-_BASIC: Final = ("trioetcd.node.parking", "trioetcd.net.sockets.")
+_BASIC: Final = ("trioetcd.parking", "trioetcd.net.sockets.")
 """Low-level wait modules. Their callers are shown instead, which is more informative."""
 
 

@@ -20,7 +20,7 @@ from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import View
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.state_writer import database_pages
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 BLOB_BYTES: Final = 32 << 10
 """The blob size that etcd uses."""
@@ -42,7 +42,7 @@ async def snapshot_blobs(view: View, version: str) -> AsyncGenerator[m.SnapshotR
     yield m.SnapshotResponse(blob=digest.digest(), version=version)
 
 
-def _measure(view: View) -> Steps[BoltWriter]:
+def _measure(view: View) -> Slices[BoltWriter]:
     """Generate and discard all pages. Return the writer, which then has the total size and the meta pages."""
     writer = BoltWriter()
     made = 0

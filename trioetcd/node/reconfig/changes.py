@@ -18,7 +18,7 @@ from typing import cast
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.node.parking import Parked, Signal
+from trioetcd.parking import Parked, Signal
 from trioetcd.raft.types import ConfChange, ConfChangeType
 from trioetcd.storage.machine import Outcome, StateMachine
 from trioetcd.storage.members import SUPERSEDED, Member, encode_member_context

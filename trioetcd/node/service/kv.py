@@ -20,10 +20,10 @@ from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.parking import Waiter
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.slicing import next_slice, run_slices
+from trioetcd.parking import Waiter
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import (
@@ -37,7 +37,7 @@ from trioetcd.storage.mvcc.checks import (
 from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.store import MvccStore
 from trioetcd.storage.mvcc.txn import is_read_only, is_serializable, read_txn
-from trioetcd.storage.slices import Steps, Unfinished
+from trioetcd.storage.slices import Slices, Unfinished
 from trioetcd.storage.standby import READ_ONLY
 
 Response = TypeVar("Response", m.RangeResponse, m.PutResponse, m.DeleteRangeResponse, m.TxnResponse)
@@ -157,7 +157,7 @@ class KvService:
         """Finish a large read, restarting it if a snapshot replaces the store meanwhile."""
         while isinstance(response, Unfinished):
             try:
-                response = await run_slices(response.steps)
+                response = await run_slices(response.slices)
             except EngineClosed:
                 response = read(self._machine.store, request)
         self._authenticator.check_read(context, request)
@@ -213,14 +213,14 @@ class KvService:
 
     def _finish_write(self, applied: Response | Unfinished[Response]) -> Response | Deferred:
         if isinstance(applied, Unfinished):
-            return Deferred(partial(self._continue_response, applied.steps))
+            return Deferred(partial(self._continue_response, applied.slices))
         self._headers.complete(applied.header)
         return applied
 
-    async def _continue_response(self, steps: Steps[Any]) -> object:
+    async def _continue_response(self, slices: Slices[Any]) -> object:
         """Finish the response to an applied write. Errors raised here must not suggest that a retry is safe."""
         try:
-            response = await run_slices(steps)
+            response = await run_slices(slices)
         except EngineClosed as error:
             raise ApiError.of(ErrorKind.TIMEOUT) from error
         except ApiError as error:

@@ -19,10 +19,10 @@ from trioetcd.node.leader_calls import LeaderCalls
 from trioetcd.node.lease_primary import LeasePrimary
 from trioetcd.node.lessor import Lessor
 from trioetcd.node.maintenance.quota import Quota
-from trioetcd.node.parking import Waiter
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
+from trioetcd.parking import Waiter
 
 _KEYS_PER_CHECKPOINT: Final = 1_000
 KEYS_LISTED_MAX: Final = 200_000
@@ -116,9 +116,9 @@ class LeaseService:
     def finish_keep_alive(self, request: m.LeaseKeepAliveRequest, _: CallContext, ttl: int) -> m.LeaseKeepAliveResponse:
         return m.LeaseKeepAliveResponse(header=self._headers.current(), ID=request.ID, TTL=ttl)
 
-    def following(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
+    def on_leader_loss(self, context: CallContext, end: Callable[[], None]) -> AbstractContextManager[None]:
         """Return a context manager that calls `end` on prolonged leader loss, if the stream requires a leader."""
-        return self._leaderless.following(end) if context.require_leader else nullcontext()
+        return self._leaderless.on_leader_loss(end) if context.require_leader else nullcontext()
 
     async def lease_time_to_live(
         self, request: m.LeaseTimeToLiveRequest, context: CallContext

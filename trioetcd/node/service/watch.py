@@ -13,8 +13,8 @@ from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import CallContext
-from trioetcd.node.parking import Signal
 from trioetcd.node.service.headers import Headers
+from trioetcd.parking import Signal
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_delivery import WatchDelivery, split_delivery
 from trioetcd.storage.mvcc.watch_stream import WatchStream
@@ -66,7 +66,7 @@ class WatchSession:
         self._durations = durations
         self._fragment_bytes_max = fragment_bytes_max
         self._queued = Signal()
-        self._pieces: Iterator[WatchDelivery] = iter(())  # lazily built fragments of a large delivery
+        self._fragments: Iterator[WatchDelivery] = iter(())  # lazily built fragments of a large delivery
         self._sending: WatchDelivery | None = None  # its send is complete when the next message is requested
         self._sending_since = 0.0
         self._is_leaderless = False
@@ -161,14 +161,14 @@ class WatchSession:
         self._stream.close()
 
     def _next(self) -> WatchDelivery | None:
-        piece = next(self._pieces, None)
-        if piece is not None:
-            return piece
+        fragment = next(self._fragments, None)
+        if fragment is not None:
+            return fragment
         delivery = self._stream.take()
         if delivery is None or len(delivery.events) < 2:
             return delivery
-        self._pieces = split_delivery(delivery, self._fragment_bytes_max, self._wire_bytes)
-        return next(self._pieces)
+        self._fragments = split_delivery(delivery, self._fragment_bytes_max, self._wire_bytes)
+        return next(self._fragments)
 
     def _wire_bytes(self, delivery: WatchDelivery) -> int:
         return encoded_size(delivery.response(self._headers.at(delivery.revision)))
@@ -208,7 +208,7 @@ class WatchService:
             context=context,
             fragment_bytes_max=self._fragment_bytes_max,
         )
-        follow = self._leaderless.following(session.end_leaderless) if context.require_leader else nullcontext()
+        follow = self._leaderless.on_leader_loss(session.end_leaderless) if context.require_leader else nullcontext()
         try:
             with follow:
                 yield session

@@ -15,8 +15,8 @@ from typing import Final, Self
 
 from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, TidySteps, View
 
-WriteSteps = Iterator[Callable[[], None] | None]
-"""Work in slices. A step that yields a function has blocking I/O to do: run it in a thread before the next step."""
+WriteSlices = Iterator[Callable[[], None] | None]
+"""Work in slices. A slice that yields a function has blocking I/O to do: run it in a thread before the next slice."""
 
 _KEY_WEIGHT: Final = 512
 """Added to `weight` per key. It exceeds a key's memory overhead because views and ranges take time per buffered key."""
@@ -70,8 +70,8 @@ class BufferedEngine:
         self.accepted_batches += 1
         self.on_write()
 
-    def flush(self, keys_max: int) -> WriteSteps:
-        """Write everything buffered so far to the base engine, preparing `keys_max` keys per step."""
+    def flush(self, keys_max: int) -> WriteSlices:
+        """Write everything buffered so far to the base engine, preparing `keys_max` keys per slice."""
         assert not self._in_flight, "an earlier flush is still running, or has failed"
         accepted, size_bytes = self.accepted_batches, self._buffered_bytes
         if self._active:

@@ -13,7 +13,7 @@ from pybase64 import b64encode
 
 from trioetcd.api.json_codec import encoder as json_encode
 from trioetcd.storage.mvcc.records import HEAD_BYTES, decode_record, read_head
-from trioetcd.varint import HIGHS, varint
+from trioetcd.varint import HIGH_BITS, varint
 
 EncodedKv = bytes
 """A `KeyValue` encoded as JSON, or as protobuf including its `RangeResponse` field tag and length."""
@@ -27,7 +27,7 @@ def protobuf_of(record: bytes) -> bytes:
     value_at = HEAD_BYTES + key_bytes
     value = record[value_at:]
     head = b"\x0a%b%b\x10%b\x18%b\x20%b%b" % (
-        HIGHS[key_bytes],
+        HIGH_BITS[key_bytes],
         record[HEAD_BYTES:value_at],
         varint(create),
         varint(mod),

@@ -24,7 +24,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.storage.mvcc.records import key_of
 from trioetcd.storage.mvcc.revision import TOMBSTONE, main_of, revision_of_record
 from trioetcd.storage.mvcc.versions import Versions
-from trioetcd.storage.slices import Steps, run_to_completion
+from trioetcd.storage.slices import Slices, run_to_completion
 
 _BUCKET: Final = b"key"
 _HASHES_KEPT: Final = 10
@@ -50,7 +50,7 @@ class CompactionHashes:
         self._store = store
         self._hashes: dict[int, HashKv] = {}
         self._due: dict[int, int] = {}  # revision -> previous compact revision
-        self._steps: Steps[HashKv] | None = None
+        self._slices: Slices[HashKv] | None = None
 
     def schedule(self, revision: int, compacted: int) -> None:
         """Schedule hashing for a compaction at `revision`. `compacted` is the previous compact revision."""
@@ -68,19 +68,19 @@ class CompactionHashes:
             return False
         if self._store.written_revision < revision:
             return True  # a large deletion is still being written to the engine
-        if self._steps is None:
-            self._steps = _hash(self._store, revision, compacted, is_compacting=True)
+        if self._slices is None:
+            self._slices = _hash(self._store, revision, compacted, is_compacting=True)
         try:
-            next(self._steps)
+            next(self._slices)
         except StopIteration as end:
             self._hashes[revision] = end.value
             del self._due[revision]
-            self._steps = None
+            self._slices = None
             if len(self._hashes) > _HASHES_KEPT:
                 del self._hashes[min(self._hashes)]
         return True
 
-    def for_revision(self, revision: int) -> Steps[HashKv]:
+    def for_revision(self, revision: int) -> Slices[HashKv]:
         """Return the hash for a HashKV request (0 or less means the latest). Raises like `hash_in_slices`."""
         while revision in self._due:
             _require_written(self._store, revision)
@@ -91,7 +91,7 @@ class CompactionHashes:
         return (yield from _hash_retained(self._store, revision, counts_last_deletion=False))
 
 
-def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
+def hash_in_slices(store: Versions, revision: int = 0) -> Slices[HashKv]:
     """Compute the hash used for corruption checks between members. A revision of 0 or less means the latest.
 
     The result depends only on replicated state and is unaffected by writes between slices. For compatibility with older
@@ -102,7 +102,7 @@ def hash_in_slices(store: Versions, revision: int = 0) -> Steps[HashKv]:
     return _hash_retained(store, revision, counts_last_deletion=True)
 
 
-def _hash_retained(store: Versions, revision: int, *, counts_last_deletion: bool) -> Steps[HashKv]:
+def _hash_retained(store: Versions, revision: int, *, counts_last_deletion: bool) -> Slices[HashKv]:
     revision = _resolve(store, revision)
     with store.compaction.held():
         return (yield from _hash(store, revision, store.compact_revision, counts_last_deletion=counts_last_deletion))
@@ -123,7 +123,7 @@ def _require_written(store: Versions, revision: int) -> None:
 
 def _hash(
     store: Versions, revision: int, compacted: int, *, counts_last_deletion: bool = False, is_compacting: bool = False
-) -> Steps[HashKv]:
+) -> Slices[HashKv]:
     """Compute the hash at `revision`, given the compact revision `compacted`."""
     any_kept = compacted < 0 or (yield from _any_lived(store, revision))
     if is_compacting and not any_kept:  # a compaction keeps the deletions at its revision

@@ -19,7 +19,7 @@ from zlib import crc32
 from trioetcd.storage.containers import SHARDS, Shards, SortedKeys, empty_shards, sort_in_slices, untracked
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, NO_REVISION, TOMBSTONE, position_after
 from trioetcd.storage.mvcc.sort_runs import drain
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 T = TypeVar("T")
 
@@ -139,7 +139,7 @@ class KeyIndex:
         return run
 
     def lived_slices(self, key: bytes, end: bytes | None, main: int, keys_max: int) -> Iterator[list[int]]:
-        """Scan a range as of a main revision. The result is affected by compaction between steps, but not by writes."""
+        """Scan a range as of a main revision. Compaction between slices affects the result, but writes do not."""
         start: bytes | None = key
         while start is not None:
             revs, start, _ = self.scan(start, end, position_after(main), keys_max)
@@ -211,10 +211,10 @@ class KeyIndex:
     # -- loading
 
     @classmethod
-    def build(cls, records: Iterator[tuple[bytes, int]], keys_max: int | None = None) -> Steps[KeyIndex]:
+    def build(cls, records: Iterator[tuple[bytes, int]], keys_max: int | None = None) -> Slices[KeyIndex]:
         """Build an index from (key, revision) pairs in ascending revision order.
 
-        Each step handles `keys_max` keys, or all keys if it is None. The keys are sorted once, at the end.
+        Each slice handles `keys_max` keys, or all keys if it is None. The keys are sorted once, at the end.
         """
         index = cls()
         newest, earlier = index._newest, index._earlier
@@ -252,7 +252,7 @@ def _runs(items: Iterator[T], items_max: int | None) -> Iterable[Iterable[T]]:
     return [items] if items_max is None else iter(lambda: list(islice(items, items_max)), [])
 
 
-def _sort(keys: list[bytes], keys_max: int | None) -> Steps[SortedKeys]:
+def _sort(keys: list[bytes], keys_max: int | None) -> Slices[SortedKeys]:
     """Sort keys incrementally with a sample sort. Consumes `keys`."""
     if keys_max is None:
         return SortedKeys(keys)

@@ -3,7 +3,7 @@
     scan the index --> filter --> sort --> limit --> read the records
 
 A read is a generator that sees the store as of one position (`revision.py`), regardless of concurrent writes. It yields
-only when it has used up a slice, so a small read finishes in its first step and returns plain lists. A read that has
+only when it has used up a slice, so a small read finishes in its first slice and returns plain lists. A read that has
 yielded returns `StoredKvs` instead, which loads records while the response is sent. A suspended read delays compaction;
 `StoredKvs` does not, because it proceeds at the client's pace.
 
@@ -31,7 +31,7 @@ from trioetcd.storage.mvcc.records import decode_record, decode_without_value, r
 from trioetcd.storage.mvcc.revision import main_of, position_after
 from trioetcd.storage.mvcc.sort_runs import sort_runs
 from trioetcd.storage.mvcc.versions import RecordView, Versions, end_of
-from trioetcd.storage.slices import Allowance, Steps, Unfinished, first_step
+from trioetcd.storage.slices import Allowance, Slices, Unfinished, first_slice
 
 T = TypeVar("T")
 
@@ -70,24 +70,24 @@ def read_range(
     return start_read(store, Reader(store, Allowance(store.slice_size)).range(request, store.position, encoding))
 
 
-def start_read(store: Versions, steps: Steps[T]) -> T | Unfinished[T]:
-    """Run the first step of a read. If it needs more steps, delay compaction until it finishes or is dropped."""
+def start_read(store: Versions, slices: Slices[T]) -> T | Unfinished[T]:
+    """Run the first slice of a read. If it needs more slices, delay compaction until it finishes or is dropped."""
     try:
-        next(steps)
+        next(slices)
     except StopIteration as end:
         result: T = end.value
         return result
-    return first_step(_holding_history(store.compaction, steps))
+    return first_slice(_holding_history(store.compaction, slices))
 
 
-def _holding_history(compaction: Compaction, steps: Steps[T]) -> Steps[T]:
+def _holding_history(compaction: Compaction, slices: Slices[T]) -> Slices[T]:
     oldest_revision = compaction.revision
     with compaction.held():
         while True:
             yield
             if compaction.kept_revision > oldest_revision:  # the client stalled until the hold expired
                 raise ApiError.of(ErrorKind.COMPACTED)
-            if not isinstance(result := first_step(steps), Unfinished):
+            if not isinstance(result := first_slice(slices), Unfinished):
                 return result
 
 
@@ -101,7 +101,7 @@ def has_filters(request: m.RangeRequest) -> bool:
 
 
 class Reader:
-    """Reads the contents of one response. Run it with `start_read`. `allowance` limits the first step's work."""
+    """Reads the contents of one response. Run it with `start_read`. `allowance` limits the first slice's work."""
 
     __slots__ = ("_allowance", "_held_bytes", "_store", "_view")
 
@@ -109,9 +109,11 @@ class Reader:
         self._store = store
         self._allowance = allowance
         self._held_bytes = 0
-        self._view: RecordView | None = None  # None during the first step
+        self._view: RecordView | None = None  # None during the first slice
 
-    def range(self, request: m.RangeRequest, position: int, encoding: Encoding | None = None) -> Steps[m.RangeResponse]:
+    def range(
+        self, request: m.RangeRequest, position: int, encoding: Encoding | None = None
+    ) -> Slices[m.RangeResponse]:
         """Read a range as of `position`. The header contains only the revision."""
         header = m.ResponseHeader(0, 0, main_of(position - 1))
         if request.revision > 0:
@@ -138,7 +140,7 @@ class Reader:
 
     def all_match(
         self, key: bytes, range_end: bytes, position: int, matches: Callable[[m.KeyValue], bool]
-    ) -> Steps[bool | None]:
+    ) -> Slices[bool | None]:
         """Return whether every key of a range matches, or None if the range is empty."""
         held_bytes = self._held_bytes
         revs, _ = yield from self._scan(key, end_of(range_end), position, None)
@@ -150,7 +152,7 @@ class Reader:
                 return False
         return True if revs else None
 
-    def _pause(self) -> Steps[None]:
+    def _pause(self) -> Slices[None]:
         store = self._store
         yield
         self._allowance = Allowance(store.slice_size)
@@ -172,7 +174,7 @@ class Reader:
                 "read fewer keys, or do not sort by value",
             )
 
-    def _scan(self, key: bytes, end: bytes | None, position: int, needed: int | None) -> Steps[tuple[list[int], int]]:
+    def _scan(self, key: bytes, end: bytes | None, position: int, needed: int | None) -> Slices[tuple[list[int], int]]:
         """Return the revisions of a range's first `needed` keys (all if None), and the range's total key count."""
         store = self._store
         revs: list[int] = []
@@ -199,7 +201,7 @@ class Reader:
             revs += found
         return revs, count
 
-    def _filter(self, revs: list[int], request: m.RangeRequest) -> Steps[list[int]]:
+    def _filter(self, revs: list[int], request: m.RangeRequest) -> Slices[list[int]]:
         min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or math.inf
         min_create, max_create = request.min_create_revision, request.max_create_revision or math.inf
         kept: list[int] = []
@@ -211,7 +213,7 @@ class Reader:
                 kept.append(rev)
         return kept
 
-    def _sort(self, revs: list[int], request: m.RangeRequest, limit: int) -> Steps[list[int]]:
+    def _sort(self, revs: list[int], request: m.RangeRequest, limit: int) -> Slices[list[int]]:
         """Sort revisions, which are given in key order. Revisions beyond `limit` may be dropped."""
         target, descending = request.sort_target, request.sort_order == _DESCEND
         if target == _KEY:
@@ -222,11 +224,11 @@ class Reader:
         if target == _MOD:
             size = self._store.slice_size.keys
             runs = (revs[start : start + size] for start in range(0, len(revs), size))
-            steps = sort_runs(runs, len(revs), key=main_of, descending=descending, limit=limit)
+            slices = sort_runs(runs, len(revs), key=main_of, descending=descending, limit=limit)
         else:
             pairs = self._sort_keys(revs, target)
-            steps = sort_runs(pairs, len(revs), key=_FIRST, result=_SECOND, descending=descending, limit=limit)
-        while isinstance(ordered := first_step(steps), Unfinished):
+            slices = sort_runs(pairs, len(revs), key=_FIRST, result=_SECOND, descending=descending, limit=limit)
+        while isinstance(ordered := first_slice(slices), Unfinished):
             yield from self._pause()
         self._held_bytes = held_bytes
         return ordered
@@ -247,7 +249,7 @@ class Reader:
         yield run
 
     def _load_now(self, revs: list[int], request: m.RangeRequest, encoding: Encoding | None) -> list[Any] | None:
-        """Load key-value pairs if they fit into the first step, and return None otherwise."""
+        """Load key-value pairs if they fit into the first slice, and return None otherwise."""
         store, allowance = self._store, self._allowance
         if revs and (self._view is not None or len(revs) > allowance.records):
             return None
@@ -266,7 +268,7 @@ class Reader:
             return loaded
         return [*map(decode_without_value if request.keys_only else decode_record, loaded)]
 
-    def _load_later(self, revs: list[int], request: m.RangeRequest) -> Steps[StoredKvs]:
+    def _load_later(self, revs: list[int], request: m.RangeRequest) -> Slices[StoredKvs]:
         self._allowance.records -= 1
         while self._view is None or self._allowance.is_spent:
             yield from self._pause()

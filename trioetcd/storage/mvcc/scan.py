@@ -14,7 +14,7 @@ from trioetcd.storage.mvcc.records import HEAD_BYTES, read_lease
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE, main_of
 from trioetcd.storage.mvcc.sizes import RecordSizes
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 FIRST_REVISION: Final = 1
 """The revision of a new store. The first write has revision 2."""
@@ -31,8 +31,8 @@ class Scanned(NamedTuple):
     sizes: RecordSizes
 
 
-def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned]:
-    """Scan the engine, `keys_max` keys per step. Omitting the limit is faster but blocks for longer."""
+def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Slices[Scanned]:
+    """Scan the engine, `keys_max` keys per slice. Omitting the limit is faster but blocks for longer."""
     leases = LeaseTable()
     for lease in load_leases(engine):
         leases.add(lease)
@@ -45,7 +45,7 @@ def scan_in_slices(engine: Reader, keys_max: int | None = None) -> Steps[Scanned
     return Scanned(index, main_of(seen.newest), leases, leased, seen.record_bytes, seen.sizes)
 
 
-def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Steps[None]:
+def _attach(index: KeyIndex, leased: Shards[Lease], keys_max: int | None) -> Slices[None]:
     """Attach keys to their leases in sorted order, which is how leases store them."""
     keys = index.live(b"", None, keys_max or 0) if any(leased) else []
     while keys:

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final
 
 from trioetcd.storage.mvcc.go_sort import FOLLOWED_MAX, go_sorted
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 _SELECTED_MAX: Final = 1_000
 """Up to this limit, the top items are selected from each run instead of merging all runs."""
@@ -24,7 +24,7 @@ def sort_runs(
     descending: bool,
     result: Callable[[Any], Any] | None = None,
     limit: int = 0,
-) -> Steps[list[Any]]:
+) -> Slices[list[Any]]:
     """Sort `count` items supplied in runs, keeping only the first `limit` if it is nonzero.
 
     The order matches `go_sorted`. If `result` is given, it is applied to each returned item.

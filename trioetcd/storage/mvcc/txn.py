@@ -27,7 +27,7 @@ from trioetcd.storage.mvcc.checks import KeySpans
 from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
 from trioetcd.storage.mvcc.versions import Versions, end_of
-from trioetcd.storage.slices import UNLIMITED, Allowance, Steps, Unfinished, run_to_completion
+from trioetcd.storage.slices import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
 
 _OPERATORS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(m.CompareResult.EQUAL): operator.eq,
@@ -125,7 +125,7 @@ def read_txn(store: Versions, request: m.TxnRequest) -> m.TxnResponse | Unfinish
     return start_read(store, _read_txn(store, request))
 
 
-def _read_txn(store: Versions, request: m.TxnRequest) -> Steps[m.TxnResponse]:
+def _read_txn(store: Versions, request: m.TxnRequest) -> Slices[m.TxnResponse]:
     reader = Reader(store, Allowance(store.slice_size))
     revision, position = store.revision, store.position
     succeeded, ranges = True, 0
@@ -194,7 +194,7 @@ def _holds_now(store: Versions, compare: m.Compare) -> bool:
     return _holds(compare, kv)
 
 
-def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Steps[bool]:
+def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Slices[bool]:
     range_end = compare.range_end or compare.key + b"\0"
     holds = yield from reader.all_match(compare.key, range_end, position, partial(_holds, compare))
     return _holds_for_missing(compare) if holds is None else holds
@@ -275,7 +275,7 @@ def _delete_range(store: Versions, request: m.DeleteRangeRequest) -> None:
 
 def _txn_response(
     reader: Reader, request: m.TxnRequest, revision: int, decisions: Iterator[bool], spans: Iterator[tuple[int, int]]
-) -> Steps[m.TxnResponse]:
+) -> Slices[m.TxnResponse]:
     """Build the response for the branches that `_decide` chose. `spans` has each operation's start and end."""
     succeeded = next(decisions)
     responses: list[m.ResponseOp] = []
@@ -297,7 +297,7 @@ def _txn_response(
     return m.TxnResponse(m.ResponseHeader(0, 0, revision), succeeded, responses)
 
 
-def _add_previous(reader: Reader, response: m.PutResponse, key: bytes, before: int) -> Steps[m.PutResponse]:
+def _add_previous(reader: Reader, response: m.PutResponse, key: bytes, before: int) -> Slices[m.PutResponse]:
     kvs: Any = (yield from reader.range(m.RangeRequest(key), before)).kvs
     if kvs:
         response.prev_kv = kvs[0] if isinstance(kvs, list) else kvs  # encoders accept a `StoredKvs` here too
@@ -306,7 +306,7 @@ def _add_previous(reader: Reader, response: m.PutResponse, key: bytes, before: i
 
 def _delete_response(
     reader: Reader, request: m.DeleteRangeRequest, before: int, after: int
-) -> Steps[m.DeleteRangeResponse]:
+) -> Slices[m.DeleteRangeResponse]:
     response = m.DeleteRangeResponse(m.ResponseHeader(0, 0, after - 1 >> MAIN_SHIFT), changes_between(before, after))
     if request.prev_kv and response.deleted:
         response.prev_kvs = (yield from reader.range(m.RangeRequest(request.key, request.range_end), before)).kvs

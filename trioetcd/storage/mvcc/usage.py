@@ -6,10 +6,10 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from trioetcd.storage.mvcc.versions import Versions
-from trioetcd.storage.slices import Steps
+from trioetcd.storage.slices import Slices
 
 _SAMPLE_KEYS: Final = 10_000
-_KEYS_PER_STEP: Final = 100
+_KEYS_PER_SLICE: Final = 100
 _PARTS: Final = 2
 
 
@@ -20,14 +20,14 @@ class Usage(NamedTuple):
     size_bytes: int
 
 
-def estimate_usage(store: Versions, largest: int) -> Steps[list[Usage]]:
+def estimate_usage(store: Versions, largest: int) -> Slices[list[Usage]]:
     """Return the `largest` prefixes by estimated size, including history."""
     sizes: Counter[bytes] = Counter()
     sample, each = store.index.sample(_SAMPLE_KEYS)
-    for start in range(0, len(sample), _KEYS_PER_STEP):
-        for key in sample[start : start + _KEYS_PER_STEP]:
+    for start in range(0, len(sample), _KEYS_PER_SLICE):
+        for key in sample[start : start + _KEYS_PER_SLICE]:
             rev = store.index.newest(key)
-            if rev:  # the key may have been deleted between steps
+            if rev:  # the key may have been deleted between slices
                 sizes[prefix_of(key)] += each * store.index.versions_of(key) * len(store.record(rev))
         yield
     return [Usage(prefix, size_bytes) for prefix, size_bytes in sizes.most_common(largest)]

@@ -1,7 +1,7 @@
 """Routes changes to watchers. Each matching change is delivered once, in order, and in complete revisions.
 
 A *synced* watcher has events pushed to its stream's queue as they are applied. An *unsynced* watcher is served from the
-store by `catch_up_steps` whenever its queue has capacity, until it is synced again. A watcher is unsynced if
+store by `catch_up_slices` whenever its queue has capacity, until it is synced again. A watcher is unsynced if
 
 - it starts at a past revision, or its queue is full, or
 - notifying it immediately would block the event loop, as with a large deletion or a change with thousands of watchers.
@@ -72,7 +72,7 @@ class WatchHub:
         self._progress_requested: dict[Receiver, None] = {}
         self.events_sent = 0  # total dequeued for sending since startup
         self.wake: Callable[[], None] = _ignore
-        """Called when `catch_up_steps` has new work."""
+        """Called when `catch_up_slices` has new work. It wakes `WatchResync.run`."""
 
     def _follow(self, store: Versions) -> None:
         self._store = store
@@ -149,7 +149,7 @@ class WatchHub:
         if self._progress_requested:
             self._send_progress()
 
-    def leave_to_store(self, revision: int, deletions: Sequence[PendingDeletion]) -> None:
+    def unsync_for_deletions(self, revision: int, deletions: Sequence[PendingDeletion]) -> None:
         """Mark watchers affected by large deletions as unsynced from `revision`.
 
         They catch up from the store once the deletions are written, so apply need not create an event for every key.
@@ -214,7 +214,7 @@ class WatchHub:
 
     # -- unsynced watchers
 
-    def catch_up_steps(self, limit: int = _CHANGES_PER_SLICE) -> Generator[None, None, bool]:
+    def catch_up_slices(self, limit: int = _CHANGES_PER_SLICE) -> Generator[None, None, bool]:
         """Replay about `limit` changes to a batch of unsynced watchers. Return whether more work is ready.
 
         Each watcher receives its events in one delivery, and a revision is never split. Watchers with full queues are

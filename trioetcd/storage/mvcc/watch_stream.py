@@ -29,7 +29,7 @@ class WatchStream:
 
     `wake` is called when the queue becomes nonempty, and the sender then calls `take` until it returns None. The queue
     is limited by `events_max` and `bytes_max`, which one revision may exceed. Responses to client requests bypass the
-    limits, so stop reading requests while `has_capacity` is false.
+    limits, so stop reading requests while `has_capacity` is false. A member's `wake` is `WatchSession._note_queued`.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ class Capacity:
 
 
 class Receiver(Protocol):
-    """The interface that the hub requires of a watch stream."""
+    """The interface that the hub requires of a `WatchStream`."""
 
     @property
     def has_capacity(self) -> bool:

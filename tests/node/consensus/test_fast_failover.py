@@ -13,7 +13,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.consensus.gone_leader import JITTER_HEARTBEATS, GoneLeader
+from trioetcd.node.consensus.fast_failover import JITTER_HEARTBEATS, FastFailover
 from trioetcd.node.leadership import Leadership
 from trioetcd.peer.transport import Transport
 from trioetcd.raft.types import NO_NODE, StateType
@@ -45,7 +45,7 @@ class Case:
         self.leadership = Leadership(member_id=ONE, clock=trio.current_time)
         self.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=1)
         self.core = Core(self.leadership)
-        self.gone = GoneLeader(
+        self.gone = FastFailover(
             driver=self.core,
             leadership=self.leadership,
             random=Random(7),
@@ -144,7 +144,7 @@ async def test_one_followers_false_alarm_does_not_depose_the_leader(autojump_clo
         follower = cluster.others(leader)[0]
         term = leader.parts.leadership.term
         for _ in range(20):
-            follower.parts.gone_leader.note(leader.parts.leadership.member_id)
+            follower.parts.fast_failover.note(leader.parts.leadership.member_id)
             await trio.sleep(0.15)
         await cluster.wait_for(lambda: follower.parts.leadership.has_leader, "the leader is heard again")
         assert leader.is_leader

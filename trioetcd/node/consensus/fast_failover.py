@@ -20,7 +20,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.parking import Signal
+from trioetcd.parking import Signal
 from trioetcd.raft.types import NO_NODE
 
 JITTER_HEARTBEATS: Final = (3, 6)
@@ -40,7 +40,7 @@ class Campaigner(Protocol):
         """Start an election if this member is eligible."""
 
 
-class GoneLeader:
+class FastFailover:
     """Campaigns when the leader is reported down.
 
     Each further report triggers a retry for up to one election timeout. After that, normal elections take over.
