@@ -121,7 +121,7 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
-async def test_inline_calls_respond_like_calls_with_a_task(network: AnyPort) -> None:
+async def test_inline_calls_and_calls_with_a_task_give_the_same_responses(network: AnyPort) -> None:
     random = Random(0)
     requests = []
     for path, body in (
@@ -148,7 +148,7 @@ async def test_inline_calls_respond_like_calls_with_a_task(network: AnyPort) -> 
     assert outcomes[0] == outcomes[1]
 
 
-async def test_repeated_puts_are_refused_once_auth_is_on(network: AnyPort) -> None:
+async def test_repeated_identical_puts_are_rejected_once_auth_is_enabled(network: AnyPort) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         connection = await network.connect()

@@ -17,7 +17,7 @@ def nested_names(cls):
     yield f"def run(): return [{', '.join(f'run_{s.message().__name__}' for s in fields_of(cls) if s.message)}]"
 
 
-def test_a_second_thread_gets_a_complete_function_during_the_first_compilation():
+def test_a_second_thread_never_gets_a_partly_compiled_codec():
     second = []
 
     def source(cls):
@@ -45,7 +45,7 @@ def test_an_interrupted_compilation_leaves_no_partial_state():
     assert len(compiled[m.TxnRequest]()) == 3
 
 
-def test_a_second_thread_decodes_every_field_while_the_first_builds_a_json_shape(monkeypatch):
+def test_a_second_thread_decodes_every_field_while_the_first_compiles_the_json_decoder(monkeypatch):
     text = b'{"success": [{"requestPut": {"key": "YQ=="}}]}'
     second = []
 

@@ -256,7 +256,7 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
-def test_a_bad_first_stream_message_gets_the_same_error(gateway: Gateway, path: str) -> None:
+def test_an_invalid_first_stream_message_gets_the_same_error_as_in_etcd(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest
     field = b"create_request" if path == "/v3/watch" else b"ID"
     for value in VALUES:

@@ -175,7 +175,7 @@ def test_both_decoders_limit_message_nesting() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"null", b"7", b'{"ID":"7"}{}', b'{"ID":"7"} x', b'{"ID":7', b'{"ID":"\\u0037"}']
 )
-def test_decode_single_declines_ambiguous_input(body: bytes) -> None:
+def test_decode_single_declines_input_that_may_hold_several_messages(body: bytes) -> None:
     assert json_codec.decode_single(m.LeaseKeepAliveRequest, body) is None
 
 

@@ -61,7 +61,7 @@ def test_each_request_is_sent_once_and_timed() -> None:
     assert len(loop.latencies) == 15
 
 
-def test_a_disconnect_raises_server_gone() -> None:
+def test_a_disconnect_raises_the_server_gone_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def hang_up() -> None:

@@ -15,7 +15,7 @@ from tests.harness.servers import REPOSITORY
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
-def test_the_command_measures_a_member(tmp_path: Path) -> None:
+def test_the_benchmark_command_measures_a_running_member(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "bench", "load", "--servers=trioetcd", "--rounds=1", "--turns=1", "--seconds=0.3"]
     done = subprocess.run(
         [*command, f"--out={tmp_path}"],

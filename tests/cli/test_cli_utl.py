@@ -93,7 +93,7 @@ def test_hashkv_prints_the_hash(file: Path) -> None:
     assert file.read_bytes() == before
 
 
-def test_hashkv_includes_etcdutls_revision_bump_marker(tmp_path: Path) -> None:
+def test_hashkv_includes_the_revision_bump_marker_that_etcdutl_writes(tmp_path: Path) -> None:
     last = RECORD_KEY.pack(109, b"_", 0)
     put = encode(m.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
     versions = [(RECORD_KEY.pack(2, b"_", 0), put), (last, b"")]
@@ -234,7 +234,7 @@ def test_restore_can_bump_the_revision(file: Path, tmp_path: Path) -> None:
     machine.close()
 
 
-def test_restore_resolves_urls_to_compare_them(file: Path, tmp_path: Path) -> None:
+def test_restore_resolves_hostnames_before_comparing_peer_urls(file: Path, tmp_path: Path) -> None:
     args = ("restore", file, "--name=m1", "--initial-advertise-peer-urls=http://127.0.0.1:1")
     assert run(*args, "--data-dir", tmp_path / "same", "--initial-cluster=m1=http://localhost:1").exit_code == 0
     result = run(*args, "--data-dir", tmp_path / "other", "--initial-cluster=m1=http://127.0.0.2:1")

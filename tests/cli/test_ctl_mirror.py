@@ -69,7 +69,7 @@ async def test_a_mirror_retries_and_reports_where_to_resume(
             await copy.run(2)
 
 
-async def test_the_resume_revision_excludes_buffered_events(autojump_clock: MockClock) -> None:
+async def test_the_reported_resume_revision_excludes_events_not_yet_mirrored(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as source:
         for key in "abcd":  # revisions 2 to 5, which arrive in one watch response
             await source.client.put(key, "1")

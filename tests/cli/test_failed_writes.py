@@ -58,7 +58,7 @@ def test_a_failed_restore_removes_only_its_own_files(
 
 
 @pytest.mark.parametrize("still_running", [True, False])
-def test_a_restore_that_loses_a_race_leaves_the_winners_data(
+def test_a_restore_that_loses_a_race_keeps_the_other_restores_data(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, still_running: bool
 ) -> None:
     data_dir = tmp_path / "data"

@@ -87,7 +87,7 @@ async def test_nothing_is_written_after_the_lease_loss_is_observed(flavor: Flavo
 
 
 @for_each_client
-async def test_nothing_is_written_after_a_stall_past_the_ttl(
+async def test_nothing_is_written_after_a_stall_longer_than_the_lease_ttl(
     flavor: Flavor, etcd: MemoryServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with flavor.connect(etcd.endpoints) as client:
@@ -209,6 +209,6 @@ def test_a_lost_lease_does_not_affect_other_threads(etcd: MemoryServer) -> None:
 
 
 @pytest.mark.parametrize("error", [LeaseLost("gone"), core.Compacted(core.errors.Code.OUT_OF_RANGE, "old", 7)])
-def test_errors_can_be_sent_between_processes(error: Exception) -> None:
+def test_client_errors_can_be_pickled_between_processes(error: Exception) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))

@@ -57,7 +57,7 @@ async def test_calls_share_a_connection_and_are_cancelled_independently(autojump
         assert cluster.dials == ["one"]
 
 
-async def test_a_refused_stream_is_retried_elsewhere_even_for_a_write() -> None:
+async def test_a_refused_http2_stream_is_retried_on_another_member_even_for_a_write() -> None:
     members: list[str] = []
 
     async def handle(call: GrpcCall) -> None:
@@ -145,7 +145,7 @@ async def test_a_server_that_never_responds_is_dropped(autojump_clock: MockClock
         assert cluster.closed == 1
 
 
-async def test_a_queued_call_proceeds_when_others_are_cancelled(
+async def test_a_queued_call_starts_when_active_calls_are_cancelled(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fake_grpc, "ServerConnection", partial(ServerConnection, streams_max=4))

@@ -47,7 +47,7 @@ def test_a_garbage_collected_client_warns_and_stops_its_thread(etcd):
     ],
     ids=["namespace", "within", "queue"],
 )
-def test_a_dependent_object_keeps_an_unreferenced_client_open(etcd, derive):
+def test_an_object_obtained_from_a_client_keeps_it_open(etcd, derive):
     client, thread = connect(etcd)
     derived = derive(client)
     del client

@@ -89,7 +89,7 @@ async def test_a_cancelled_waiter_leaves_the_queue(autojump_clock: MockClock) ->
         assert await line(cluster) == 1
 
 
-async def test_losing_a_lock_exits_its_block(autojump_clock: MockClock) -> None:
+async def test_losing_a_lock_cancels_its_block(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lock("l", ttl=6) as lock:
             await client.lease_revoke(lock.lease.id)

@@ -143,7 +143,7 @@ async def test_a_queue_delivers_only_its_own_items(flavor: Flavor, etcd: MemoryS
 
 
 @for_each_client
-async def test_a_queue_needs_permission_only_for_its_folder(flavor: Flavor) -> None:
+async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
         add_app_user(root, m.PermissionType.READWRITE)
         async with flavor.connect(etcd.endpoints, credentials=("app", "secret")) as client:
@@ -233,7 +233,7 @@ async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryS
                 pass
 
 
-async def test_a_lock_timeout_tells_an_outage_from_a_holder(autojump_clock: MockClock) -> None:
+async def test_a_lock_timeout_distinguishes_an_outage_from_contention(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         await client.put("connected")
         await etcd.pause(0)
@@ -284,7 +284,7 @@ async def test_a_registration_is_restored_after_another_instance_exits(flavor: F
 
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
-async def test_a_quiet_watch_survives_a_compaction_and_a_restart(flavor: Flavor, etcd: MemoryServer, wire: str) -> None:
+async def test_an_idle_watch_survives_a_compaction_and_a_restart(flavor: Flavor, etcd: MemoryServer, wire: str) -> None:
     async with flavor.connect(etcd.endpoints, transport=wire) as client, client.watch("quiet") as watch:
         await client.put("quiet", "before")
         assert (await anext(watch)).value == b"before"
@@ -300,7 +300,7 @@ async def test_a_quiet_watch_survives_a_compaction_and_a_restart(flavor: Flavor,
 
 
 @pytest.mark.process
-def test_a_quiet_watch_follows_the_periodic_notifications_of_etcd(tmp_path: Path) -> None:
+def test_an_idle_watch_advances_with_etcds_progress_notifications(tmp_path: Path) -> None:
     server = lone_member("newest-etcd", tmp_path, extra=["--watch-progress-notify-interval=100ms"])
     with running(server), blocking.connect([server.client_url]) as client, client.watch("quiet") as watch:
         for _ in range(3):

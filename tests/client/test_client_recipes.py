@@ -105,7 +105,7 @@ async def test_an_unfinished_item_stays_in_the_queue(autojump_clock: MockClock) 
                     assert other == b"second"
                 nursery.start_soon(work)
                 await trio.sleep(5)
-                assert done == [], "there is one item, and it is being worked on"
+                assert done == [], "the only item must not be delivered while it is in progress"
                 raise KeyError
 
         with pytest.raises(KeyError):
@@ -150,7 +150,7 @@ async def test_an_item_in_progress_is_not_dequeued(autojump_clock: MockClock) ->
         assert taken == []
 
 
-async def test_a_deadline_loses_no_item_of_a_queue(autojump_clock: MockClock) -> None:
+async def test_an_expired_deadline_loses_no_queue_item(autojump_clock: MockClock) -> None:
     """The deadline can expire after the item is removed but before the response arrives."""
     async with MemoryCluster(1) as cluster:
         await cluster.client.queue("q").put("item")
@@ -165,7 +165,7 @@ async def test_a_deadline_loses_no_item_of_a_queue(autojump_clock: MockClock) ->
 
 
 @pytest.mark.slow(unless={"transport": "grpc"})
-async def test_a_registration_comes_back_after_its_lease_was_lost(autojump_clock: MockClock) -> None:
+async def test_a_registration_is_restored_after_its_lease_is_lost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client
         async with client.register("s/1", "here", ttl=5) as registration:
@@ -216,7 +216,7 @@ async def test_a_failed_update_keeps_the_registration(autojump_clock: MockClock)
         assert {lease for _, lease in puts} == {*revoked}
 
 
-async def test_a_registration_outlives_a_cluster_without_space(autojump_clock: MockClock) -> None:
+async def test_a_registration_survives_a_nospace_alarm(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         client = cluster.client
         alarm = m.AlarmRequest(memberID=cluster.members[0].id, alarm=m.AlarmType.NOSPACE)
@@ -255,7 +255,7 @@ async def test_transact_retries_on_conflict(autojump_clock: MockClock) -> None:
                 nursery.start_soon(client.transact, partial(move, source, target))
         accounts = (await client.get("account/", prefix=True)).kvs
         assert sum(int(pair.value) for pair in accounts) == 300
-        assert runs > 30, "some were in each other's way"
+        assert runs > 30, "some transactions must have conflicted and been retried"
 
         async def clear(txn: etcd.Transaction) -> bytes | None:
             txn.delete("account/0")
@@ -265,7 +265,7 @@ async def test_transact_retries_on_conflict(autojump_clock: MockClock) -> None:
         assert await client.get_value("account/0") is None
 
 
-async def test_a_namespace_is_a_key_space_of_its_own(autojump_clock: MockClock) -> None:
+async def test_a_namespace_is_an_isolated_key_space(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         outside, inside = cluster.client, cluster.client.namespace("app/")
         await outside.put("ap", "0")
@@ -306,7 +306,7 @@ async def test_a_namespace_is_a_key_space_of_its_own(autojump_clock: MockClock) 
         assert [pair.key for pair in (await outside.get("", prefix=True)).kvs] == [b"ap", b"b"]
 
 
-async def test_one_endpoint_can_be_chosen(autojump_clock: MockClock) -> None:
+async def test_a_call_can_be_pinned_to_one_endpoint(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for member in cluster.members:
             status = await cluster.client.at(member.client_url).status()

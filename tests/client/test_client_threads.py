@@ -159,7 +159,7 @@ def test_a_dequeued_item_is_returned_before_the_interrupt_is_raised(
         pass
 
 
-def test_a_block_entered_at_the_deadline_is_exited(thread: TrioThread) -> None:
+def test_a_context_manager_entered_at_the_deadline_is_still_exited(thread: TrioThread) -> None:
     left = threading.Event()
 
     @asynccontextmanager
@@ -174,7 +174,7 @@ def test_a_block_entered_at_the_deadline_is_exited(thread: TrioThread) -> None:
     assert left.is_set()
 
 
-def test_a_result_that_races_a_cancellation_is_returned_first(thread: TrioThread) -> None:
+def test_a_result_that_races_a_cancellation_is_returned_before_the_cancellation(thread: TrioThread) -> None:
     runner = aio_runner.Runner(thread)
     got: list[str] = []
 
@@ -302,7 +302,7 @@ def test_a_cancelled_task_leaks_no_resources(etcd: MemoryServer) -> None:
     run(test, etcd)
 
 
-def test_a_lost_lease_exits_its_block_under_asyncio_too(etcd: MemoryServer) -> None:
+def test_losing_a_lease_cancels_its_block_under_asyncio(etcd: MemoryServer) -> None:
     async def test(client: aio.Client) -> None:
         async def lose() -> None:
             async with client.lease(2) as lease:

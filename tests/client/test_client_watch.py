@@ -101,7 +101,7 @@ async def test_repeated_events_are_delivered_once(autojump_clock: trio.testing.M
         assert await revisions_of(watch, 3) == [6, 7, 8]
 
 
-async def test_a_watch_waits_until_a_member_is_back(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_waits_until_a_member_is_reachable_again(autojump_clock: trio.testing.MockClock) -> None:
     responses = [[created(5), batch(6)], [created(7), batch(7)]]
     async with cluster_of(breaks_after(responses, [])) as (client, cluster), client.watch("k") as watch:  # type: ignore[arg-type] # a handler
         assert await revisions_of(watch, 1) == [6]
@@ -117,7 +117,7 @@ async def test_a_watch_waits_until_a_member_is_back(autojump_clock: trio.testing
         assert 30 <= trio.current_time() < 33
 
 
-async def test_a_watch_leaves_a_leaderless_member(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_watch_fails_over_from_a_leaderless_member(autojump_clock: trio.testing.MockClock) -> None:
     async def handle(call: Call) -> None:
         if call.path == "/v3/kv/range":  # the second member lags, and the cluster has not gone back
             await call.answer(m.RangeResponse(header=m.ResponseHeader(revision=6)))
@@ -136,7 +136,7 @@ async def test_a_watch_leaves_a_leaderless_member(autojump_clock: trio.testing.M
         assert await revisions_of(watch, 2) == [6, 8]
 
 
-async def test_a_compaction_error_has_its_revision() -> None:
+async def test_a_compaction_error_carries_the_compact_revision() -> None:
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(20))
@@ -150,7 +150,7 @@ async def test_a_compaction_error_has_its_revision() -> None:
             assert refusal.value.revision == 15
 
 
-async def test_a_refused_watch_is_not_tried_elsewhere() -> None:
+async def test_a_rejected_watch_is_not_retried_on_another_member() -> None:
     reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 
     async def handle(call: Call) -> None:
@@ -165,7 +165,7 @@ async def test_a_refused_watch_is_not_tried_elsewhere() -> None:
     assert cluster.dials == ["one"]
 
 
-async def test_a_watch_that_no_member_can_create_is_unavailable() -> None:
+async def test_a_watch_raises_unavailable_if_no_member_can_create_it() -> None:
     async def handle(call: Call) -> None:
         await call.refuse(ApiError.of(ErrorKind.NO_LEADER))
 
@@ -249,7 +249,7 @@ async def test_an_unknown_cancel_reason_is_raised_verbatim() -> None:
         assert repr(refusal.value) == "EtcdError(CANCELED, 'the moon is full')"
 
 
-async def test_a_watch_that_always_breaks_immediately_is_unavailable() -> None:
+async def test_a_watch_that_always_breaks_immediately_raises_unavailable() -> None:
     async def handle(call: Call) -> None:
         await call.hang_up()
 

@@ -84,7 +84,7 @@ async def test_a_backlog_of_watch_responses_is_delivered_as_one_batch(flavor, et
 
 
 @for_each_client
-async def test_items_cross_threads_in_batches(flavor, etcd, crossings):
+async def test_stream_items_are_passed_between_threads_in_batches(flavor, etcd, crossings):
     async with flavor.connect(etcd.endpoints) as client:
         assert [pair.key async for pair in client.scan("k/", prefix=True, page_size=50)] == KEYS
         async with client.watch("k/", prefix=True, start_revision=1) as watch:
@@ -110,7 +110,7 @@ async def test_readers_that_share_a_scan_get_each_key_once(flavor, etcd):
 
 
 @for_each_client
-async def test_a_lost_lease_interrupts_iteration_within_a_batch(flavor, etcd):
+async def test_a_lost_lease_interrupts_iteration_in_the_middle_of_a_batch(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         scan = client.scan("k/", prefix=True)
         await anext(scan)

@@ -65,7 +65,7 @@ def test_a_message_shows_its_fields_before_its_first_use() -> None:
     assert "key: 'bytes' = b''" in pydoc.render_doc(Unused)
 
 
-async def test_a_listener_accepts_a_stream_by_its_released_keyword() -> None:
+async def test_a_listener_accepts_the_stream_keyword_of_earlier_releases() -> None:
     host = MemoryNetwork().host("a")
     host.listen("first")
     listener, stream = host.listen("second"), await host.dial("first")

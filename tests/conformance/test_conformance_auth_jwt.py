@@ -79,7 +79,7 @@ def test_signed_tokens_match_etcd(check: Callable[[Case], None], case: Case) -> 
     check(case)
 
 
-def test_an_auth_change_revokes_a_signed_tokens_key_access(check: Callable[[Case], None]) -> None:
+def test_an_auth_change_revokes_key_access_for_existing_signed_tokens(check: Callable[[Case], None]) -> None:
     """Runs last, because it advances the auth store's revision."""
     changed = (
         *root(auth("role/add", name="more"), auth("user/list"), auth("status")),

@@ -261,7 +261,7 @@ LATER = (
 
 @pytest.mark.wires("newest")
 @pytest.mark.parametrize("case", LATER, ids=lambda case: case.name)
-def test_behavior_of_later_releases(check: Callable[[Case], None], case: Case) -> None:
+def test_behavior_adopted_from_later_etcd_releases(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 

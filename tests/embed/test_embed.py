@@ -35,7 +35,7 @@ EMBED: dict[str, Callable[..., Any]] = {
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_data_survives_a_block_that_fails(flavor: str, tmp_path: Path) -> None:
+def test_data_survives_an_exception_in_the_embed_block(flavor: str, tmp_path: Path) -> None:
     async def test() -> None:
         with pytest.raises(KeyError):
             async with EMBED[flavor](tmp_path) as client, client.lock("l"):
@@ -51,7 +51,9 @@ def test_data_survives_a_block_that_fails(flavor: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_disk_failure_is_raised_in_the_host(flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_failure_is_raised_in_the_host_program(
+    flavor: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.EIO, "injected")
 
@@ -111,7 +113,7 @@ def host_with_the_servers_thresholds() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("host_with_the_servers_thresholds")
-async def test_the_host_process_is_left_alone(
+async def test_embedding_does_not_change_process_wide_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
     caplog.set_level(logging.INFO, "trioetcd")

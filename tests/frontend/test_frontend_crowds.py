@@ -132,7 +132,7 @@ async def test_unstarted_streams_end_with_their_connection(member: FakeMember) -
     client.close()
 
 
-async def test_streams_of_one_connection_start_and_end_in_batches(member: FakeMember) -> None:
+async def test_streams_on_one_connection_are_started_and_stopped_in_batches(member: FakeMember) -> None:
     async with serving(member) as (listener, turns, address):
         (client,) = await open_together(address, watches(CONNECTIONS), 1)
         assert len(member.services.watch.sessions) == CONNECTIONS

@@ -215,7 +215,7 @@ async def test_a_stream_ends_at_its_deadline(serve, autojump_clock: trio.testing
 
 
 @pytest.mark.parametrize("time", [b"2S", b"-1S"])
-async def test_a_deadline_before_the_first_response_gives_a_unary_error(
+async def test_a_deadline_before_the_first_response_is_sent_as_a_unary_error(
     serve, autojump_clock: trio.testing.MockClock, time: bytes
 ) -> None:
     body = b"{}" if time == b"2S" else CREATE

@@ -163,7 +163,9 @@ async def test_tokens_are_ignored_while_auth_is_off(autojump_clock: MockClock, m
         assert {rpc.name for rpc in rpcs if await refusal(member, rpc, token)} == set()
 
 
-async def test_a_tokens_index_is_not_awaited_while_auth_is_off(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_the_index_in_a_token_is_not_awaited_while_auth_is_off(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     """A client keeps its token when auth is turned off, or when the cluster is restored at an earlier entry."""
     await ask(member, m.AuthDisableRequest(), await log_in(member, "root", "rpw"))
     began = trio.current_time()
@@ -188,7 +190,9 @@ async def test_an_rpc_without_a_rule_is_denied(autojump_clock: MockClock, member
         await method(m.RangeRequest(), CallContext())
 
 
-async def test_access_is_checked_even_if_a_service_forgets_to(autojump_clock: MockClock, member: MemoryMember) -> None:
+async def test_access_is_checked_even_if_a_service_omits_its_own_check(
+    autojump_clock: MockClock, member: MemoryMember
+) -> None:
     async def forgetful(request: object, context: CallContext) -> m.RangeResponse:
         return m.RangeResponse(kvs=[m.KeyValue(key=b"secret", value=b"v")])
 

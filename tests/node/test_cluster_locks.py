@@ -138,7 +138,7 @@ async def test_a_waiter_with_an_expired_lease_never_gets_the_lock(autojump_clock
             await lock(member, 2)
 
 
-async def test_a_recreated_key_is_a_new_waiter(autojump_clock: MockClock) -> None:
+async def test_a_recreated_lock_key_queues_as_a_new_waiter(autojump_clock: MockClock) -> None:
     """The waiter had the first key's position. The second key is queued after those created in between."""
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()

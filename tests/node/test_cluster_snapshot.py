@@ -115,7 +115,7 @@ async def test_even_a_fast_disk_is_synced_only_in_threads(
         assert in_loop == []
 
 
-async def test_a_member_participates_while_its_snapshot_is_pending(
+async def test_a_member_takes_part_in_raft_while_its_snapshot_is_pending(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     async with one_far_behind() as (cluster, behind):

@@ -11,7 +11,9 @@ from trioetcd.testing.cluster import MemoryCluster
 
 
 @pytest.mark.parametrize("from_history", [False, True], ids=["paused", "from history"])
-async def test_only_a_single_revision_may_exceed_4_mib(autojump_clock: object, from_history: bool) -> None:
+async def test_a_watch_response_exceeds_4_mib_only_for_a_single_revision(
+    autojump_clock: object, from_history: bool
+) -> None:
     create = m.WatchRequest(m.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, prev_kv=True))
     async with MemoryCluster(1) as cluster, cluster.members[0].services.watch.open(ANYONE) as session:
         kv = cluster.members[0].services.kv

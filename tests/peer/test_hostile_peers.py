@@ -254,7 +254,7 @@ async def test_a_reader_that_sends_frames_is_disconnected(autojump_clock, cluste
         await run_client_stream(stream, host="m1", target="/raft/stream/append/2", headers=headers, use=use)
 
 
-async def test_a_newer_stream_replaces_the_older(autojump_clock, cluster, make) -> None:
+async def test_a_new_stream_from_a_peer_replaces_its_older_one(autojump_clock, cluster, make) -> None:
     one, two = await cluster.pair()
     headers = write_headers(PeerIdentity(2, 0xC1, "3.5.1", "3.0.0"), to=1)
     two.scope.cancel()

@@ -131,7 +131,7 @@ async def test_a_damaged_posted_message_is_rejected(autojump_clock, cluster, one
     assert one.transport.counters()[0].received_failures == 1
 
 
-async def test_a_snapshot_message_without_its_state_is_dropped(autojump_clock, cluster, one, make) -> None:
+async def test_a_snapshot_message_without_snapshot_data_is_dropped(autojump_clock, cluster, one, make) -> None:
     response = await ask(cluster, "POST", "/raft", GOOD, encode_frame([make.snap(to=1, from_=2)]))
     assert response.status == 204
     assert one.handler.received == []
@@ -239,7 +239,7 @@ async def test_members_of_different_clusters_reject_each_other(autojump_clock, c
     assert "`trioetcd join`" in refused
 
 
-async def test_streams_and_the_pipeline_notify_a_removed_member(autojump_clock, cluster, one, make) -> None:
+async def test_streams_and_the_pipeline_notify_a_member_of_its_removal(autojump_clock, cluster, one, make) -> None:
     nine = await cluster.add(9, peers=[1, 9])
     await trio.sleep(0.05)
     assert nine.handler.told_removed_by == [1, 1]

@@ -12,7 +12,7 @@ async def remote_pair(cluster):
     return one, two
 
 
-async def test_without_streams_messages_are_posted(autojump_clock, cluster, make) -> None:
+async def test_messages_are_sent_by_post_when_no_stream_is_open(autojump_clock, cluster, make) -> None:
     one, two = await remote_pair(cluster)
     one.transport.send([make.app(1), make.beat(2)])
     assert {m.commit or m.index for m in await two.handler.wait_received(2)} == {1, 2}

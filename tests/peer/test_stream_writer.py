@@ -59,7 +59,7 @@ async def test_messages_queue_in_order_after_a_partial_write(autojump_clock, clu
     assert two.handler.received[len(sent) :] == [make.app(6)], "the stream must keep delivering messages"
 
 
-async def test_a_message_queued_during_a_heartbeat_follows_it(autojump_clock, cluster, make) -> None:
+async def test_a_message_queued_during_a_heartbeat_is_sent_after_it(autojump_clock, cluster, make) -> None:
     """The socket accepted part of a heartbeat, and the task is waiting to send the rest."""
     one, two = await cluster.pair()
     writer = one.transport.peer(2)._writers

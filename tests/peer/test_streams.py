@@ -269,7 +269,7 @@ async def test_a_peer_is_not_reported_down_while_its_stream_is_open(autojump_clo
     assert not one.handler.gone
 
 
-async def test_each_commit_restarts_the_notice_delay(autojump_clock, cluster, make) -> None:
+async def test_each_commit_restarts_the_delay_of_the_commit_notice(autojump_clock, cluster, make) -> None:
     """No separate commit notice is sent while entries arrive faster than the notice delay."""
     one, two = await cluster.pair()
     for index in range(1, 20):
@@ -300,7 +300,7 @@ async def test_commit_notices_are_timed_per_peer(autojump_clock, cluster, make) 
     assert arrived_after == pytest.approx({2: DELAY_SECONDS, 3: DELAY_SECONDS}, rel=0.01)
 
 
-async def test_other_peers_traffic_does_not_flush_a_commit_notice(autojump_clock, cluster, make) -> None:
+async def test_traffic_to_other_peers_does_not_flush_a_commit_notice(autojump_clock, cluster, make) -> None:
     one = await cluster.add(1, peers=[1, 2, 3])
     two, three = [await cluster.add(number, peers=[1, number]) for number in (2, 3)]
     await trio.sleep(1)

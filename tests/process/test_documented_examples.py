@@ -41,7 +41,7 @@ def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.
         exec(
             compile(here, "<example>", "exec"), {"__name__": "__main__"}
         )  # starting one process per example would dominate the run time
-        assert capsys.readouterr().out, "an example prints something"
+        assert capsys.readouterr().out, "the example printed nothing"
 
 
 @pytest.mark.slow

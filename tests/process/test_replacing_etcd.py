@@ -82,7 +82,7 @@ def test_etcd_does_not_touch_our_data_directory(kind: str, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_wal_that_etcd_truncated_is_recovered_as_the_error_says(tmp_path: Path) -> None:
+def test_a_wal_that_etcd_truncated_is_recovered_by_following_the_error_message(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path / "with space")
     with running(member):
         put(member, "a", "1")
@@ -154,7 +154,7 @@ def test_import_and_export_use_the_most_recent_of_several_directories(tmp_path: 
     assert json.loads(run("utl", "snapshot", "status", tmp_path / "back", "-w=json").output)["totalKey"] == 2
 
 
-def test_a_bumped_revision_has_etcds_hash_and_survives_a_snapshot(tmp_path: Path) -> None:
+def test_a_bumped_revision_matches_etcds_hash_and_survives_a_snapshot(tmp_path: Path) -> None:
     source = lone_member("newest-etcd", tmp_path / "source")
     with running(source):
         put(source, "a", "1")

@@ -29,7 +29,7 @@ async def http(cluster: MemoryCluster, *request: object) -> Response:
     [None, m.AuthUserDeleteRequest(name="alice"), m.AuthUserRevokeRoleRequest(name="alice", role="r")],
     ids=["enable auth", "delete user", "revoke role"],
 )
-async def test_a_watch_that_could_be_shared_is_still_authorized(autojump_clock: MockClock, change: object) -> None:
+async def test_a_watch_that_could_be_coalesced_is_still_authorized(autojump_clock: MockClock, change: object) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster, proxied(cluster) as proxy:
         [member], token = cluster.members, None
         if change is not None:
@@ -229,7 +229,7 @@ async def test_watches_fail_over_from_a_partitioned_member(autojump_clock: MockC
         assert values(await drain(stream)) == [b"1"]
 
 
-async def test_a_compaction_cancels_only_the_watches_that_it_overtook(autojump_clock: MockClock) -> None:
+async def test_a_compaction_cancels_only_the_watches_that_lag_behind_it(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         await stream.receive()
         for _ in range(5):

@@ -156,11 +156,11 @@ def test_the_first_conflicting_entry_is_found(given: list[Entry], conflict: int)
     ("index", "term", "found"),
     [(6, 5, (6, 4)), (6, 3, (5, 2)), (6, 1, (3, 1)), (6, 0, (1, 0)), (9, 9, (9, 0)), (0, 9, (0, 0))],
 )
-def test_conflict_search_goes_back_by_term(index: int, term: int, found: tuple[int, int]) -> None:
+def test_conflict_search_skips_backwards_by_term(index: int, term: int, found: tuple[int, int]) -> None:
     assert RaftLog(storage=stored(1, 2, 2, 4)).find_conflict_by_term(index, term) == found
 
 
-def test_conflict_search_stops_at_the_start() -> None:
+def test_conflict_search_stops_at_the_start_of_the_log() -> None:
     storage = MemoryStorage()
     storage.append(entries(5, 6, first=1))
     assert RaftLog(storage=storage).find_conflict_by_term(2, 3) == (0, 0)
@@ -258,7 +258,7 @@ def test_entries_are_returned_only_once() -> None:
 
 
 @pytest.mark.parametrize(("index", "term", "left"), [(5, 1, 2), (7, 2, 0), (7, 1, 3), (4, 1, 3), (8, 2, 3)])
-def test_stable_to_needs_a_matching_index_and_term(index: int, term: int, left: int) -> None:
+def test_marking_entries_stable_needs_a_matching_index_and_term(index: int, term: int, left: int) -> None:
     unstable = Unstable(offset=5)
     unstable.truncate_and_append(entries(1, 1, 2, first=5))
     unstable.stable_to(index, term)
@@ -267,7 +267,7 @@ def test_stable_to_needs_a_matching_index_and_term(index: int, term: int, left: 
     assert unstable.in_progress == unstable.offset
 
 
-def test_stable_snapshot_to_needs_a_matching_index() -> None:
+def test_marking_a_snapshot_stable_needs_a_matching_index() -> None:
     unstable = Unstable(offset=5)
     unstable.restore(Snapshot(SnapshotMetadata(index=9, term=3)))
     assert (unstable.offset, unstable.last_entry) == (10, None)

@@ -89,7 +89,7 @@ def test_ready_is_empty_when_there_is_nothing_to_do() -> None:
     assert (ready.soft_state, ready.hard_state, ready.snapshot, ready.must_sync) == (None, None, None, False)
 
 
-def test_ready_and_advance_alternate() -> None:
+def test_calls_to_ready_and_advance_must_alternate() -> None:
     member = TestMember(1, THREE)
     member.node.campaign()
     ready = member.node.ready()
@@ -254,7 +254,7 @@ def test_inflight_window_is_limited_by_messages_and_bytes() -> None:
     assert window.full
 
 
-def test_rejection_while_replicating_resets_next_to_match() -> None:
+def test_rejection_while_replicating_resets_the_next_index_to_follow_the_match_index() -> None:
     p = progress()
     p.maybe_update(4)
     p.become_replicate()

@@ -188,7 +188,7 @@ def test_queue_keeps_the_first_of_two_requests_with_the_same_context() -> None:
         ((1, 3, 4), (2,), MessageType.HEARTBEAT),
     ],
 )
-def test_the_requester_counts_toward_the_quorum_of_its_own_read_only(voters, learners, expected) -> None:
+def test_a_requester_counts_toward_the_quorum_only_for_its_own_read(voters, learners, expected) -> None:
     leader = TestGroup(voters, learners=learners).elect(1)
     leader.node.read_index(b"earlier")
     leader.work()

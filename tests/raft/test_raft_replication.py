@@ -291,7 +291,7 @@ def test_failed_snapshot_is_sent_again() -> None:
     assert kinds(leader.step(HEARTBEAT_ANSWER)) == [MessageType.SNAP]
 
 
-def test_reports_for_non_members_or_other_states_are_ignored() -> None:
+def test_snapshot_reports_for_non_members_or_other_progress_states_are_ignored() -> None:
     leader = lagging()
     leader.node.report_snapshot(3, ok=True)
     leader.node.report_snapshot(9, ok=True)
@@ -350,7 +350,7 @@ def test_snapshot_is_ignored_if_old_or_not_for_this_member() -> None:
     assert member.core.log.unstable.snapshot is None
 
 
-def test_snapshot_of_existing_entries_only_commits_them() -> None:
+def test_snapshot_that_matches_existing_entries_only_commits_them() -> None:
     member = TestMember(2, THREE)
     entries = (Entry(1, 2), Entry(1, 3))
     member.step(Message(MessageType.APP, to=2, from_=1, term=1, index=1, log_term=1, entries=entries))

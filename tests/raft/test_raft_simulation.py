@@ -48,7 +48,7 @@ def test_all_invariants_hold_in_every_run() -> None:
     print(f"{summary.seeds} seeds, {summary.steps} steps, {dict(summary.counts)}")  # noqa: T201 (its numbers are a result: -rP shows them)
     assert [(failure.seed, str(failure.violation)) for failure in summary.failures] == []
     assert summary.seeds == SEEDS
-    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "too many runs were excused as stuck removals"
+    assert summary.counts[STUCK_REMOVAL] <= SEEDS / 500, "too many runs ended with a removal that blocks convergence"
     assert [kind for kind in KINDS if summary.counts[kind] < SEEDS / 10] == []
 
 

@@ -66,14 +66,14 @@ def allocates_at_most(size_bytes: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("name", ENTRIES)
-def test_a_member_without_a_waiter_builds_no_response(machine: StateMachine, name: str) -> None:
+def test_a_member_builds_no_response_when_no_client_is_waiting(machine: StateMachine, name: str) -> None:
     committed = entry(machine, *ENTRIES[name])
     with allocates_at_most(2 * VALUE_BYTES):
         machine.apply([committed._replace(proposal=committed.proposal._replace(id=0))], lambda *_: None)
 
 
 @pytest.mark.parametrize("name", ENTRIES)
-def test_the_proposer_reads_only_a_few_slices_during_apply(machine: StateMachine, name: str) -> None:
+def test_the_proposing_member_reads_only_a_few_slices_during_apply(machine: StateMachine, name: str) -> None:
     committed = entry(machine, *ENTRIES[name])
     with allocates_at_most(10 * VALUE_BYTES):
         machine.apply([committed], lambda *_: None)
@@ -155,7 +155,7 @@ def test_the_cost_of_an_entry_counts_deleted_keys_and_copied_values(machine: Sta
     assert [machine.cost(entry(machine, *ops).proposal) for ops in entries] == [0, 0.1, 0.5]
 
 
-def test_large_values_of_other_keys_do_not_split_a_replay(machine: StateMachine) -> None:
+def test_large_values_of_unwatched_keys_do_not_split_a_watch_replay(machine: StateMachine) -> None:
     start = machine.store.revision + 1
     do(machine, PUT, *(m.PutRequest(key, bytes(20_000)) for key in KEYS), PUT)
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -187,7 +187,7 @@ def test_a_transaction_that_compares_too_many_bytes_is_refused(machine: StateMac
         admit(machine, build(27))
 
 
-def test_comparing_mod_revisions_does_not_count_the_values(machine: StateMachine) -> None:
+def test_comparing_mod_revisions_does_not_count_value_bytes_toward_the_limit(machine: StateMachine) -> None:
     request = txn(PUT, compare=(m.Compare(target=m.CompareTarget.MOD, key=KEYS[0], mod_revision=2),) * 3000)
     admit(machine, request)
     assert machine.cost(entry(machine, request).proposal) == 0

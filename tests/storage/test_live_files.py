@@ -57,7 +57,7 @@ def held(directory: Path) -> list[str]:
     return sorted(descriptors(directory) + [path.name for path in paths if path.parent == directory])
 
 
-def test_each_part_of_a_table_is_written_back_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_each_range_of_a_table_file_is_flushed_to_disk_once(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES)
     make(tmp_path / "000007.ldb", b"x" * 100)
@@ -80,7 +80,7 @@ def test_each_part_of_a_table_is_written_back_once(tmp_path: Path, begun: list[t
     files.close()
 
 
-def test_files_are_checked_after_enough_writes(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
+def test_live_files_are_rescanned_after_enough_writes(tmp_path: Path, begun: list[tuple[str, int, int]]) -> None:
     make(tmp_path / "000007.ldb")
     files = LiveFiles(tmp_path)
     files.note_written(CHECK_INTERVAL_BYTES - 1)

@@ -56,7 +56,7 @@ def of(kind: ErrorKind) -> ApiError:
     return ApiError.of(kind)
 
 
-def test_a_batch_of_entries_is_one_write(machine: StateMachine, engine: CountingEngine) -> None:
+def test_a_batch_of_entries_is_one_engine_write(machine: StateMachine, engine: CountingEngine) -> None:
     proposals = [Proposal(10, (RaftRequest(put(b"a")), RaftRequest(put(b"a")))), None, Proposal(12, ())]
     batch = [Committed(index, 1, proposal) for index, proposal in enumerate(proposals, 1)]
     told: dict[int, list[object]] = {}
@@ -143,7 +143,7 @@ def test_ignore_value_fails_for_a_key_deleted_in_the_same_txn(machine: StateMach
     assert revisions(do(machine, m.TxnRequest(success=ops[::-1]))) == [3]
 
 
-def test_nested_guards_do_not_see_what_the_outer_branch_writes(machine: StateMachine) -> None:
+def test_nested_compares_do_not_see_writes_of_the_outer_branch(machine: StateMachine) -> None:
     inner = m.TxnRequest(
         compare=[m.Compare(key=b"k", target=m.CompareTarget.VERSION, version=0)],
         success=[m.RequestOp(request_range=m.RangeRequest(key=b"k"))],
@@ -207,7 +207,7 @@ def test_grants_and_revocations_are_reported(machine: StateMachine) -> None:
     assert told == [("granted", 5), ("revoked", 5)]
 
 
-def test_expiry_and_checkpoints_apply_only_in_their_term(machine: StateMachine) -> None:
+def test_lease_expiry_and_checkpoints_apply_only_in_the_term_that_proposed_them(machine: StateMachine) -> None:
     do(machine, m.LeaseGrantRequest(ID=5, TTL=100), put(b"a", lease=5))
     before = machine.digest()
     half = [m.LeaseCheckpoint(ID=5, remaining_TTL=50)]
@@ -294,7 +294,7 @@ def test_attributes_and_cluster_version_are_applied(machine: StateMachine) -> No
     assert machine.members.cluster_version == "3.5.0"
 
 
-def test_the_barrier_is_a_synced_write(machine: StateMachine, engine: CountingEngine) -> None:
+def test_the_durability_barrier_is_a_synced_write(machine: StateMachine, engine: CountingEngine) -> None:
     do(machine, put(b"k"))
     machine.durable_barrier()
     assert engine.writes[-1] == (1, True)

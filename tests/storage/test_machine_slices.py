@@ -262,7 +262,7 @@ def test_watchers_get_the_events_of_a_large_deletion_despite_a_compaction() -> N
     assert not any(one.canceled for one in told)
 
 
-def test_deferred_watchers_survive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watchers_with_deferred_events_survive_a_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "_NOTIFIED_INLINE_MAX", 1)
     machine = machine_of(*PUTS)
     streams = [WatchStream(machine.watch_hub, lambda: None) for _ in range(3)]
@@ -275,7 +275,7 @@ def test_deferred_watchers_survive_a_compaction(monkeypatch: pytest.MonkeyPatch)
     assert [keys_told(stream) for stream in streams] == [[KEYS[0]]] * 3
 
 
-def test_progress_never_overtakes_an_event() -> None:
+def test_a_progress_notification_never_overtakes_an_event() -> None:
     """A client that resumed from the progress revision would miss the deletion."""
     machine = machine_of(*PUTS)
     stream = WatchStream(machine.watch_hub, lambda: None)
@@ -345,7 +345,7 @@ def keys_told(stream: WatchStream) -> list[bytes]:
     return [event.kv.key for one in told for event in one.response(m.ResponseHeader()).events]
 
 
-def test_a_rejected_large_deletion_gets_its_result() -> None:
+def test_a_rejected_large_deletion_still_returns_its_result() -> None:
     machine = StateMachine.open(engine=MemoryEngine(), slice_size=SMALL)
     do(machine, *(m.PutRequest(key=key) for key in KEYS))
     do(machine, m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=1, alarm=m.AlarmType.CORRUPT))

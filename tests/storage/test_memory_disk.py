@@ -113,7 +113,7 @@ def test_bit_rot_and_truncation_change_durable_data() -> None:
     assert fs.content(FILE) == b"a`"
 
 
-def test_a_clone_is_independent_and_the_hook_sees_each_change() -> None:
+def test_a_cloned_disk_is_independent_and_the_hook_sees_each_operation() -> None:
     seen: list[str] = []
     fs = MemoryFileSystem(before_operation=seen.append)
     fs.make_directory(FILE.parent)

@@ -71,5 +71,5 @@ def test_typical_keys_spread_evenly_across_shards(shape: bytes) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 7, 400, 1_001, 30_000])
-def test_a_sample_is_evenly_spaced(step: int) -> None:
+def test_sampled_keys_are_evenly_spaced(step: int) -> None:
     assert SortedKeys(KEYS).every(step) == KEYS[::step]

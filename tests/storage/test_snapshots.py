@@ -36,7 +36,7 @@ def name(index: int) -> str:
     return f"{1:016x}-{index:016x}.snap"
 
 
-def test_the_newest_marked_snapshot_is_loaded() -> None:
+def test_the_newest_snapshot_with_a_wal_marker_is_loaded() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
     assert files.load_newest(marked(10, 20)) == metadata(20)
@@ -103,7 +103,7 @@ def test_old_snapshots_are_purged_and_partial_ones_removed_at_startup() -> None:
     assert files.load_newest(marked(10, 20, 30)) == metadata(30)
 
 
-def test_purge_keeps_the_newest_durably_marked_snapshot() -> None:
+def test_purge_keeps_the_newest_snapshot_with_a_durable_wal_marker() -> None:
     files = saved(MemoryFileSystem(), 10, 20, 30)
     assert files.purge(1, newest=marked(20)[0]) == [name(10)]
     assert files.load_newest(marked(20)) == metadata(20)

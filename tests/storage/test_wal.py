@@ -234,7 +234,7 @@ def test_a_new_segment_is_created_by_sync_not_by_append() -> None:
     assert [one.index for one in contents.entries] == list(range(1, index + 1))
 
 
-def test_a_marker_releases_older_segments_only_once_synced() -> None:
+def test_a_snapshot_marker_releases_older_segments_only_after_it_is_synced() -> None:
     fs = filled()
     log, _ = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
     log.append_marker(WalSnapshot(240, 1))
@@ -458,7 +458,7 @@ def test_a_failure_to_create_a_segment_names_the_file(after: int, action: str, s
         log.sync()
 
 
-def test_data_of_a_failed_sync_is_rewritten_at_the_next_start() -> None:
+def test_data_from_a_failed_sync_is_rewritten_at_the_next_start() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
     log.append(None, entries(1, 3))

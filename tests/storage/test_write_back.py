@@ -36,7 +36,7 @@ def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> 
     return calls
 
 
-def test_the_sync_follows_writeback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sync_runs_after_writeback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_barrier(tmp_path, monkeypatch) == [(0, STEP_BYTES), (STEP_BYTES, STEP_BYTES), "sync"]
 
 

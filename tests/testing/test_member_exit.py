@@ -20,7 +20,7 @@ async def read(client: Client) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("ending", ["stop", "cancel", "kill"])
-def test_the_client_of_a_running_member_is_open(ending: str, seed: int) -> None:
+def test_the_client_stays_open_while_its_member_is_running(ending: str, seed: int) -> None:
     async def main() -> None:
         async with MemoryCluster(1, seed=seed) as cluster, trio.open_nursery() as nursery:
             (member,) = cluster.members

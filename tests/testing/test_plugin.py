@@ -148,7 +148,7 @@ def test_invalid_settings_are_explained(settings: dict[str, Any], error: type[Ex
         MemoryServer(**settings)
 
 
-def test_misuse_is_explained() -> None:
+def test_misuse_of_the_fixture_raises_a_clear_error() -> None:
     with pytest.raises(ValueError, match="at least one member"):
         MemoryServer(0)
     with MemoryServer() as etcd:

@@ -60,7 +60,9 @@ async def picture(page: Page, name: str, *, after_seconds: float = 0) -> None:
         await page.screenshot(Path(folder) / f"{name}.png")
 
 
-async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load, tmp_path) -> None:
+async def test_the_ui_finds_edits_and_watches_keys_and_shows_a_member_failure(
+    cluster: list[Server], load, tmp_path
+) -> None:
     server = cluster[0]
     put(server, "config/region", "eu-west")
     put(server, f"config/{HOSTILE}", HOSTILE)
@@ -122,7 +124,7 @@ async def test_find_edit_watch_and_see_a_member_die(cluster: list[Server], load,
     cluster[2].wait_ready()
 
 
-async def test_bytes_survive_the_page(cluster: list[Server], tmp_path) -> None:
+async def test_the_ui_shows_and_edits_binary_keys_and_values_without_loss(cluster: list[Server], tmp_path) -> None:
     """Keys and values of any bytes are shown, typed and saved without loss."""
     server = cluster[0]
     call(server, "/v3/kv/put", {"key": "YgD/XA==", "value": "AAEN/w=="})  # b"b\0\xff\\", b"\0\1\r\xff"
@@ -247,7 +249,7 @@ async def test_json_is_formatted_without_changing_it(cluster: list[Server], tmp_
         assert page.problems == []
 
 
-async def test_versions_are_compared(cluster: list[Server], tmp_path) -> None:
+async def test_the_ui_compares_versions_of_a_key(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     for key in ("flags/dark-mode", "flags/new-cart", "locks/deploy", "region", "routes/api", "routes/web", "version"):
         put(server, f"shop/{key}", {"region": "eu-west", "version": "2.4.1"}.get(key, "1"))
@@ -287,7 +289,7 @@ async def test_leases_link_to_their_keys(cluster: list[Server], tmp_path) -> Non
         assert page.problems == []
 
 
-async def test_alarms_and_tasks_are_seen(cluster: list[Server], tmp_path) -> None:
+async def test_the_ui_shows_alarms_and_tasks(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     async with browsing(chromium(), tmp_path) as page:
         await page.look()
@@ -306,7 +308,7 @@ async def test_alarms_and_tasks_are_seen(cluster: list[Server], tmp_path) -> Non
         assert page.problems == []
 
 
-async def test_users_log_in_and_edit_what_is_theirs(cluster: list[Server], tmp_path) -> None:
+async def test_users_log_in_and_edit_only_permitted_keys(cluster: list[Server], tmp_path) -> None:
     server = cluster[0]
     put(server, "app/name", "shop")
     put(server, "secret", "no")

@@ -145,7 +145,7 @@ async def test_a_second_message_in_a_unary_call_is_rejected_immediately() -> Non
             assert client.answers[stream_id].status == (13, "a unary call requires exactly one request message, got 2")
 
 
-async def test_partial_requests_share_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_requests_share_one_buffer_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.frontend.grpc.message_method._PARTIAL_BYTES_MAX", 10_000)
     async with serving(FakeMember()) as server:
         client = await server.client()

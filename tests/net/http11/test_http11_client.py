@@ -111,7 +111,7 @@ async def test_a_non_http_response_is_reported() -> None:
         await client.request("GET", "/")
 
 
-async def test_informational_responses_are_skipped() -> None:
+async def test_informational_1xx_responses_are_skipped() -> None:
     client, server = make_pair()
     await server.send_all(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
     assert (await client.request("POST", "/", body=b"x")).status == 200

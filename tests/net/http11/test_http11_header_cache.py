@@ -71,7 +71,7 @@ def test_unusual_headers_are_not_cached(data: bytes) -> None:
     assert make_reader(header_cache=known).take_known(data) is None
 
 
-def test_the_cache_matches_exactly_one_complete_request() -> None:
+def test_the_header_cache_hits_only_on_exactly_one_complete_request() -> None:
     known = HeaderCache()
     reader = make_reader(header_cache=known)
     read(reader, post(b"four"))
@@ -109,7 +109,7 @@ def test_cached_headers_after_an_invalid_message_are_not_served() -> None:
         assert reader.take_known(post(b"known")) is None
 
 
-def test_pipelined_requests_are_not_cached_as_one() -> None:
+def test_pipelined_requests_are_not_cached_as_a_single_request() -> None:
     """Go accepts bare LF line endings, so the first CRLF CRLF here belongs to the second request."""
     known = HeaderCache()
     data = post(b"").replace(b"\r\n", b"\n") + b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n"

@@ -94,7 +94,7 @@ async def test_later_requests_wait_for_one_that_was_returned_to_the_task(rig: Ri
 # -- the common case
 
 
-async def test_an_immediate_response_needs_no_task(rig: Rig) -> None:
+async def test_an_immediate_response_does_not_wake_the_connection_task(rig: Rig) -> None:
     rig.handling = trio.Event()  # block the connection's task
     for _ in range(3):
         assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -116,7 +116,7 @@ async def test_a_pending_request_is_answered_from_another_task(rig: Rig) -> None
     assert call.abandoned == 0
 
 
-async def test_a_declined_request_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
+async def test_a_request_that_the_inline_handler_declines_is_served_by_the_task_and_counted_once(rig: Rig) -> None:
     assert await rig.exchange(post(b"long")) == ok(b"long:long")
     assert rig.connection.requests_served == 2
     assert await rig.exchange(post(b"now")) == ok(b"now")
@@ -334,7 +334,7 @@ async def test_cancellation_abandons_a_pending_request_once(rig: Rig) -> None:
     assert call.abandoned == 1
 
 
-async def test_cancellation_abandons_a_pending_request_once_when_pipelined(rig: Rig) -> None:
+async def test_cancellation_abandons_a_pipelined_pending_request_once(rig: Rig) -> None:
     call = await rig.begin_one()
     rig.send(post(b"now"))
     await wait_all_tasks_blocked()

@@ -345,7 +345,7 @@ async def test_an_unknown_upgrade_is_ignored() -> None:
     assert await peer.connection.next_request() is not None
 
 
-async def test_a_websocket_upgrade_detaches_with_buffered_data() -> None:
+async def test_a_websocket_upgrade_hands_over_the_stream_with_its_buffered_data() -> None:
     peer = Peer()
     head = b"GET /v3/watch HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket\r\n\r\n"
     await peer.send(head + b"\x81\x00")

@@ -206,7 +206,7 @@ def test_header_blocks_are_not_cached_while_a_dynamic_table_is_in_use() -> None:
     assert told == [{b"a": b"0"}, {b"a": b"1"}]
 
 
-def test_an_empty_end_stream_is_sent_despite_a_negative_window() -> None:
+def test_an_empty_end_stream_frame_is_sent_despite_a_negative_window() -> None:
     client, _ = opened()
     stream = client.open(REQUEST, b"12345", ends=False, is_fully_read=True)
     client.receive(f.settings({f.Setting.INITIAL_WINDOW_SIZE: 0}))

@@ -192,7 +192,7 @@ def test_a_larger_initial_window_resumes_streams() -> None:
     assert pair.answers() == {stream_id: bytes(60_000)}
 
 
-def test_a_drained_stream_is_reported() -> None:
+def test_a_stream_is_reported_when_its_send_buffer_drains() -> None:
     pair = Pair()
     stream_id = pair.request()
     pair.exchange()
@@ -269,7 +269,7 @@ def test_ping_acks_are_delayed_unless_data_waits_for_a_window() -> None:
     assert len(pair.events(h2.events.PingAckReceived)) == 5, "at most one PING ack may be delayed"
 
 
-def test_gos_bdp_ping_ack_is_delayed_unless_data_waits_for_a_window() -> None:
+def test_the_ack_of_a_grpc_go_bdp_ping_is_delayed_unless_data_waits_for_a_window() -> None:
     pair = Pair()
     pair.request()
     pair.client.ping(bytes((2, 4, 16, 16, 9, 14, 7, 7)))

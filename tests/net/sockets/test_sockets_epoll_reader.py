@@ -238,7 +238,7 @@ def gathering(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(EpollReader, "is_gathering", lambda _: True)
 
 
-async def test_responses_are_batched_while_three_connections_are_busy(
+async def test_responses_are_batched_while_at_least_three_connections_are_busy(
     reader: EpollReader, autojump_clock: trio.testing.MockClock
 ) -> None:
     connections = pairs(reader, 3)

@@ -23,7 +23,7 @@ class Sender:
         self.is_finished = True
 
 
-async def test_a_full_group_is_flushed_early() -> None:
+async def test_a_full_group_of_responses_is_flushed_early() -> None:
     outbox = Outbox()
     watcher, *answered = (Sender() for _ in range(41))
     answered[3].is_full = True
@@ -41,7 +41,7 @@ async def test_a_full_group_is_flushed_early() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_burst_is_flushed_at_its_end() -> None:
+async def test_a_burst_of_responses_is_flushed_when_it_ends() -> None:
     outbox = Outbox()
     async with trio.open_nursery() as nursery:
         await nursery.start(outbox.run)

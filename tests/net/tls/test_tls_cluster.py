@@ -160,7 +160,7 @@ async def test_the_host_whitelist_does_not_apply_over_tls(network: SecureNetwork
         await client.put("key", "value")
 
 
-async def test_plaintext_does_not_reuse_a_cached_tls_handler(authority: Authority) -> None:
+async def test_a_plaintext_request_does_not_reuse_a_handler_cached_for_tls(authority: Authority) -> None:
     """TLS and plaintext requests have identical headers, and handlers are cached by header."""
     own = TlsServer(TlsConfig(own=authority.issue("localhost")), endpoint="client", log=null_logger())
     (below,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

@@ -172,7 +172,7 @@ async def test_a_client_of_another_ca_with_the_same_name_gets_an_alert(authority
 
 
 @pytest.mark.parametrize("index", range(3))
-def test_trying_the_wrong_ca_does_not_break_incomplete_reads(tmp_path: Path, index: int) -> None:
+def test_trying_the_wrong_ca_first_does_not_break_a_partial_tls_read(tmp_path: Path, index: int) -> None:
     roots = [issue("ca", None, IS_CA, key=rsa_key(bits)) for bits in (2048, 2056, 2064)]
     pair, ca = Case("", [issue("leaf", roots[index], LOCALHOST)], roots, ALL).write(tmp_path)
     context = server_context(TlsConfig(own=pair, trusted_ca=ca), protocols=(), read=Path.read_bytes)
@@ -217,7 +217,7 @@ async def test_a_weak_private_key_is_rejected_at_startup(tmp_path: Path) -> None
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_table_matches_etcd_listeners(authority: Authority, tmp_path: Path) -> None:
+def test_the_certificate_table_matches_etcds_listeners(authority: Authority, tmp_path: Path) -> None:
     own, bundle = authority.issue("localhost", "127.0.0.1"), tmp_path / "bundle.pem"
     bundle.write_text("".join(one.pem for case in chain_cases() for one in case.trusted))
     etcd = lone_member("newest-etcd", tmp_path)
@@ -247,7 +247,7 @@ def test_the_table_matches_etcd_listeners(authority: Authority, tmp_path: Path) 
 
 @pytest.mark.conformance
 @pytest.mark.slow
-def test_the_table_matches_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_certificate_table_matches_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """etcdctl takes the host name from the file name of a Unix socket, so no name needs to resolve."""
     etcdctl = program("etcdctl")
     monkeypatch.chdir(tmp_path)

@@ -141,7 +141,9 @@ async def test_allowed_common_names_and_hostnames_are_enforced(authority: Author
 
 
 @pytest.mark.parametrize("rule", ["allowed_names", "allowed_hostnames", "revoked"])
-async def test_a_rule_that_cannot_take_effect_is_reported(authority: Authority, tmp_path: Path, rule: str) -> None:
+async def test_a_tls_restriction_that_cannot_take_effect_is_reported(
+    authority: Authority, tmp_path: Path, rule: str
+) -> None:
     own, crl = authority.issue("localhost"), NamedFile("--peer-crl-file", tmp_path / "crl")
     crl.path.write_bytes(revocation_list().public_bytes(Encoding.DER))
     config = replace(TlsConfig(own=own), **{rule: crl if rule == "revoked" else ("member",)})

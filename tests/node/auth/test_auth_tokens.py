@@ -87,7 +87,7 @@ def test_tokens_can_be_revoked_per_user_or_for_all_users(clock: Clock) -> None:
     ("token", "index"),
     [("abc.17", 17), ("abc.0", 0), ("abc", 0), ("", 0), (".17", 0), ("a.b", 0), ("a.1.2", 0), ("a.-1", 0), ("a.+1", 0)],
 )
-def test_a_token_carries_its_entry_index(clock: Clock, token: str, index: int) -> None:
+def test_a_token_contains_the_index_of_its_log_entry(clock: Clock, token: str, index: int) -> None:
     assert kept(clock).awaited_index(token) == index
 
 

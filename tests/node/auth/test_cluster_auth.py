@@ -135,7 +135,7 @@ async def test_an_unused_token_expires(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("waiting", [m.LockRequest, m.CampaignRequest])
-async def test_a_waiter_needs_its_token_only_to_join_the_queue(
+async def test_a_lock_waiter_needs_a_valid_token_only_to_join_the_queue(
     autojump_clock: MockClock, waiting: type[m.LockRequest | m.CampaignRequest]
 ) -> None:
     """Otherwise the failed call's key would stay in the queue and eventually acquire the lock."""

@@ -27,7 +27,7 @@ async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_the_first_responses_show_a_healthy_cluster(autojump_clock: MockClock, size: int) -> None:
+async def test_the_first_responses_after_startup_show_a_healthy_cluster(autojump_clock: MockClock, size: int) -> None:
     async with MemoryCluster(size, start=False) as cluster:
         await cluster.start_all()
         for member in cluster.members:

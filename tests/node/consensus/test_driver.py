@@ -40,7 +40,7 @@ def enqueue_put(member, value=b"v"):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_the_driver_writes_the_wal_and_the_applier_applies(autojump_clock, size):
+async def test_the_driver_writes_entries_to_the_wal_and_the_applier_applies_them(autojump_clock, size):
     tasks = {"wal": set(), "apply": set()}
 
     def record(kind):

@@ -172,7 +172,9 @@ async def test_a_live_leader_that_refuses_connections_is_presumed_dead_once_per_
         assert follower.parts.leadership.changes_seen - before <= 1
 
 
-async def test_false_alarms_are_ignored_for_the_rest_of_the_term(autojump_clock: MockClock, case: Case) -> None:
+async def test_false_reports_of_a_dead_leader_are_ignored_for_the_rest_of_the_term(
+    autojump_clock: MockClock, case: Case
+) -> None:
     case.gone.note(LEADER)
     case.leadership.update(lead=LEADER, state=StateType.FOLLOWER, term=1)
     case.gone.note(LEADER)
@@ -185,7 +187,9 @@ async def test_false_alarms_are_ignored_for_the_rest_of_the_term(autojump_clock:
     assert not case.leadership.has_leader, "false alarms from an earlier term must not protect the leader"
 
 
-async def test_repeated_reports_do_not_restart_a_campaign(autojump_clock: MockClock, case: Case) -> None:
+async def test_repeated_reports_of_a_dead_leader_do_not_restart_a_campaign(
+    autojump_clock: MockClock, case: Case
+) -> None:
     """Repeated reports must not restart a campaign, which needs two round trips and an fsync."""
     for _ in range(int(ELECTION_SECONDS / 0.01)):
         case.gone.note(LEADER)

@@ -18,13 +18,13 @@ async def arrive(waiting: list[int], *, size: int, times: int, turns: int) -> No
 
 
 @pytest.mark.parametrize("size", [0, 1, 3, 512, 5000])
-async def test_tiny_and_huge_batches_do_not_wait(size: int) -> None:
+async def test_very_small_and_very_large_batches_are_proposed_without_waiting(size: int) -> None:
     with assert_no_checkpoints():
         await gather([0] * size)
 
 
 @pytest.mark.parametrize("size", [2, 8, 40])
-async def test_a_batch_waits_for_a_whole_burst(nursery: trio.Nursery, size: int) -> None:
+async def test_a_batch_waits_for_the_end_of_a_burst_of_requests(nursery: trio.Nursery, size: int) -> None:
     waiting = [0] * 4
     nursery.start_soon(lambda: arrive(waiting, size=size, times=10, turns=1))
     await trio.lowlevel.checkpoint()

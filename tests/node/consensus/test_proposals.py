@@ -151,7 +151,7 @@ async def test_a_cancelled_callers_result_is_dropped() -> None:
     assert proposals.status() == (0, 0, 1)
 
 
-async def test_an_old_entry_with_a_reused_id_resolves_no_request(
+async def test_an_old_entry_with_a_reused_id_does_not_complete_a_new_request(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -169,7 +169,7 @@ async def test_an_old_entry_with_a_reused_id_resolves_no_request(
     assert under_way.results == {b"now": "yours"}
 
 
-async def test_a_batch_is_matched_by_content_after_a_lost_batch(
+async def test_after_a_lost_batch_the_next_batch_is_matched_by_content(
     submissions: Callable[[Proposals], Submissions],
 ) -> None:
     proposals = make_proposals()
@@ -317,7 +317,7 @@ async def test_a_reproposed_request_keeps_its_deadline(mock_clock):
     assert (old.is_waiting, new.is_waiting) == (False, True)
 
 
-async def test_probes_stop_when_the_request_has_timed_out(mock_clock):
+async def test_probing_for_a_lost_proposal_stops_when_the_request_times_out(mock_clock):
     proposals, probes = make_proposals(), []
     proposals.enqueue(put(b"lost"), Parked())
     proposals.take_batch(TERM)

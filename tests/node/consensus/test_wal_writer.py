@@ -16,7 +16,7 @@ def test_entries_of_a_later_leader_replace_the_tail(index, kept):
     assert batch.entries == [*(Entry(1, one) for one in kept), Entry(2, index)]
 
 
-def test_the_highest_acknowledgement_and_the_latest_rejection_of_each_term_are_held():
+def test_only_the_highest_acknowledgement_and_latest_rejection_per_term_are_retained():
     batch = WalBatch()
     for term, reject in ((1, False), (1, True), (2, False)):
         batch.hold(Message(APP_RESP, to=1, term=term, index=index, reject=reject) for index in (5, 9, 7))

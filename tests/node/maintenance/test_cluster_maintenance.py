@@ -85,7 +85,7 @@ async def test_one_follower_over_quota_stops_all_writes(autojump_clock: MockCloc
         await small.client.put("k", "v")
 
 
-async def test_disarming_without_freeing_space_lasts_until_the_next_write(autojump_clock: MockClock) -> None:
+async def test_disarming_without_freeing_space_lasts_only_until_the_next_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, quota_backend_bytes=100_000) as cluster:
         [member] = cluster.members
         with pytest.raises(EtcdError, match="database space exceeded"):

@@ -99,7 +99,7 @@ async def test_a_disabled_quota_admits_every_request(machine: Machine) -> None:
     assert machine.raised == []
 
 
-async def test_the_quota_is_tight_while_the_largest_request_might_not_fit(machine: Machine) -> None:
+async def test_the_quota_counts_as_nearly_full_while_the_largest_request_might_not_fit(machine: Machine) -> None:
     quota = make(machine, MEGABYTE)
     for free_bytes, is_nearly_full in ((1001, False), (1000, True), (5000, False)):
         machine.used_bytes = MEGABYTE - free_bytes
@@ -122,7 +122,9 @@ async def test_a_write_over_quota_is_rejected_and_raises_the_alarm(machine: Mach
     await quota.admit(put(243))
 
 
-async def test_applied_writes_raise_the_alarm_too(machine: Machine, nursery: trio.Nursery) -> None:
+async def test_writes_over_quota_raise_the_alarm_when_they_are_applied_too(
+    machine: Machine, nursery: trio.Nursery
+) -> None:
     quota = make(machine, 1000)
     nursery.start_soon(quota.run)
     machine.used_bytes = 1000

@@ -91,7 +91,7 @@ async def test_a_lost_change_is_reproposed_unchanged(nursery: trio.Nursery) -> N
     assert world.take() == (1, 5)
 
 
-async def test_a_change_is_rebased_after_a_concurrent_one(nursery: trio.Nursery) -> None:
+async def test_a_membership_change_is_rebased_after_a_concurrent_change(nursery: trio.Nursery) -> None:
     world = World(nursery)
     await world.ask(A)
     assert world.take() == (1, 5)

@@ -82,7 +82,7 @@ async def test_a_surviving_learner_becomes_the_voter(autojump_clock: MockClock) 
         assert (alone.ID, alone.isLearner) == (learner.id, False)
 
 
-async def test_an_acknowledged_write_survives_on_some_follower(autojump_clock: MockClock) -> None:
+async def test_an_acknowledged_write_survives_on_at_least_one_follower(autojump_clock: MockClock) -> None:
     """This holds even if neither member has learned that the write is committed."""
     found = []
     for which in (0, 1):

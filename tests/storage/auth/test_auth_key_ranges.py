@@ -59,7 +59,7 @@ def test_an_empty_set_covers_nothing() -> None:
     assert not KeyRanges([]).covers(b"a", b"")
 
 
-def test_covers_all_checks_every_key() -> None:
+def test_covers_all_is_true_only_if_every_key_is_covered() -> None:
     ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
     assert ranges.covers_all([b"c", b"b"])
     assert ranges.covers_all([b"c", b"z"])
@@ -68,7 +68,7 @@ def test_covers_all_checks_every_key() -> None:
     assert not ranges.covers_all([b"a"])
 
 
-def test_a_span_is_covered_by_one_interval() -> None:
+def test_a_key_span_must_be_covered_by_a_single_interval() -> None:
     ranges = KeyRanges([(b"b", b"d"), (b"x", None)])
     assert ranges.covers_span(b"b", b"c")
     assert ranges.covers_span(b"x", b"z")

@@ -41,7 +41,7 @@ def test_unused_records_are_evicted_and_used_ones_stay() -> None:
     assert not cache.has(2)
 
 
-def test_records_and_encodings_share_the_limit() -> None:
+def test_cached_records_and_encodings_share_one_size_limit() -> None:
     cache = CountingCache()
     for rev in range(1_000):
         cache.load(rev)

@@ -62,7 +62,7 @@ def test_an_index_built_in_slices_is_sorted(keys_max: int) -> None:
         assert index.count_live(b"", None) == len(set(keys))
 
 
-def test_shared_parts_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_parts_of_an_index_are_copied_on_write(monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(5)
     keys = [b"%06d" % number for number in range(20_000)]
     index, found = SortedKeys(keys), set(keys)

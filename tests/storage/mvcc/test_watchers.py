@@ -481,7 +481,7 @@ def told_in_each_step(steps: Generator[None, None, object], streams: Sequence[Wa
     return told
 
 
-def test_excess_watchers_of_a_key_catch_up_from_the_store() -> None:
+def test_watchers_over_the_per_key_limit_catch_up_from_the_store() -> None:
     world = World()
     streams = [world.stream() for _ in range(1_600)]
     for stream in streams:

@@ -165,7 +165,7 @@ def test_the_history_keeps_1000_events(engine: MemoryEngine, machine: StateMachi
         assert refused.value.kind is V2ErrorKind.EVENT_INDEX_CLEARED
 
 
-def test_expiry_is_done_in_steps(machine: StateMachine) -> None:
+def test_keys_expire_in_steps(machine: StateMachine) -> None:
     for start in range(0, 1_500, 500):
         do(machine, *(put(f"/{number}", expiration=START + SECOND) for number in range(start, start + 500)))
     index = machine.v2.index
