@@ -171,7 +171,12 @@ class _BatchedCall(StreamingCall):
         self._is_finished = True
         self._queued.set()
 
-    async def next_response(self, _: InlineSender, /) -> object | None:
+    async def next_response(self, sender: InlineSender, /) -> object | None:
+        while (response := await self._take()) is not None and sender.send_nowait(response):
+            continue
+        return response
+
+    async def _take(self) -> object | None:
         if not len(self._responses) % BATCHED_PER_ITERATION:
             await trio.lowlevel.checkpoint()
         while not self._responses:
