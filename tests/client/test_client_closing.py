@@ -65,7 +65,7 @@ async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):
 
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
-async def test_a_slow_reader_stops_iterating_even_if_the_client_has_closed_too(flavor, etcd, stream):
+async def test_iteration_ends_cleanly_if_both_stream_and_client_are_closed(flavor, etcd, stream):
     block, iterate = STREAMS[stream]
     async with flavor.connect(etcd.endpoints) as client, block(client) as value:
         items = iterate(value)

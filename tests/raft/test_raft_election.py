@@ -265,7 +265,7 @@ def test_every_role_has_a_rule_for_every_message() -> None:
     assert set(HANDLERS) == set(StateType)
 
 
-def test_forgetting_a_leader_lets_a_follower_vote_except_with_lease_reads() -> None:
+def test_forget_leader_clears_the_leader_unless_reads_are_lease_based() -> None:
     for option, lead in [(ReadOnlyOption.SAFE, 0), (ReadOnlyOption.LEASE_BASED, 3)]:
         member = TestMember(1, THREE, check_quorum=True, read_only_option=option)
         member.step(Message(MessageType.HEARTBEAT, to=1, from_=3, term=1))

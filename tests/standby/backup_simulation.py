@@ -17,9 +17,9 @@ from random import Random
 from typing import Any
 
 import trio
-from tests.standby.history import History, keys_of
 
 from tests.standby.backups import new_key
+from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair
 from tests.standby.simulation import Simulation, main
 from trioetcd.client.blocks import background
@@ -134,8 +134,10 @@ class BackupSimulation(Simulation):
     def _check_complete(self, revision: int, until: float) -> None:
         if revision < self._model.revision:
             committed_at = self._model.committed_at[revision + 1]
-            assert until <= committed_at + 0.002, f"a time is optimistic: revision {revision + 1} is missing"
-        assert until <= self._promoted_at, "a time is optimistic: the standby had been promoted"
+            assert until <= committed_at + 0.002, (
+                f"the backup claims a time for which revision {revision + 1} is missing"
+            )
+        assert until <= self._promoted_at, "the backup claims a time after the standby was promoted"
 
     def _check_files(self) -> None:
         """A crash leaves no damage, and loses nothing that was reported as stored."""

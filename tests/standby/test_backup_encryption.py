@@ -40,7 +40,7 @@ async def test_only_the_private_key_reveals_the_data(autojump_clock: MockClock, 
         assert "is encrypted: pass the private key with --identity" in output
 
 
-async def test_the_upload_interval_bounds_the_loss(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_the_upload_interval_bounds_data_loss(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording(upload_seconds=2):
         for _ in range(6):
             await archive.write(10)
@@ -50,7 +50,7 @@ async def test_the_upload_interval_bounds_the_loss(autojump_clock: MockClock, ar
 
 
 @pytest.mark.parametrize("name", ["000001.changes.age", "000002.changes.age", "snapshot.db.age"])
-async def test_a_truncated_file_is_named(autojump_clock: MockClock, archive: Backups, name: str) -> None:
+async def test_the_error_names_a_truncated_file(autojump_clock: MockClock, archive: Backups, name: str) -> None:
     async with archive.recording(upload_seconds=10):
         await archive.write(1)
     path = archive.first / name
@@ -59,7 +59,7 @@ async def test_a_truncated_file_is_named(autojump_clock: MockClock, archive: Bac
         assert f"{path} is damaged" in output
 
 
-async def test_a_restart_begins_a_generation_and_never_writes_plaintext(
+async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_writes_plaintext(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
     for _ in range(2):
@@ -72,7 +72,7 @@ async def test_a_restart_begins_a_generation_and_never_writes_plaintext(
         await archive.job().run()
 
 
-async def test_a_source_that_went_back_during_a_restart_is_noticed(
+async def test_a_source_rollback_during_a_backup_restart_is_detected(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
     for count in (3, 0):
@@ -132,7 +132,7 @@ def test_bad_keys_and_urls_are_rejected_without_printing_a_key(tmp_path: Path) -
         assert (result.exit_code != 0, message in result.output, private in result.output) == (True, True, False)
 
 
-def test_a_missing_extra_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_optional_dependency_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     monkeypatch.delitem(sys.modules, "trioetcd.standby.stores.encryption")
     result = CliRunner().invoke(backup, ["verify", str(tmp_path), "--identity=key"], catch_exceptions=False)

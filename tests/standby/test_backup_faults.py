@@ -45,7 +45,7 @@ async def test_a_brief_clock_error_does_not_change_a_restore(
 
 
 @pytest.mark.slow
-async def test_a_time_that_occurred_twice_is_refused(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_restoring_to_an_ambiguous_time_is_refused(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording():
         await archive.write(3)
         moment = archive.now()
@@ -56,7 +56,7 @@ async def test_a_time_that_occurred_twice_is_refused(autojump_clock: MockClock, 
 
 
 @pytest.mark.parametrize("writes", [0, 9])
-async def test_a_wiped_source_is_not_restored_by_default(
+async def test_a_restore_does_not_default_to_the_empty_state_of_a_wiped_source(
     autojump_clock: MockClock, archive: Backups, pair: Pair, writes: int
 ) -> None:
     async with archive.recording():
@@ -150,7 +150,7 @@ async def test_verify_ignores_a_generation_that_expires_meanwhile(
     assert not after.exists()
 
 
-async def test_changes_are_recorded_while_snapshots_do_not_fit(
+async def test_changes_are_still_recorded_when_there_is_no_space_for_a_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fill_the_disk(_: Source, file: BufferedIOBase) -> None:

@@ -93,7 +93,9 @@ def test_an_object_is_never_replaced(url: str) -> None:
         store.open("missing")
 
 
-def test_a_slow_upload_outlasts_the_stall_timeout(url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_but_progressing_upload_does_not_hit_the_stall_timeout(
+    url: str, relay: Relay, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bucket, "_STALL", timedelta(seconds=1))
     relay.upload_bytes_per_second = 500_000
     Bucket(url).create("object", bytes(1_000_000))
@@ -165,7 +167,7 @@ async def test_retention_deletes_objects_and_a_download_is_restorable(
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
-async def test_one_of_two_writers_stops(archive: Backups, pair: Pair) -> None:
+async def test_one_of_two_backups_to_the_same_destination_stops(archive: Backups, pair: Pair) -> None:
     async def run_both() -> None:
         async with archive.recording(upload_seconds=0.2), background() as nursery:
             await wait_stored(archive)

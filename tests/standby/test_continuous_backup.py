@@ -82,7 +82,7 @@ def truncate(path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
-async def test_a_bad_segment_is_named(
+async def test_the_error_names_a_damaged_segment(
     autojump_clock: MockClock, archive: Backups, index: int, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
@@ -99,7 +99,7 @@ async def test_a_bad_segment_is_named(
 
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
 @pytest.mark.parametrize("name", ["snapshot.db", "manifest.json"])
-async def test_a_bad_generation_is_named_and_not_continued(
+async def test_a_damaged_generation_is_reported_and_not_continued(
     autojump_clock: MockClock, archive: Backups, name: str, damage: Callable[[Path], None]
 ) -> None:
     async with archive.recording():
@@ -128,7 +128,7 @@ async def test_a_torn_record_after_a_crash_is_not_damage(
     assert "revisions 2 to 5" in archive.verify()
 
 
-async def test_retention_keeps_the_whole_period(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_retention_keeps_the_whole_period_restorable(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording(snapshot_seconds=1, retention_seconds=2.5):
         await archive.write(60)
     assert archive.numbers() == [4, 5, 6, 7]
@@ -149,7 +149,7 @@ async def test_a_restored_source_makes_revisions_ambiguous(
     assert archive.restored_hash("--revision=3", "--generation=1") == original
 
 
-async def test_a_directory_has_one_writer(autojump_clock: MockClock, archive: Backups) -> None:
+async def test_a_backup_directory_allows_only_one_writer(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording():
         with pytest.raises(DirectoryInUse):
             async with archive.recording():
