@@ -59,8 +59,7 @@ class BackgroundChecks:
         if member.is_leader and self._lacks_quorum(member):
             term = member.parts.leadership.term
             yield "stepping down", _STEP_DOWN_SECONDS, lambda: member.parts.leadership.term > term
-        is_disk_healthy = member.disk_seconds == self._world.disk_seconds and not member.is_slowed
-        if is_disk_healthy and not self._processor.slow_slices:
+        if not (member.is_slower_than(self._world.disk_seconds) or self._processor.slow_slices):
             yield from self._storage_jobs(member)
             yield from self._watch_jobs(member)
 
@@ -75,7 +74,7 @@ class BackgroundChecks:
         parts, machine = member.parts, member.parts.machine
         compaction, engine = machine.store.compaction, machine.engine
         index, batches, revision = machine.applied.index, engine.accepted_batches, compaction.revision
-        seconds = self._health.bound_seconds + 2  # a slow disk operation may have started before its fault ended
+        seconds = self._health.bound_seconds + 1  # a short fault may fall between two polls
         if not machine.is_written:
             yield "a large deletion", seconds, lambda: machine.written.index >= index
         if engine.flushed_batches < batches:

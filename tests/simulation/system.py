@@ -229,6 +229,7 @@ class ThreadedMember(MemoryMember):
     """A member whose blocking work takes effect some time before the event loop learns of it, as in a real thread."""
 
     _engine_free: trio.Event | None = None  # while stalled
+    _busy_until = 0.0  # the end of the disk operations that have started
 
     def stall_engine(self) -> None:
         """Block engine writes and other work in threads, but not the WAL, until `release_disk`."""
@@ -245,9 +246,15 @@ class ThreadedMember(MemoryMember):
         super().power_off(mode)
         self.release_disk()
 
-    @property
-    def is_slowed(self) -> bool:
-        return self.thread_seconds > 0 or self._engine_free is not None or not self._disk_free.is_set()
+    def is_slower_than(self, seconds: float) -> bool:
+        """Return whether a disk operation may take longer. One that started during a fault can outlast the fault."""
+        is_stalled = self._engine_free is not None or not self._disk_free.is_set()
+        is_busy = self._busy_until > trio.current_time() + seconds
+        return is_stalled or is_busy or self.disk_seconds + self.thread_seconds > seconds
+
+    async def _wait_for_disk(self, seconds: float) -> None:
+        self._busy_until = max(self._busy_until, trio.current_time() + seconds)
+        await super()._wait_for_disk(seconds)
 
     async def _run_blocking(self, work: Callable[[], None]) -> None:
         def announced() -> None:
