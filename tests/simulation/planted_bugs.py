@@ -238,4 +238,57 @@ BUGS = [
         "(True, '')",
         "standby",
     ),
+    # The LevelDB engine
+    Bug(
+        "view-holds-a-leveldb-snapshot",
+        "leveldb_reader",
+        "self._views[view] = None",
+        "self._views[view] = None; snapshot, close = self.database.snapshot(), view._iterator.close; "
+        "view.close = lambda: (setattr(view, 'is_open', False), close(), snapshot.close())",
+        "storage",
+    ),
+    Bug("split-deletions-not-repeated", "leveldb_splits", "if deleted:", "if False:", "storage"),
+    Bug(
+        "barrier-syncs-newest-log",
+        "leveldb_log",
+        "in _log_files(directory).values()",
+        "in [*_log_files(directory).values()][-1:]",
+        "storage",
+    ),
+    Bug(
+        "barrier-records-no-offset",
+        "leveldb",
+        "note_synced(self._path, end)",
+        "note_synced(self._path, end._replace(offset=0))",
+        "storage",
+    ),
+    Bug("gap-between-logs-accepted", "leveldb_log", "sequence is not None and begins != sequence", "False", "storage"),
+    Bug("open-without-directory-sync", "leveldb", "in (path, path.parent)", "in (path.parent,)", "storage"),
+    Bug(
+        "received-engine-not-synced", "folder", "self._filesystem.sync_directory(self._path.parent)", "pass", "storage"
+    ),
+    Bug("scan-loses-its-place", "leveldb_reader", "self._mover is not scan", "False", "storage"),
+    Bug("range-includes-its-end", "leveldb_reader", "key >= end", "key > end", "storage"),
+    Bug(
+        "view-skips-checksums",
+        "leveldb_reader",
+        "raw_iterator(verify_checksums=True",
+        "raw_iterator(verify_checksums=fill_cache",
+        "storage",
+    ),
+    Bug(
+        "view-misses-the-flush",
+        "buffered",
+        "changes = self._in_flight | self._active",
+        "changes = dict(self._active)",
+        "storage",
+    ),
+    Bug(
+        "buffered-deletion-lost",
+        "buffered",
+        "if key in self._in_flight:",
+        "if self._in_flight.get(key) is not None:",
+        "storage",
+    ),
+    Bug("reopened-under-a-view", "leveldb", "if not self._main.is_in_use:", "if True:", "storage"),
 ]
