@@ -58,6 +58,9 @@ class MessageWire:
     async def send(self, answer: object) -> None:
         self.told.append(answer)
 
+    def send_nowait(self, _: object) -> bool:
+        return False
+
     async def refuse(self, error: ApiError) -> None:
         self.told.append(("refused", error.message))
 
