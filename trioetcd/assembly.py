@@ -13,7 +13,6 @@ from typing import Final
 from trioetcd.config import MemberConfig
 from trioetcd.config.version import MIN_CLUSTER_VERSION, SERVER_VERSION
 from trioetcd.frontend.clients import ClientFrontEnd
-from trioetcd.log import Logger
 from trioetcd.metrics import Durations, Metrics
 from trioetcd.net.sockets import BusyPoll, EpollReader
 from trioetcd.node.admission import Admission
@@ -88,7 +87,21 @@ class Assembly:
             ),
             stopwatch=environment.stopwatch,
         )
-        self.transport = self._make_transport()
+        own = recovered.machine.members.get(recovered.member_id)  # None until this member is registered
+        self.transport = Transport(
+            local=PeerIdentity(
+                member_id=recovered.member_id,
+                cluster_id=recovered.cluster_id,
+                version=SERVER_VERSION,
+                min_cluster_version=MIN_CLUSTER_VERSION,
+                peer_urls=tuple(map(str, config.initial_advertise_peer_urls)) if own is None else own.peer_urls,
+            ),
+            handler=self._peer_handler,
+            dialer=environment.dialer,
+            timeouts=PeerTimeouts.of(config),
+            wall_clock=environment.wall_seconds,
+            log=environment.log,
+        )
         self._lease_forwarder = LeaseForwarder(transport=self.transport)
         durations = Durations(environment.stopwatch)
         self.components = components = Components(
@@ -119,7 +132,14 @@ class Assembly:
             log=environment.log,
         )
         self._descriptors = DescriptorMonitor(log=environment.log)
-        self.metrics_source = self._make_metrics_source()
+        self.metrics_source = MemberMetricsSource(
+            config=config,
+            recovered=recovered,
+            components=components,
+            peers=partial(peer_metrics, self.transport),
+            wall_seconds=environment.wall_seconds,
+            descriptors=self._descriptors,
+        )
         metrics = Metrics(source=self.metrics_source, durations=durations)
         self._observers = Observers(config=config, environment=environment, components=components, metrics=metrics)
         self._overview = MemberOverview(components=components, metrics_source=self.metrics_source, metrics=metrics)
@@ -139,37 +159,6 @@ class Assembly:
             ),
             audit=self._observers.audit,
             reader=self.reader,
-        )
-
-    def _make_transport(self) -> Transport:
-        return Transport(
-            local=PeerIdentity(
-                member_id=self._recovered.member_id,
-                cluster_id=self._recovered.cluster_id,
-                version=SERVER_VERSION,
-                min_cluster_version=MIN_CLUSTER_VERSION,
-                peer_urls=self._own_peer_urls(),
-            ),
-            handler=self._peer_handler,
-            dialer=self._environment.dialer,
-            timeouts=PeerTimeouts.of(self._config),
-            wall_clock=self._environment.wall_seconds,
-            log=self._environment.log,
-        )
-
-    def _own_peer_urls(self) -> tuple[str, ...]:
-        """Return this member's registered peer URLs, or the configured URLs if it is not registered yet."""
-        own = self._recovered.machine.members.get(self._recovered.member_id)
-        return tuple(map(str, self._config.initial_advertise_peer_urls)) if own is None else own.peer_urls
-
-    def _make_metrics_source(self) -> MemberMetricsSource:
-        return MemberMetricsSource(
-            config=self._config,
-            recovered=self._recovered,
-            components=self.components,
-            peers=partial(peer_metrics, self.transport),
-            wall_seconds=self._environment.wall_seconds,
-            descriptors=self._descriptors,
         )
 
     def make_peer_listener(self, listeners: Listeners) -> PeerListener:
@@ -319,9 +308,49 @@ def _make_services(
         lease=lease,
         lock=LockService(queues=queues, kv=kv),
         election=ElectionService(queues=queues, kv=kv, headers=headers),
-        cluster=_make_cluster(config, components, headers, leader_calls, transport, environment),
-        maintenance=_make_maintenance(config, components, headers, writes),
-        auth=_make_auth(components, headers, writes, environment.log),
+        cluster=ClusterService(
+            machine=components.machine,
+            reads=components.reads,
+            headers=headers,
+            reconfiguration=components.reconfiguration,
+            check=components.reconfig_check,
+            promotion=components.promotion,
+            proposals=components.proposals,
+            known_requests=components.known_requests,
+            max_learners=config.max_learners,
+            leader_calls=leader_calls,
+            forwarder=PromotionForwarder(transport=transport),
+            wall_clock=environment.wall_seconds,
+        ),
+        maintenance=MaintenanceService(
+            machine=components.machine,
+            durations=components.durations,
+            driver=components.driver,
+            leadership=components.leadership,
+            membership=components.membership,
+            writes=writes,
+            headers=headers,
+            defragmenter=components.defragmenter,
+            leader_transfer=LeaderTransfer(
+                machine=components.machine,
+                driver=components.driver,
+                leadership=components.leadership,
+                timeout_seconds=config.request_timeout_seconds,
+            ),
+            downgrades=components.downgrades,
+            quota=components.quota,
+        ),
+        auth=AuthService(
+            machine=components.machine,
+            proposals=components.proposals,
+            writes=writes,
+            reads=components.reads,
+            headers=headers,
+            authenticator=components.authenticator,
+            tokens=components.tokens,
+            passwords=components.passwords,
+            log=environment.log,
+        ),
         standby=StandbyService(components=components, headers=headers),
         admission=Admission(
             authenticator=components.authenticator,
@@ -329,67 +358,6 @@ def _make_services(
             membership=components.membership,
             election_timeout_seconds=config.election_timeout_ms / 1000,
         ),
-    )
-
-
-def _make_cluster(
-    config: MemberConfig,
-    components: Components,
-    headers: Headers,
-    leader_calls: LeaderCalls,
-    transport: Transport,
-    environment: Environment,
-) -> ClusterService:
-    return ClusterService(
-        machine=components.machine,
-        reads=components.reads,
-        headers=headers,
-        reconfiguration=components.reconfiguration,
-        check=components.reconfig_check,
-        promotion=components.promotion,
-        proposals=components.proposals,
-        known_requests=components.known_requests,
-        max_learners=config.max_learners,
-        leader_calls=leader_calls,
-        forwarder=PromotionForwarder(transport=transport),
-        wall_clock=environment.wall_seconds,
-    )
-
-
-def _make_auth(components: Components, headers: Headers, writes: Writes, log: Logger) -> AuthService:
-    return AuthService(
-        machine=components.machine,
-        proposals=components.proposals,
-        writes=writes,
-        reads=components.reads,
-        headers=headers,
-        authenticator=components.authenticator,
-        tokens=components.tokens,
-        passwords=components.passwords,
-        log=log,
-    )
-
-
-def _make_maintenance(
-    config: MemberConfig, components: Components, headers: Headers, writes: Writes
-) -> MaintenanceService:
-    return MaintenanceService(
-        machine=components.machine,
-        durations=components.durations,
-        driver=components.driver,
-        leadership=components.leadership,
-        membership=components.membership,
-        writes=writes,
-        headers=headers,
-        defragmenter=components.defragmenter,
-        leader_transfer=LeaderTransfer(
-            machine=components.machine,
-            driver=components.driver,
-            leadership=components.leadership,
-            timeout_seconds=config.request_timeout_seconds,
-        ),
-        downgrades=components.downgrades,
-        quota=components.quota,
     )
 
 

@@ -16,7 +16,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
 from trioetcd.node.calls import Batched, CallContext, TwoSteps
-from trioetcd.node.service.registry import SERVED
+from trioetcd.node.service.registry import methods_of, two_steps_of
 from trioetcd.node.service.watch import WatchMessage
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
@@ -134,17 +134,25 @@ class FakeServices:
     election: object | None = None
 
     def method(self, rpc: Rpc) -> Callable[..., Any] | None:
-        return self._found(SERVED[rpc.grpc_path].method)
+        return methods_of(_Partial(self))[rpc.grpc_path] or None
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
-        return self._found(SERVED[rpc.grpc_path].two_steps)
+        steps = two_steps_of(_Partial(self.kv), _Partial(self.lease)).get(rpc.grpc_path)
+        return steps if steps is not None and all(steps) else None
 
-    def _found(self, find: Any) -> Any:
-        """Return the fake for a registry entry, or None if it has no fake."""
-        try:
-            return None if find is None else find(self)
-        except AttributeError:
-            return None
+
+class _Partial:
+    """A view of a fake in which missing services and methods are false, so that the registry can list them all."""
+
+    def __init__(self, fake: object = None) -> None:
+        self._fake = fake
+
+    def __bool__(self) -> bool:
+        return False
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._fake, name, None)
+        return found if callable(found) else _Partial(found)
 
 
 @dataclass

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -18,7 +19,7 @@ from trioetcd.node.admission import Admission
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.service.registry import SERVED
+from trioetcd.node.service.registry import methods_of
 from trioetcd.parking import Parked
 from trioetcd.raft.types import StateType
 from trioetcd.testing.cluster import MemoryCluster
@@ -104,7 +105,7 @@ def admission_of(member: MemoryMember) -> Admission:
 
 
 def test_every_rpc_is_served() -> None:
-    assert set(SERVED) == {rpc.grpc_path for rpc in RPCS}
+    assert set(methods_of(Mock())) == {rpc.grpc_path for rpc in RPCS}
 
 
 def test_every_rpc_has_a_rule_and_every_rule_an_rpc() -> None:

@@ -6,6 +6,7 @@ A connection that starts with `PRI ` is HTTP/2 and carries gRPC. Anything else i
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 import trio
@@ -144,8 +145,8 @@ class Http1Session(Session):
         except (HttpError, trio.BrokenResourceError):
             return  # the client is gone
         finally:
-            with trio.move_on_after(_CLOSE_SECONDS, shield=True):
-                await self._close()
+            with trio.move_on_after(_CLOSE_SECONDS, shield=True), suppress(trio.BrokenResourceError):
+                await self._connection.aclose()
 
     async def _serve(self) -> None:
         connection, routes, anonymous = self._connection, self._routes, self._anonymous
@@ -171,9 +172,3 @@ class Http1Session(Session):
     def _find_inline_route(self, request: Request) -> _InlineRoute:
         metadata = inline_metadata(request.headers)
         return _InlineRoute() if metadata is None else _InlineRoute(self._routes.find_inline_handler(request), metadata)
-
-    async def _close(self) -> None:
-        try:
-            await self._connection.aclose()
-        except trio.BrokenResourceError:
-            return  # already disconnected

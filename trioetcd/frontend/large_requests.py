@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from trioetcd.node.slicing import run_slices
+from trioetcd.storage.slices import Unfinished, first_slice
 
 T = TypeVar("T")
 
@@ -28,9 +29,5 @@ async def decode_large(slices: Generator[Any, None, T]) -> T:
 
 async def decode_soon(slices: Generator[Any, None, T]) -> T:
     """Like `decode_large`, but run the first slice immediately. Most requests need only one."""
-    try:
-        next(slices)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    return await decode_large(slices)
+    result = first_slice(slices)
+    return await decode_large(slices) if isinstance(result, Unfinished) else result

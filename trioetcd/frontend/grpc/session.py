@@ -11,6 +11,7 @@ output, or while too many canceled calls are still running.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import takewhile
 from typing import Final, Protocol
 
@@ -169,8 +170,8 @@ class GrpcSession(Session, InlineReceiver):
             self._sessions.idle.pop(self, None)
             self._abandon_all()
             self.connection.drop()
-            with trio.move_on_after(_CLOSE_SECONDS, shield=True):
-                await self._close()
+            with trio.move_on_after(_CLOSE_SECONDS, shield=True), suppress(trio.BrokenResourceError):
+                await self._stream.aclose()
             if self._error is not None:
                 raise self._error
 
@@ -367,12 +368,6 @@ class GrpcSession(Session, InlineReceiver):
     def _abandon_all(self) -> None:
         for stream in list(self.connection.streams.values()):
             _abandon(stream)
-
-    async def _close(self) -> None:
-        try:
-            await self._stream.aclose()
-        except trio.BrokenResourceError:
-            return  # already disconnected
 
 
 def _abandon(stream: Stream) -> None:

@@ -32,7 +32,7 @@ from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext, Deferred
 from trioetcd.node.slicing import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
-from trioetcd.storage.slices import Slices
+from trioetcd.storage.slices import Slices, Unfinished, first_slice
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1
 """The maximum response size, as in etcd."""
@@ -51,62 +51,46 @@ class UnaryMethod(MessageMethod):
         try:
             if len(data) <= UNSLICED_BYTES_MAX:
                 message: object = decode(self._request_class, data)
-            else:
-                slices: Slices[object] = decode_in_slices(self._request_class, data)
-                next(slices)  # a message with only a few large values finishes in one slice
-                stream.owner = owner = TaskCall()
-                session.tasks.start(partial(self._call_large, session, stream, owner, slices, len(data), context))
-                return
-        except StopIteration as end:
-            message = end.value
+            else:  # a message with only a few large values finishes in one slice
+                message = first_slice(decode_in_slices(self._request_class, data))
         except ProtoError as error:
             session.refuse(stream, _undecodable(error))
             return
-        self.rpc.calls.received_bytes += len(data)
-        call = self._inline_class(self.rpc, message, context, session, stream)
-        if not call.begin():
-            stream.owner = owner = TaskCall()
-            session.tasks.start(partial(self._call, session, stream, owner, message, context))
-        elif call.is_waiting:  # false if the result was available immediately
-            stream.owner = call
-            session.inline_calls.count += 1
-
-    async def _call_large(
-        self,
-        session: GrpcSession,
-        stream: Stream,
-        owner: TaskCall,
-        slices: Slices[object],
-        size: int,
-        context: CallContext,
-    ) -> None:
-        """Finish decoding a large request, then serve it."""
-        if owner.scope.cancel_called:
-            return
-        with owner.scope:
-            try:
-                message = await decode_large(slices)
-            except ProtoError as error:
-                session.refuse(stream, _undecodable(error))
+        if type(message) is not Unfinished:
+            self.rpc.calls.received_bytes += len(data)
+            call = self._inline_class(self.rpc, message, context, session, stream)
+            if call.begin():
+                if call.is_waiting:  # false if the result was available immediately
+                    stream.owner = call
+                    session.inline_calls.count += 1
                 return
-            self.rpc.calls.received_bytes += size
-        if not owner.scope.cancel_called:
-            stream.owner = owner = TaskCall()
-            await self._call(session, stream, owner, message, context)
+        stream.owner = owner = TaskCall()
+        session.tasks.start(partial(self._call, session, stream, owner, message, len(data), context))
 
     async def _call(
-        self, session: GrpcSession, stream: Stream, owner: TaskCall, message: object, context: CallContext
+        self, session: GrpcSession, stream: Stream, owner: TaskCall, message: object, size: int, context: CallContext
     ) -> None:
         if owner.scope.cancel_called:  # before this task started
             return
         with owner.scope:
             try:
+                if isinstance(message, Unfinished):
+                    message = await self._finish_decoding(message.slices, size)
                 if self.rpc.is_observed and (traceparent := stream.head.first(TRACEPARENT)) is not None:
                     context = context._replace(traceparent=traceparent.decode("latin-1"))
                 response = await self.rpc.call(message, context, timeout_seconds(stream))
                 await _respond_any(self.rpc, session, stream, response, owner)
             except ApiError as error:
                 session.refuse(stream, error)
+
+    async def _finish_decoding(self, slices: Slices[object], size: int) -> object:
+        try:
+            message = await decode_large(slices)
+        except ProtoError as error:
+            raise _undecodable(error) from error
+        self.rpc.calls.received_bytes += size
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return message
 
 
 def _undecodable(error: ProtoError) -> ApiError:

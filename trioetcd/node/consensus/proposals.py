@@ -189,6 +189,7 @@ class Proposals:
             return
         waited = self._clock() - batch.submitted_at[0]
         self.durations.observe(waited)
+        waiter: Waiter  # editors cannot infer it through `zip`
         if waited > self._slow_seconds:
             for waiter, submitted_at in zip(batch.waiters, batch.submitted_at, strict=True):
                 self._note_slow(waiter, submitted_at)

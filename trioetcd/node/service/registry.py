@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, NamedTuple
 
 from trioetcd.api.services import Rpc
 from trioetcd.node.admission import Admission, Method
@@ -37,92 +35,76 @@ class Services:
 
     def method(self, rpc: Rpc) -> Method | None:
         """Return an RPC's method wrapped in admission checks, or None if the RPC is not implemented."""
-        served = SERVED.get(rpc.grpc_path)
-        return None if served is None else self.admission.protect(rpc, served.method(self))
+        method = methods_of(self).get(rpc.grpc_path)
+        return None if method is None else self.admission.protect(rpc, method)
 
     def two_steps(self, rpc: Rpc) -> TwoSteps | None:
         """Return an RPC's inline steps wrapped in admission checks, or None if it cannot run inline."""
-        served = SERVED.get(rpc.grpc_path)
-        if served is None or served.two_steps is None:
-            return None
-        return self.admission.protect_steps(rpc, served.two_steps(self))
+        steps = two_steps_of(self.kv, self.lease).get(rpc.grpc_path)
+        return None if steps is None else self.admission.protect_steps(rpc, steps)
 
 
-class Served(NamedTuple):
-    """Looks up an RPC's method and, if it can run inline, its two steps."""
+def two_steps_of(kv: KvService, lease: LeaseService) -> dict[str, TwoSteps]:
+    return {
+        "/etcdserverpb.KV/Range": TwoSteps.of(kv.begin_range, kv.finish_range),
+        "/etcdserverpb.KV/Put": TwoSteps.of(kv.begin_put, kv.finish_put),
+        "/etcdserverpb.KV/DeleteRange": TwoSteps.of(kv.begin_delete_range, kv.finish_delete_range),
+        "/etcdserverpb.KV/Txn": TwoSteps.of(kv.begin_txn, kv.finish_txn),
+        "/etcdserverpb.Lease/LeaseGrant": TwoSteps.of(lease.begin_grant, lease.finish_grant),
+        "/etcdserverpb.Lease/LeaseKeepAlive": TwoSteps.of(lease.begin_keep_alive, lease.finish_keep_alive),
+    }
 
-    method: Callable[[Services], Method]
-    two_steps: Callable[[Services], TwoSteps] | None = None
 
-
-SERVED: Final[dict[str, Served]] = {
-    "/etcdserverpb.KV/Range": Served(
-        lambda s: s.kv.range,
-        lambda s: TwoSteps.of(s.kv.begin_range, s.kv.finish_range),
-    ),
-    "/etcdserverpb.KV/RangeStream": Served(lambda s: s.kv.range_stream),
-    "/etcdserverpb.KV/Put": Served(
-        lambda s: s.kv.put,
-        lambda s: TwoSteps.of(s.kv.begin_put, s.kv.finish_put),
-    ),
-    "/etcdserverpb.KV/DeleteRange": Served(
-        lambda s: s.kv.delete_range,
-        lambda s: TwoSteps.of(s.kv.begin_delete_range, s.kv.finish_delete_range),
-    ),
-    "/etcdserverpb.KV/Txn": Served(
-        lambda s: s.kv.txn,
-        lambda s: TwoSteps.of(s.kv.begin_txn, s.kv.finish_txn),
-    ),
-    "/etcdserverpb.KV/Compact": Served(lambda s: s.kv.compact),
-    "/etcdserverpb.Watch/Watch": Served(lambda s: s.watch.open),
-    "/etcdserverpb.Lease/LeaseGrant": Served(
-        lambda s: s.lease.lease_grant,
-        lambda s: TwoSteps.of(s.lease.begin_grant, s.lease.finish_grant),
-    ),
-    "/etcdserverpb.Lease/LeaseRevoke": Served(lambda s: s.lease.lease_revoke),
-    "/etcdserverpb.Lease/LeaseKeepAlive": Served(
-        lambda s: s.lease.lease_keep_alive,
-        lambda s: TwoSteps.of(s.lease.begin_keep_alive, s.lease.finish_keep_alive),
-    ),
-    "/etcdserverpb.Lease/LeaseTimeToLive": Served(lambda s: s.lease.lease_time_to_live),
-    "/etcdserverpb.Lease/LeaseLeases": Served(lambda s: s.lease.lease_leases),
-    "/etcdserverpb.Cluster/MemberAdd": Served(lambda s: s.cluster.member_add),
-    "/etcdserverpb.Cluster/MemberRemove": Served(lambda s: s.cluster.member_remove),
-    "/etcdserverpb.Cluster/MemberUpdate": Served(lambda s: s.cluster.member_update),
-    "/etcdserverpb.Cluster/MemberList": Served(lambda s: s.cluster.member_list),
-    "/etcdserverpb.Cluster/MemberPromote": Served(lambda s: s.cluster.member_promote),
-    "/etcdserverpb.Maintenance/Alarm": Served(lambda s: s.maintenance.alarm),
-    "/etcdserverpb.Maintenance/Status": Served(lambda s: s.maintenance.status),
-    "/etcdserverpb.Maintenance/Defragment": Served(lambda s: s.maintenance.defragment),
-    "/etcdserverpb.Maintenance/Hash": Served(lambda s: s.maintenance.hash),
-    "/etcdserverpb.Maintenance/HashKV": Served(lambda s: s.maintenance.hash_kv),
-    "/etcdserverpb.Maintenance/Snapshot": Served(lambda s: s.maintenance.snapshot),
-    "/etcdserverpb.Maintenance/MoveLeader": Served(lambda s: s.maintenance.move_leader),
-    "/etcdserverpb.Maintenance/Downgrade": Served(lambda s: s.maintenance.downgrade),
-    "/etcdserverpb.Auth/AuthEnable": Served(lambda s: s.auth.auth_enable),
-    "/etcdserverpb.Auth/AuthDisable": Served(lambda s: s.auth.auth_disable),
-    "/etcdserverpb.Auth/AuthStatus": Served(lambda s: s.auth.auth_status),
-    "/etcdserverpb.Auth/Authenticate": Served(lambda s: s.auth.authenticate),
-    "/etcdserverpb.Auth/UserAdd": Served(lambda s: s.auth.user_add),
-    "/etcdserverpb.Auth/UserGet": Served(lambda s: s.auth.user_get),
-    "/etcdserverpb.Auth/UserList": Served(lambda s: s.auth.user_list),
-    "/etcdserverpb.Auth/UserDelete": Served(lambda s: s.auth.user_delete),
-    "/etcdserverpb.Auth/UserChangePassword": Served(lambda s: s.auth.user_change_password),
-    "/etcdserverpb.Auth/UserGrantRole": Served(lambda s: s.auth.user_grant_role),
-    "/etcdserverpb.Auth/UserRevokeRole": Served(lambda s: s.auth.user_revoke_role),
-    "/etcdserverpb.Auth/RoleAdd": Served(lambda s: s.auth.role_add),
-    "/etcdserverpb.Auth/RoleGet": Served(lambda s: s.auth.role_get),
-    "/etcdserverpb.Auth/RoleList": Served(lambda s: s.auth.role_list),
-    "/etcdserverpb.Auth/RoleDelete": Served(lambda s: s.auth.role_delete),
-    "/etcdserverpb.Auth/RoleGrantPermission": Served(lambda s: s.auth.role_grant_permission),
-    "/etcdserverpb.Auth/RoleRevokePermission": Served(lambda s: s.auth.role_revoke_permission),
-    "/v3lockpb.Lock/Lock": Served(lambda s: s.lock.lock),
-    "/v3lockpb.Lock/Unlock": Served(lambda s: s.lock.unlock),
-    "/v3electionpb.Election/Campaign": Served(lambda s: s.election.campaign),
-    "/v3electionpb.Election/Proclaim": Served(lambda s: s.election.proclaim),
-    "/v3electionpb.Election/Leader": Served(lambda s: s.election.leader),
-    "/v3electionpb.Election/Observe": Served(lambda s: s.election.observe),
-    "/v3electionpb.Election/Resign": Served(lambda s: s.election.resign),
-    "/trioetcdpb.Standby/Standby": Served(lambda s: s.standby.control),
-}
-"""The service method for each RPC. RPCs without a row are refused as unimplemented."""
+def methods_of(services: Services) -> dict[str, Method]:
+    return {
+        "/etcdserverpb.KV/Range": services.kv.range,
+        "/etcdserverpb.KV/RangeStream": services.kv.range_stream,
+        "/etcdserverpb.KV/Put": services.kv.put,
+        "/etcdserverpb.KV/DeleteRange": services.kv.delete_range,
+        "/etcdserverpb.KV/Txn": services.kv.txn,
+        "/etcdserverpb.KV/Compact": services.kv.compact,
+        "/etcdserverpb.Watch/Watch": services.watch.open,
+        "/etcdserverpb.Lease/LeaseGrant": services.lease.lease_grant,
+        "/etcdserverpb.Lease/LeaseRevoke": services.lease.lease_revoke,
+        "/etcdserverpb.Lease/LeaseKeepAlive": services.lease.lease_keep_alive,
+        "/etcdserverpb.Lease/LeaseTimeToLive": services.lease.lease_time_to_live,
+        "/etcdserverpb.Lease/LeaseLeases": services.lease.lease_leases,
+        "/etcdserverpb.Cluster/MemberAdd": services.cluster.member_add,
+        "/etcdserverpb.Cluster/MemberRemove": services.cluster.member_remove,
+        "/etcdserverpb.Cluster/MemberUpdate": services.cluster.member_update,
+        "/etcdserverpb.Cluster/MemberList": services.cluster.member_list,
+        "/etcdserverpb.Cluster/MemberPromote": services.cluster.member_promote,
+        "/etcdserverpb.Maintenance/Alarm": services.maintenance.alarm,
+        "/etcdserverpb.Maintenance/Status": services.maintenance.status,
+        "/etcdserverpb.Maintenance/Defragment": services.maintenance.defragment,
+        "/etcdserverpb.Maintenance/Hash": services.maintenance.hash,
+        "/etcdserverpb.Maintenance/HashKV": services.maintenance.hash_kv,
+        "/etcdserverpb.Maintenance/Snapshot": services.maintenance.snapshot,
+        "/etcdserverpb.Maintenance/MoveLeader": services.maintenance.move_leader,
+        "/etcdserverpb.Maintenance/Downgrade": services.maintenance.downgrade,
+        "/etcdserverpb.Auth/AuthEnable": services.auth.auth_enable,
+        "/etcdserverpb.Auth/AuthDisable": services.auth.auth_disable,
+        "/etcdserverpb.Auth/AuthStatus": services.auth.auth_status,
+        "/etcdserverpb.Auth/Authenticate": services.auth.authenticate,
+        "/etcdserverpb.Auth/UserAdd": services.auth.user_add,
+        "/etcdserverpb.Auth/UserGet": services.auth.user_get,
+        "/etcdserverpb.Auth/UserList": services.auth.user_list,
+        "/etcdserverpb.Auth/UserDelete": services.auth.user_delete,
+        "/etcdserverpb.Auth/UserChangePassword": services.auth.user_change_password,
+        "/etcdserverpb.Auth/UserGrantRole": services.auth.user_grant_role,
+        "/etcdserverpb.Auth/UserRevokeRole": services.auth.user_revoke_role,
+        "/etcdserverpb.Auth/RoleAdd": services.auth.role_add,
+        "/etcdserverpb.Auth/RoleGet": services.auth.role_get,
+        "/etcdserverpb.Auth/RoleList": services.auth.role_list,
+        "/etcdserverpb.Auth/RoleDelete": services.auth.role_delete,
+        "/etcdserverpb.Auth/RoleGrantPermission": services.auth.role_grant_permission,
+        "/etcdserverpb.Auth/RoleRevokePermission": services.auth.role_revoke_permission,
+        "/v3lockpb.Lock/Lock": services.lock.lock,
+        "/v3lockpb.Lock/Unlock": services.lock.unlock,
+        "/v3electionpb.Election/Campaign": services.election.campaign,
+        "/v3electionpb.Election/Proclaim": services.election.proclaim,
+        "/v3electionpb.Election/Leader": services.election.leader,
+        "/v3electionpb.Election/Observe": services.election.observe,
+        "/v3electionpb.Election/Resign": services.election.resign,
+        "/trioetcdpb.Standby/Standby": services.standby.control,
+    }
