@@ -21,7 +21,7 @@ from urllib.request import urlopen
 
 from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.programs import program
-from tests.harness.servers import Server, cluster_of, free_ports, healthy, running, trioetcd_command
+from tests.harness.servers import Server, cluster_of, free_ports, healthy, running
 from tests.process.fault_run_system import Relays
 
 ROUTES = ("leader", "follower", "proxy")
@@ -50,7 +50,7 @@ def endpoint(route: str, members: list[Server]) -> Iterator[str]:
         return
     (port,) = free_ports(1)
     flags = f"--endpoints={follower.client_url}", f"--listen-addr=127.0.0.1:{port}"
-    with background(*trioetcd_command(), "grpc-proxy", "start", *flags):
+    with background(sys.executable, "-m", "trioetcd", "grpc-proxy", "start", *flags):
         wait_for(lambda: healthy(("127.0.0.1", port)) or None, "the proxy", seconds_max=60, every=0.1)
         yield f"http://127.0.0.1:{port}"
 
