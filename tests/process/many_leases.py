@@ -29,7 +29,6 @@ LOADS = (
     ("put", "--val-size=1024", "--key-space-size=1000"),
     ("range", "\x01", "\x7f", "--limit=10"),
 )
-CLIENTS_PER_LOAD = 128
 
 
 @contextmanager
@@ -55,9 +54,9 @@ def endpoint(route: str, members: list[Server]) -> Iterator[str]:
         yield f"http://127.0.0.1:{port}"
 
 
-def count_reads(members: list[Server]) -> int:
+def sum_metric(members: list[Server], name: str) -> float:
     pages = (urlopen(f"{member.client_url}/metrics").read().decode() for member in members)
-    return sum(int(float(re.findall(r"^etcd_mvcc_range_total (\S+)", page, re.MULTILINE)[0])) for page in pages)
+    return sum(float(re.findall(rf"^{name} (\S+)", page, re.MULTILINE)[0]) for page in pages)
 
 
 def run(route: str, arguments: argparse.Namespace) -> bool:
@@ -67,7 +66,7 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
         stack.enter_context(running(*members))
         url = stack.enter_context(endpoint(route, members))
         targets = ",".join(member.client_url for member in members)
-        flags = f"--endpoints={targets}", "--conns=3", f"--clients={CLIENTS_PER_LOAD}", "--total=10000000"
+        flags = f"--endpoints={targets}", "--conns=3", f"--clients={arguments.clients}", "--total=10000000"
         loads = [stack.enter_context(background(program("benchmark"), *load, *flags)) for load in LOADS]
         variables = {"ENDPOINTS": url, "LEASES": str(arguments.leases), "KEEP_SECONDS": str(arguments.seconds)}
         began = time.monotonic()
@@ -76,7 +75,10 @@ def run(route: str, arguments: argparse.Namespace) -> bool:
         seconds = time.monotonic() - began
         assert all(load.poll() is None for load in loads), "a load generator exited"
         writes = int(status(members[0])["header"]["revision"])
-        print(f"{route}: {writes / seconds:.0f} writes and {count_reads(members) / seconds:.0f} reads per second")
+        reads = sum_metric(members, "etcd_mvcc_range_total")
+        print(f"{route}: {writes / seconds:.0f} writes and {reads / seconds:.0f} reads per second")
+        cores = [sum_metric([member], "process_cpu_seconds_total") / seconds for member in members]
+        print("CPU of the members, in cores:", *(f"{one:.2f}" for one in cores))
         print(done.stdout, flush=True)
         return done.returncode == 0
 
@@ -87,6 +89,7 @@ def main() -> int:
     parser.add_argument("--leases", type=int, default=10_000)
     parser.add_argument("--seconds", type=int, default=30, help="how long to keep the leases, whose TTL is 10 s")
     parser.add_argument("--rtt-ms", type=float, default=50, help="the round-trip time between members")
+    parser.add_argument("--clients", type=int, default=128, help="the number of writers, and of readers")
     parser.add_argument("--server", choices=("trioetcd", "newest-etcd"), default="trioetcd")
     arguments = parser.parse_args()
     return sum(not run(route, arguments) for route in arguments.route or ROUTES)
