@@ -33,7 +33,7 @@ class Cluster:
         self.is_writable = False
         self.is_written_off = False  # the operator has declared it lost, so its later writes may be discarded
         self.fences: set[int] = set()
-        self.has_synced = False
+        self.is_standby = self.has_synced = False
         self.promoted_revision = 0
         self.was_forced = False
         self.opened = trio.lowlevel.ParkingLot()
@@ -81,7 +81,8 @@ class History:
             return
         own.position, op = position, request.op
         own.is_writable = not (machine.standby.active or machine.alarms.corrupt)
-        own.has_synced = machine.standby.active and bool(machine.standby.status.synced_ms)
+        own.is_standby = machine.standby.active
+        own.has_synced = own.is_standby and bool(machine.standby.status.synced_ms)
         own.fences = {alarm.memberID for alarm in machine.alarms.get(m.AlarmType.CORRUPT)}
         if isinstance(op, (*WRITES, m.LeaseGrantRequest, LeaseExpired)):
             own.model.apply(RaftRequest(op), machine.applied.term)

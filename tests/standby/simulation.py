@@ -16,8 +16,8 @@ import tempfile
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -112,31 +112,44 @@ class Simulation:
             await cluster.wait_converged()
 
     async def _fail_over(self, pair: Pair, *, must_rejoin: bool = False) -> None:
-        """Replicate and try to promote under faults. Then repair the clusters, and finish the job."""
+        """Replicate and promote: first under constant faults, then with faults only at requests, then with none."""
         is_forced, is_joined = self.random.random() < 0.4, trio.Event()
         async with background() as nursery:
             nursery.start_soon(self._follow, pair, is_joined, must_rejoin)
-            async with background() as self._chaos:
+            async with self._with_faults() as chaos:
                 for cluster in self._faults:
-                    self._chaos.start_soon(self._inject_faults, cluster)
+                    chaos.start_soon(self._inject_faults, cluster)
                 await trio.sleep(self.random.uniform(2, 10))
                 for _ in range(2):
-                    self._chaos.start_soon(self._operate, pair, is_joined, is_forced)
-                with trio.move_on_after(20):
+                    chaos.start_soon(self._operate, pair, is_joined, is_forced)
+                with trio.move_on_after(15):
                     await self._records[pair.standby].opened.park()
-                await trio.sleep(4)  # for rollbacks and late requests
-                self._chaos = None
-            for cluster in self._faults:
-                await mend(cluster, DISK_SECONDS)
             with trio.fail_after(300):
                 await is_joined.wait()
-                while machine_of(pair.standby).standby.active:
-                    await self._promote(pair)
-                    if machine_of(pair.standby).standby.active:
-                        await trio.sleep(12)  # lets the replicator take over and resync
+                async with self._with_faults():
+                    await self._promote_until_done(pair, range(3))
+                await self._promote_until_done(pair, count())
         await trio.sleep(2)  # for writes in flight
         await pair.standby.wait_converged()
         self._check_acknowledged(pair)
+
+    @asynccontextmanager
+    async def _with_faults(self) -> AsyncIterator[trio.Nursery]:
+        async with background() as self._chaos:
+            yield self._chaos
+            await trio.sleep(2)  # for rollbacks and late requests
+            self._chaos = None
+        for cluster in self._faults:
+            await mend(cluster, DISK_SECONDS)
+
+    async def _promote_until_done(self, pair: Pair, attempts: Iterable[int]) -> None:
+        record = self._records[pair.standby]
+        for attempt in attempts:
+            if attempt % 2 and record.is_standby:
+                await trio.sleep(12)  # lets the replicator take over and resync
+            if not record.is_standby:
+                return
+            await self._promote(pair)
 
     def _check_acknowledged(self, pair: Pair) -> None:
         promoted, record = machine_of(pair.standby), self._records[pair.standby]
