@@ -84,7 +84,7 @@ class Alarms:
         victims = {
             self._random.choice([cluster.leader(), member]) for member in self._random.sample(cluster.members, 2)
         }
-        victims = [member for member in cluster.members if member in victims][: self._random.choice([1, 1, 2])]
+        victims = [member for member in cluster.members if member in victims][: self._random.randint(1, 2)]
         for member in victims:
             self._alter(member, revision)
         if not interval:

@@ -56,6 +56,8 @@ class BackgroundChecks:
 
     def _pending_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """Yield the work that a member has now. A job that is not yielded at the next poll is excused."""
+        if member.is_exiting:
+            return
         if member.is_leader and self._lacks_quorum(member):
             term = member.parts.leadership.term
             yield "stepping down", _STEP_DOWN_SECONDS, lambda: member.parts.leadership.term > term

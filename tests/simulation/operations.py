@@ -78,6 +78,12 @@ class Operations(Faults):
 
     async def fall_behind(self, member: MemoryMember, seconds: float) -> None:
         """Make a member miss enough writes to need a snapshot, and disturb it while it catches up."""
+        if member.is_running:
+            with closing(watchers.Crowd(member.parts.machine, self._rig.model)) as crowd:
+                await self._fall_behind(member, seconds)
+                crowd.receive()
+
+    async def _fall_behind(self, member: MemoryMember, seconds: float) -> None:
         other = self._clients.voter(self._cluster.others(member))
         async with trio.open_nursery() as nursery:
             if self._random.random() < 0.25:  # the snapshot then changes more than keys

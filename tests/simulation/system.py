@@ -246,6 +246,12 @@ class ThreadedMember(MemoryMember):
         super().power_off(mode)
         self.release_disk()
 
+    @property
+    def is_exiting(self) -> bool:
+        """Whether background tasks may have ended. A member waits a while for lock calls to clean up."""
+        run = self._running
+        return run.scope.cancel_called or run.stop.is_set() or self.may_fail or self.parts.membership.removed.is_set()
+
     def is_slower_than(self, seconds: float) -> bool:
         """Return whether a disk operation may take longer. One that started during a fault can outlast the fault."""
         is_stalled = self._engine_free is not None or not self._disk_free.is_set()

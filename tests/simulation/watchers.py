@@ -23,7 +23,7 @@ from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 HOST = "watcher"
 _ALL_WATCHES = -1
-_CROWD_SIZE = 8
+_CROWD_STARTS = (*[1] * 7, 10, 10**9)
 _OWN_STREAM = METHODS[m.WatchRequest]._replace(shares_stream=False, requires_leader=False)
 _PROGRESS = m.WatchRequest(progress_request=m.WatchProgressRequest())
 
@@ -35,20 +35,23 @@ class Crowd:
         self._machine, self._store = machine, machine.store
         self._model = model
         self._stream = WatchStream(machine.watch_hub, lambda: None, events_max=10**6)
-        self._next_revisions = dict.fromkeys(range(_CROWD_SIZE), machine.store.revision + 1)
-        for _ in self._next_revisions:
-            self._stream.create(m.WatchCreateRequest(key=KEYS[0], prev_kv=True))
+        self._next_revisions = [machine.store.revision + ahead for ahead in _CROWD_STARTS]  # by watch ID
+        for revision in self._next_revisions:
+            self._stream.create(m.WatchCreateRequest(key=KEYS[0], start_revision=revision, prev_kv=True))
         self.close = self._stream.close
 
     def receive(self) -> None:
         while (delivery := self._stream.take()) is not None:
             has_new_store = self._machine.store is not self._store  # a snapshot may lack the history
             assert has_new_store or not delivery.canceled, f"a watcher that kept up was canceled: {delivery}"
-            if delivery.events and not has_new_store:
+            if delivery.events:
                 first, last = self._next_revisions[delivery.watch_id], delivery.events[-1].mod_revision
-                events = [event.message(with_prev=True) for event in delivery.events]
                 missed = [one for one in self._model.events if first <= one.kv.mod_revision <= last]
-                assert events == [one for one in missed if one.kv.key == KEYS[0]], f"a crowd got wrong events: {events}"
+                actual, expected = (
+                    [(one.kv, has_new_store or one.prev_kv) for one in events]
+                    for events in (delivery.events, [one for one in missed if one.kv.key == KEYS[0]])
+                )
+                assert actual == expected, f"a crowd got wrong events: {actual}, not {expected}"
                 self._next_revisions[delivery.watch_id] = last + 1
 
 
