@@ -293,6 +293,8 @@ class Operations(Faults):
         hashes: dict[int, int] = {}
         for member in self._cluster.running:
             if found := await self._call(member, m.HashKVRequest(revision=revision)):
+                if self._rig.model.compacted >= revision and not self._rig.model.states[revision]:
+                    return  # as in etcd, compacting a revision that deleted the last key changes its hash
                 assert hashes.setdefault(found.compact_revision, found.hash) == found.hash, f"hashes differ: {found}"
 
     async def move_leader(self, *_: object) -> None:
