@@ -39,6 +39,8 @@ class BackgroundChecks:
             await trio.sleep(_POLL_SECONDS)
             previous, self._deadlines = self._deadlines, {}
             for member in self._cluster.running:
+                if member.parts.driver._transport._nursery is None:
+                    continue  # it has failed or stopped, and only waits for canceled lock calls to clean up
                 self._check_membership(member)
                 for name, seconds, is_done in self._pending_jobs(member):
                     key = member.parts.machine.store, name
