@@ -60,15 +60,15 @@ async def debug_tasks(cluster: MemoryCluster, member: MemoryMember, query: str =
     return response.body
 
 
-async def test_a_stop_ends_the_levels_from_the_inside_outwards(autojump_clock: MockClock) -> None:
+async def test_a_stop_ends_nursery_levels_from_the_innermost_to_the_outermost(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         with endings() as ended:
             await cluster.members[0].stop()
         last_before = -1
         for level, names in LEVELS:
             when = ended.of_level(names)
-            assert len(when) == len(names), f"all tasks of {level} have ended"
-            assert min(when) > last_before, f"{level} ended when all that is inside it had"
+            assert len(when) == len(names), f"not all tasks of {level} have ended"
+            assert min(when) > last_before, f"{level} ended before the levels inside it"
             last_before = max(when)
 
 
@@ -114,7 +114,7 @@ async def test_a_stop_without_requests_takes_no_time(autojump_clock: MockClock) 
         assert trio.current_time() - began < 0.2
 
 
-async def test_a_task_that_raises_takes_the_member_down_with_its_error(autojump_clock: MockClock) -> None:
+async def test_a_task_that_raises_stops_the_member_with_its_error(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (member,) = cluster.members
         member.may_fail = True
@@ -132,7 +132,7 @@ async def test_a_task_that_raises_takes_the_member_down_with_its_error(autojump_
         assert rest is None
         await member.start()
         await cluster.wait_leader()
-        assert (await member.client.get("key")).kvs[0].value == b"value", "it was in the log"
+        assert (await member.client.get("key")).kvs[0].value == b"value", "the write must be recovered from the WAL"
 
 
 async def test_a_member_starts_again_after_a_cancellation(autojump_clock: MockClock) -> None:
@@ -188,7 +188,7 @@ async def test_the_live_tree_shows_each_tasks_wait_and_its_duration(autojump_clo
         nursery.cancel_scope.cancel()
 
 
-async def test_an_address_that_is_taken_is_an_error_and_leaves_nothing_open(autojump_clock: MockClock) -> None:
+async def test_an_address_in_use_is_an_error_and_leaves_nothing_open(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, start=False) as cluster:
         (member,) = cluster.members
         other = cluster.network.host("other").listen(member.client_url)
@@ -199,7 +199,7 @@ async def test_an_address_that_is_taken_is_an_error_and_leaves_nothing_open(auto
         await cluster.wait_leader()
 
 
-async def test_a_stop_during_a_start_of_a_cluster_without_a_leader(autojump_clock: MockClock) -> None:
+async def test_a_member_can_be_stopped_while_its_cluster_has_no_leader_yet(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         (first, *_) = cluster.members
         await first.start()

@@ -108,7 +108,7 @@ def wait_for_watchers(server: Server, count: int) -> None:
             time.sleep(0.01)
 
 
-def test_its_own_locks(etcd: etcd3.Client, server: Server) -> None:
+def test_client_side_locks(etcd: etcd3.Client, server: Server) -> None:
     """etcd3-py implements locks itself, by writing a key and waiting for its deletion."""
     with etcd.Lock("py-lock", lock_ttl=60) as lock:
         assert lock.is_acquired
@@ -125,7 +125,7 @@ def test_its_own_locks(etcd: etcd3.Client, server: Server) -> None:
     assert not other.is_acquired
 
 
-def test_locks_of_the_server(etcd: etcd3.Client) -> None:
+def test_server_side_locks(etcd: etcd3.Client) -> None:
     for lease in (51, 52):
         etcd.lease_grant(60, ID=lease)
     assert etcd.lock("py-s", lease=51).key == b"py-s/33"

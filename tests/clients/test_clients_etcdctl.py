@@ -280,7 +280,7 @@ def test_newer_etcdctl_output_matches_etcd(terminals: list[Terminal]) -> None:
     check(NEWER, terminals)
 
 
-def test_every_command_is_compared() -> None:
+def test_every_etcdctl_command_is_compared_with_etcd() -> None:
     steps = [*(step for group in GROUPS.values() for step in group), *NEWER]
     tried = [(step.command if isinstance(step, Run) else step).removeprefix("--user=root:pw ") for step in steps]
     for _, binary in map(etcdctl_of, ("3.5.1", "newest")):

@@ -68,7 +68,7 @@ def test_kubernetes(servers: list[Server], name: str) -> None:
     ("binary", "name"),
     [("clientv3", "TestSession"), ("clientv3", "TestWatch"), ("clientv3", "TestMirror"), ("kubernetes", "TestList")],
 )
-def test_over_tls(secured: SecuredServer, binary: str, name: str) -> None:
+def test_go_clients_work_over_tls(secured: SecuredServer, binary: str, name: str) -> None:
     run_go_test(binary, name, [secured.server], **secured.certificates.variables)
 
 

@@ -37,7 +37,7 @@ def client(server: Server) -> etcd.Client:
     return connected(server, allow_reconnect=True)
 
 
-def test_the_cluster(client: etcd.Client, server: Server) -> None:
+def test_cluster_information(client: etcd.Client, server: Server) -> None:
     address = f"http://127.0.0.1:{server.client_port}"
     assert client.machines == [address]
     (member,) = client.members.values()

@@ -25,14 +25,14 @@ def from_environment(name, value):
 
 @pytest.mark.parametrize("read", [from_file, from_environment])
 @pytest.mark.parametrize(("name", "value", "replacement"), REMOVED)
-def test_a_leftover_setting_causes_a_warning(read, name, value, replacement):
+def test_a_removed_setting_logs_a_warning(read, name, value, replacement):
     (warning,) = read(name, value).warnings
     assert f"={value} has no effect" in warning
     assert f"use {replacement}" in warning
 
 
 @pytest.mark.parametrize(("name", "value", "replacement"), REMOVED)
-def test_the_command_line_rejects_it(name, value, replacement):
+def test_the_command_line_rejects_a_removed_flag(name, value, replacement):
     with pytest.raises(ConfigError, match=f"is not supported.*use {replacement}"):
         gather({name: value}, {})
 

@@ -44,7 +44,7 @@ def messages(server, path, body):
     [{}, {"limit": 11}, {"limit": 250}, {"limit": 500}, {"limit": 1200}, {"keys_only": True}, {"count_only": True}],
     ids=str,
 )
-def test_range_stream(pair, prefix, options):
+def test_a_long_range_stream_matches_etcd(pair, prefix, options):
     def summary(server):
         body = range_body(f"{prefix}/", f"{prefix}0", **options)
         *others, last = (one["range_response"] for one in messages(server, RANGE_STREAM, body))
@@ -55,7 +55,7 @@ def test_range_stream(pair, prefix, options):
     assert summary(pair.subject) == summary(pair.reference)
 
 
-def test_snapshot(pair):
+def test_a_long_snapshot_stream_matches_etcd(pair):
     def summary(server):
         *pages, last_page, digest = messages(server, "/v3/maintenance/snapshot", {})
         steps = {int(one["remaining_bytes"]) - int(other["remaining_bytes"]) for one, other in pairwise(pages)}

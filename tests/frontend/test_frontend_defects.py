@@ -46,7 +46,7 @@ async def ask(member: FakeMember, log: Path, *, isolates_errors: bool, ask_again
         nursery.cancel_scope.cancel()
 
 
-async def test_a_defect_ends_one_connection(member: FakeMember, tmp_path: Path) -> None:
+async def test_an_unexpected_exception_closes_only_one_connection(member: FakeMember, tmp_path: Path) -> None:
     async def fail() -> None:
         raise KeyError("of this request")
 
@@ -60,7 +60,7 @@ async def test_a_defect_ends_one_connection(member: FakeMember, tmp_path: Path) 
         await ask(member, log, isolates_errors=False)
 
 
-async def test_a_defect_in_a_handshake_ends_one_connection(member: FakeMember, tmp_path: Path) -> None:
+async def test_an_unexpected_handshake_exception_closes_only_one_connection(member: FakeMember, tmp_path: Path) -> None:
     log = tmp_path / "log"
     below = (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0]
     listener = ClientListener(
@@ -121,7 +121,9 @@ async def fail_second_step(protocol: str, error: Exception, *, waits: bool) -> N
 
 @pytest.mark.parametrize("waits", [False, True])
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
-async def test_errors_of_a_second_step_are_raised_in_the_connection(protocol: str, waits: bool) -> None:
+async def test_errors_in_the_second_step_of_a_call_are_raised_in_the_connection_task(
+    protocol: str, waits: bool
+) -> None:
     await fail_second_step(protocol, KeyError("a bug"), waits=waits)
     with pytest.RaisesGroup(EngineDamage, flatten_subgroups=True):
         await fail_second_step(protocol, EngineDamage(Path("db"), "checksum mismatch"), waits=waits)

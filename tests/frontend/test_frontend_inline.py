@@ -293,7 +293,7 @@ async def test_inline_responses_and_metrics_match_the_task_path(
         assert first[0] != b""
 
 
-async def test_a_service_may_answer_before_its_first_step_returns() -> None:
+async def test_a_service_may_respond_before_its_first_step_returns() -> None:
     async with running() as server:
         first = await answered(server, await server.client(), put(), server.kv.wake)
         server.kv.answers_within = True
@@ -303,7 +303,7 @@ async def test_a_service_may_answer_before_its_first_step_returns() -> None:
 @pytest.mark.parametrize(
     ("body", "begun"), [(b'{"ID":"7"}', 1), (b'{"ID":"-1"}', 1), (b'{"ID":"8"}', 0), (b'{"ID":"7"}{"ID":"7"}', 0)]
 )
-async def test_a_keep_alive_is_answered_inline_as_by_a_task(body: bytes, begun: int) -> None:
+async def test_an_inline_keep_alive_gets_the_same_response_as_one_served_by_a_task(body: bytes, begun: int) -> None:
     async with running() as server:
         lease = server.member.services.lease
         request = post(b"/v3/lease/keepalive", body)
@@ -327,7 +327,7 @@ async def test_a_bug_in_an_inline_call_is_raised_by_its_connection() -> None:
         await serve()
 
 
-async def test_a_defect_at_the_beginning_takes_the_listener_down() -> None:
+async def test_a_bug_in_the_first_step_of_a_call_stops_the_listener() -> None:
     async def meet_it() -> None:
         async with running() as server:
             client = await server.client()
@@ -428,7 +428,7 @@ async def test_a_concurrency_limit_disables_inline_calls() -> None:
 # -- closing connections
 
 
-async def test_a_client_that_leaves_is_counted_once(autojump_clock: MockClock) -> None:
+async def test_a_client_disconnect_is_counted_once(autojump_clock: MockClock) -> None:
     async with running() as server:
         client = await server.client()
         await answered(server, client, put(), server.kv.wake)

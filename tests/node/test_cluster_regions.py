@@ -104,7 +104,7 @@ async def operate(size, rtt_ms):
 
 
 @pytest.mark.parametrize(("route", "round_trips"), [("leader", 1), ("follower", 2)])
-async def test_the_documented_latencies(autojump_clock: MockClock, route, round_trips):
+async def test_latencies_match_the_documentation(autojump_clock: MockClock, route, round_trips):
     async with distant_cluster(3, 0.15, heartbeat_interval_ms=150, election_timeout_ms=1500) as cluster:
         leader = await cluster.wait_leader()
         client = (leader if route == "leader" else cluster.others(leader)[0]).client

@@ -42,7 +42,9 @@ async def parts_of(member: MemoryMember, request: m.RangeRequest) -> list[m.Rang
         {"sort_target": m.SortTarget.VALUE},
     ],
 )
-async def test_streamed_parts_add_up_to_the_range(autojump_clock: MockClock, options: dict[str, Any]) -> None:
+async def test_the_parts_of_a_range_stream_add_up_to_the_full_range(
+    autojump_clock: MockClock, options: dict[str, Any]
+) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, records=3)) as cluster:
         member = cluster.members[0]
         for number in range(20):

@@ -138,7 +138,9 @@ async def test_only_the_most_common_calls_have_two_steps(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize(("size", "who"), [(1, "leader"), (3, "leader"), (3, "follower")])
-async def test_both_forms_return_the_same(autojump_clock: MockClock, size: int, who: str) -> None:
+async def test_two_step_and_async_calls_return_the_same_responses(
+    autojump_clock: MockClock, size: int, who: str
+) -> None:
     found = []
     for way in (ask, ask_in_two_steps):
         async with MemoryCluster(size) as cluster:
@@ -184,7 +186,7 @@ async def test_an_invalid_request_is_not_started(autojump_clock: MockClock) -> N
 
 
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
-async def test_both_forms_authorize_alike(autojump_clock: MockClock, who: str) -> None:
+async def test_two_step_and_async_calls_are_authorized_identically(autojump_clock: MockClock, who: str) -> None:
     found = []
     for way in (ask, ask_in_two_steps):
         async with MemoryCluster(1, bcrypt_cost=4) as cluster:
@@ -205,7 +207,7 @@ async def test_both_forms_authorize_alike(autojump_clock: MockClock, who: str) -
     assert [isinstance(answer, str) for answer in found[0][-3:]] == 3 * [who != "root"]
 
 
-async def test_no_call_starts_with_an_unapplied_token(autojump_clock: MockClock) -> None:
+async def test_no_call_starts_with_a_token_that_the_member_has_not_applied_yet(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         (member,) = cluster.members
         await set_up(member)
@@ -215,7 +217,7 @@ async def test_no_call_starts_with_an_unapplied_token(autojump_clock: MockClock)
         assert member.parts.proposals.status().waiting == 0
 
 
-async def test_auth_that_is_switched_on_before_the_second_step_of_a_read(autojump_clock: MockClock) -> None:
+async def test_a_read_is_denied_if_auth_is_enabled_before_its_second_step(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, bcrypt_cost=4) as cluster:
         member = await cluster.wait_leader()
         for request in (RANGE, READ_TXN):
@@ -227,7 +229,7 @@ async def test_auth_that_is_switched_on_before_the_second_step_of_a_read(autojum
             assert caught.value == ApiError.of(ErrorKind.USER_EMPTY)
 
 
-async def test_auth_that_is_switched_on_before_a_write_is_applied(
+async def test_a_write_is_denied_if_auth_is_enabled_before_it_is_applied(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     async with MemoryCluster(1, bcrypt_cost=4, disk_seconds=0.1) as cluster:
@@ -286,7 +288,7 @@ async def test_a_write_abandoned_before_its_proposal_is_dropped(autojump_clock: 
         assert member.parts.proposals.status().failed == 1
 
 
-async def test_a_write_abandoned_later_is_applied_without_a_response(autojump_clock: MockClock) -> None:
+async def test_a_write_abandoned_after_its_proposal_is_applied_without_a_response(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, disk_seconds=0.1) as cluster:
         (member,) = cluster.members
         await trio.sleep(5)  # until the member's own first writes are done

@@ -30,7 +30,7 @@ def test_round_trips_are_counted_by_bucket() -> None:
     assert len(trips.counts) == len(ROUND_TRIP_BOUNDS_SECONDS) + 1
 
 
-async def test_round_trip_and_clock_difference_are_known(autojump_clock, cluster) -> None:
+async def test_probes_measure_round_trip_time_and_clock_difference(autojump_clock, cluster) -> None:
     one, _ = await cluster.pair()
     await trio.sleep(5)
     [status] = one.transport.status().peers

@@ -106,7 +106,7 @@ class Alarms:
         """Change the value that was written at `revision`, differently on each member."""
         machine = member.parts.machine
         ((key, record),) = machine.store.records(revision, revision)
-        assert decode_record(record).value, "a tombstone has no value to alter"
+        assert decode_record(record).value, "cannot corrupt a tombstone, because it has no value"
         machine.engine.write([(key, record[:-1] + bytes([128 + self._cluster.members.index(member)]))])
         self._model.corrupt_members.add(member.id)
 

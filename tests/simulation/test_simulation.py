@@ -86,7 +86,7 @@ def test_a_planted_bug_still_applies(bug):
     assert compile(source, path, "exec")
 
 
-def test_a_bug_may_quote_the_source_as_it_is_written(tmp_path):
+def test_a_planted_bug_may_quote_the_source_verbatim(tmp_path):
     (tmp_path / "trioetcd").mkdir()
     (tmp_path / "trioetcd/example.py").write_text('a = "old"\nb = a + a\n')
     for old, new in (('"old"', '"new"'), ("'old'", "'new'")):

@@ -40,7 +40,7 @@ def test_members_created_from_different_snapshots_are_not_one_cluster(tmp_path: 
 
 
 @pytest.mark.parametrize("name", ["missing", "empty"])
-def test_a_file_that_is_not_a_snapshot_is_named(tmp_path: Path, name: str) -> None:
+def test_the_error_names_a_file_that_is_not_a_snapshot(tmp_path: Path, name: str) -> None:
     (tmp_path / "empty").touch()
     result = run("standby", "init", tmp_path / name, f"--data-dir={tmp_path / 'new'}")
     assert (result.exit_code, str(tmp_path / name) in result.output) == (1, True)

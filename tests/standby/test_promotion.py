@@ -21,7 +21,9 @@ from trioetcd.storage.changes import Changes, Put, Revision
 
 
 @pytest.mark.parametrize("hash_seconds", [10, -1], ids=["hash before opening", "hash after opening"])
-async def test_changes_up_to_the_fence_arrive(autojump_clock: MockClock, pair: Pair, hash_seconds: float) -> None:
+async def test_all_changes_before_the_fence_reach_the_standby(
+    autojump_clock: MockClock, pair: Pair, hash_seconds: float
+) -> None:
     client = pair.source_client
 
     async def write_then_fence(request: object) -> object:
@@ -53,7 +55,7 @@ async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: 
     assert await pair.standby_client.get_value("leased") is None
 
 
-async def test_a_slow_switch_lifts_the_fence(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_a_switch_script_that_times_out_lifts_the_fence(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await trio.sleep(1)
         with pytest.raises(PromotionFailed, match=r"within 15 s.*fence was lifted"):
@@ -67,7 +69,7 @@ async def test_cancellation_lifts_the_fence(autojump_clock: MockClock, pair: Pai
     assert await writable(pair) == ["source"]
 
 
-async def test_different_data_is_found_before_fencing(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_diverged_data_is_detected_before_fencing(autojump_clock: MockClock, pair: Pair) -> None:
     await pair.source_client.put("a", "right")
     await pair.source_client.put("b", "v")
     wrong = [Revision(3, [Put(b"a", b"wrong", 0, 3, 1)]), Revision(4, [Put(b"b", b"v", 0, 4, 1)])]
@@ -156,12 +158,12 @@ async def test_a_fence_disarmed_during_the_switch_fails_the_promotion(
     assert await writable(pair) == ["source"]
 
 
-async def test_the_switch_may_stop_the_source(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_the_switch_script_may_stop_the_source_cluster(autojump_clock: MockClock, pair: Pair) -> None:
     assert (await pair.promote(switch=pair.source.members[0].kill)).pause_seconds < 1
     await pair.standby_client.put("k", "v")
 
 
-async def test_a_gateway_switched_to_the_standby_is_not_taken_for_the_source(
+async def test_a_gateway_switched_to_the_standby_is_not_mistaken_for_the_source(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     gateway = Intercepted(pair.source_client, m.AlarmAction.DEACTIVATE, pair.standby_client.call)

@@ -191,7 +191,7 @@ async def test_a_superseded_session_can_neither_write_nor_open(autojump_clock: M
         await old.open(2)
 
 
-async def test_invalid_changes_are_refused_whole(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_an_invalid_batch_of_changes_is_rejected_entirely(autojump_clock: MockClock, pair: Pair) -> None:
     client, good = pair.standby_client, NEXT.revisions[0].ops[0]
     await StandbySession.claim(client)
     for data in (b"", b"\xc1", b"\x81\xa1x" + b"\x91" * 100_000, encode_changes(Changes(leases={1: 0}))):

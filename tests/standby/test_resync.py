@@ -71,7 +71,9 @@ async def test_a_standby_behind_a_compaction_recovers(autojump_clock: MockClock,
 
 
 @pytest.mark.slow
-async def test_a_power_loss_at_any_point_of_the_swap_is_survived(autojump_clock: MockClock, pair: Pair) -> None:
+async def test_the_standby_survives_a_power_loss_at_any_point_of_the_swap(
+    autojump_clock: MockClock, pair: Pair
+) -> None:
     (member,) = pair.standby.members
     for operation in range(1, 100):
         await write_and_compact(pair.source_client)

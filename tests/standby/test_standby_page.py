@@ -128,7 +128,7 @@ def test_kube_apiserver_migrates_under_load_and_returns(page: Page) -> None:
 
 
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
-def test_promotion_over_tls_and_auth_after_failed_attempts(page: Page, kind: str) -> None:
+def test_promotion_works_over_tls_with_auth_after_failed_attempts(page: Page, kind: str) -> None:
     source = cluster_of(kind, page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
     standby = cluster_of("trioetcd", page.folder / "standby", count=1)
     tls = secure(page, [*source, *standby]).context

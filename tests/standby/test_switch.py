@@ -23,7 +23,7 @@ async def test_cancellation_stops_the_children_of_the_script(tmp_path: Path) -> 
             assert await pipe.receive_some() == b""
 
 
-async def test_repeated_hangups_let_the_rollback_finish() -> None:
+async def test_repeated_sighups_do_not_interrupt_the_rollback() -> None:
     steps = []
     async with until_hangup():
         try:

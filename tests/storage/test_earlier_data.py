@@ -40,7 +40,9 @@ async def client_of(member: MemoryMember, name: str) -> AsyncIterator[etcd.Clien
 async def test_earlier_data_opens_intact(written: Path, autojump_clock: MockClock) -> None:
     told = json.loads((written / "told.json").read_text())
     assert len(list((written / "data/member/snap").iterdir())) > 1
-    assert not (written / "data/member/wal/0000000000000000-0000000000000000.wal").exists(), "the log was cut"
+    assert not (written / "data/member/wal/0000000000000000-0000000000000000.wal").exists(), (
+        "the fixture's first WAL segment must have been purged"
+    )
     async with member_on(written / "data") as member:
         for _ in range(2):  # both before and after this version has written to it
             await member.start()

@@ -110,7 +110,7 @@ def test_a_range_does_not_see_what_is_written_while_it_runs(engine: Engine) -> N
     assert list(engine.range(b"", None)) == [(b"a", b"1"), (b"b", b"2"), (b"d", b"1")]
 
 
-def test_a_view_stays_as_it_was(engine: Engine) -> None:
+def test_a_view_does_not_see_later_writes(engine: Engine) -> None:
     engine.write([(b"a", b"1")])
     with engine.view() as view:
         engine.write([(b"a", b"2"), (b"b", b"2")])
@@ -124,7 +124,7 @@ def test_a_view_stays_as_it_was(engine: Engine) -> None:
     engine.close()
 
 
-def test_a_failed_write_is_final(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_engine_rejects_writes_after_a_failed_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
 
     def fail(_: Path) -> None:
@@ -139,7 +139,7 @@ def test_a_failed_write_is_final(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     engine.close()
 
 
-def test_a_large_batch_that_fails_is_final_and_says_why(tmp_path: Path) -> None:
+def test_a_failed_large_batch_disables_the_engine_and_reports_the_cause(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=True)
     batch = engine.large_batch()
     batch.add([(b"a", bytes(1 << 20))])
@@ -169,7 +169,7 @@ def only_file(path: Path, pattern: str) -> Path:
     return file
 
 
-def test_reopening_finds_everything_and_cuts_nothing(tmp_path: Path) -> None:
+def test_reopening_finds_all_data_and_truncates_nothing(tmp_path: Path) -> None:
     filled(tmp_path / "db")
     engine = LevelEngine.open(tmp_path / "db", create=False)
     assert not engine.cuts

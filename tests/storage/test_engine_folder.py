@@ -92,7 +92,7 @@ def test_superseded_received_engines_are_removed(folder: LevelEngineFolder, tmp_
     coming.feed(stream_of(b"state")[0])
     folder.swap_in(9)
     names = ["db", "db.snap-0000000000000006.5", "db.snap-000000000000000a"]
-    assert sorted(path.name for path in tmp_path.iterdir()) == names, "what is newer, or under way, stays"
+    assert sorted(path.name for path in tmp_path.iterdir()) == names, "newer and unfinished engines must be kept"
     folder.discard_passed(9)
     assert sorted(path.name for path in tmp_path.iterdir()) == names
     folder.discard_passed(10)
@@ -151,7 +151,7 @@ def test_an_engine_is_installed_where_directories_cannot_be_renamed(
     assert [path.name for path in tmp_path.iterdir()] == ["db"]
 
 
-def test_an_installation_file_by_file_is_finished_after_a_crash_at_any_step(
+def test_a_file_by_file_installation_is_completed_after_a_crash_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps = {name: getattr(Path, name) for name in ("unlink", "hardlink_to")}
@@ -235,7 +235,7 @@ def test_an_engine_is_installed_on_overlayfs(tmp_path: Path) -> None:
         stdout=-1,
         text=True,
     )
-    assert done.stdout == f"{errno.EXDEV}\n", "the test is about directories that cannot be renamed"
+    assert done.stdout == f"{errno.EXDEV}\n", "this test needs directories that cannot be renamed"
 
 
 @pytest.mark.parametrize("is_simulated", [False, True])

@@ -73,7 +73,9 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
 
 
 @pytest.mark.parametrize("compression", [None, "snappy"])
-def test_an_earlier_directory_does_not_revive_keys(tmp_path: Path, compression: str | None) -> None:
+def test_a_directory_from_an_earlier_release_does_not_revive_deleted_keys(
+    tmp_path: Path, compression: str | None
+) -> None:
     write_with_snapshot(tmp_path / "db", compression)
     LevelEngine.open(tmp_path / "db", create=False).close()
     with closing(LevelEngine.open(tmp_path / "db", create=False)) as engine:
@@ -119,7 +121,7 @@ def test_a_creation_that_lost_its_first_manifest_is_restarted(tmp_path: Path) ->
         assert list(engine.range(b"", None)) == []
 
 
-def test_a_corrupt_last_block_does_not_just_end_a_scan(tmp_path: Path) -> None:
+def test_a_corrupt_last_block_raises_instead_of_ending_a_scan(tmp_path: Path) -> None:
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         engine.write([(b"%d" % n, bytes(5000)) for n in range(10)])
         engine.flush()

@@ -159,7 +159,7 @@ async def test_requests_wait_while_responses_are_unread(tcp: bool, monkeypatch: 
         await client.flush()
         for _ in range(50):
             await trio.lowlevel.checkpoint()
-        assert len(member.services.kv.calls) < 100, "some of them wait"
+        assert len(member.services.kv.calls) < 100, "some requests must wait until responses are read"
         client.h2.send_data(late, framed(m.PutRequest(key=b"late")), end_stream=True)
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
@@ -218,7 +218,7 @@ async def test_large_responses_wait_for_buffer_space(tcp: bool, monkeypatch: pyt
         await client.until(lambda: sum(len(client.answers[call].data) for call in calls) == 65_535)
         for _ in range(50):
             await trio.lowlevel.checkpoint()
-        assert kvs.encoded <= 4, "65 kB left and 50 kB may wait"
+        assert kvs.encoded <= 4, "only responses that fit the window and the buffer may be encoded"
         client.h2.increment_flow_control_window(10_000_000)
         await client.flush()
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
@@ -310,11 +310,11 @@ async def test_unread_events_count_toward_the_memory_limit(
         await trio.sleep(1)
         late = await slow.start(RANGE, m.RangeRequest(key=b"k"), end=True)
         await trio.sleep(1)
-        assert not slow.answers[late].headers, "memory is short"
+        assert not slow.answers[late].headers, "a response must wait while memory is short"
 
 
 @pytest.mark.parametrize("watches", [False, True])
-async def test_idle_connections_are_left_alone(
+async def test_idle_connections_stay_open(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object, *, watches: bool
 ) -> None:
     ticks = 0
@@ -380,7 +380,7 @@ async def test_large_responses_do_not_starve_other_clients(
             waiter.wake(None)
         await client.until(lambda: all(client.answers[call].has_ended for call in calls))
         assert {client.answers[call].status for call in calls} == {(0, "")}
-        assert max(served) < 10, "two or three fit into one turn"
+        assert max(served) < 10, "only a few large responses may be served per turn"
         assert sum(served) == 40
 
 

@@ -137,7 +137,7 @@ async def test_responses_do_not_depend_on_the_stored_data(autojump_clock: MockCl
 
 
 @pytest.mark.parametrize("user", [None, "alice"])
-async def test_nothing_enters_the_log(autojump_clock: MockClock, user):
+async def test_denied_requests_are_not_appended_to_the_log(autojump_clock: MockClock, user):
     """In particular, a put that would exceed the quota does not raise the NOSPACE alarm."""
     _, entries = await outcomes(STATES["nearly full"], user)
     assert entries == 0

@@ -109,7 +109,7 @@ async def test_reads_that_arrive_during_a_round_share_the_next_one(
     assert rig.reads.status().rounds == 2
 
 
-async def test_a_burst_of_reads_that_is_coming_in_shares_one_round(nursery: trio.Nursery) -> None:
+async def test_a_burst_of_arriving_reads_shares_one_round(nursery: trio.Nursery) -> None:
     rig = Rig(nursery)
     await rig.start()
     for _ in range(5):
@@ -119,7 +119,7 @@ async def test_a_burst_of_reads_that_is_coming_in_shares_one_round(nursery: trio
     await wait_all_tasks_blocked()
     await rig.answer(0)
     assert rig.outcomes == ["may read"] * 20
-    assert rig.reads.status().rounds == 1, "and none follows for nobody"
+    assert rig.reads.status().rounds == 1, "no round may start without a waiting read"
 
 
 async def test_a_read_waits_until_its_index_is_applied(nursery: trio.Nursery) -> None:
@@ -154,7 +154,7 @@ async def test_a_slow_reply_confirms_its_own_round_but_not_the_next(
     assert rig.outcomes == ["may read"]
 
 
-async def test_a_round_without_an_answer_times_out_and_the_next_is_served(
+async def test_a_round_without_a_response_times_out_and_the_next_is_served(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     rig = Rig(nursery)

@@ -54,14 +54,16 @@ async def test_members_are_compared_after_a_compaction(autojump_clock: MockClock
         odd = cluster.others(leader)[0]
         rot(odd)
         await trio.sleep(20)
-        assert (await cluster.client.call(m.AlarmRequest())).alarms == [], "nothing was compacted yet"
+        assert (await cluster.client.call(m.AlarmRequest())).alarms == [], (
+            "no check may run before the first compaction"
+        )
         await cluster.client.compact(revision, physical=True)
         await trio.sleep(12)
         expected = [m.AlarmMember(memberID=odd.id, alarm=int(m.AlarmType.CORRUPT))]
         assert (await cluster.client.call(m.AlarmRequest())).alarms == expected
 
 
-async def test_a_member_that_differs_does_not_start(autojump_clock: MockClock) -> None:
+async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("k", "value")
         await cluster.wait_converged()
@@ -75,7 +77,7 @@ async def test_a_member_that_differs_does_not_start(autojump_clock: MockClock) -
             await odd.start()
 
 
-async def test_a_member_that_cannot_ask_the_others_starts(autojump_clock: MockClock) -> None:
+async def test_a_member_starts_if_it_cannot_reach_its_peers(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
         await cluster.client.put("k", "value")
         for member in cluster.members:

@@ -77,7 +77,7 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
-async def test_a_compaction_that_starts_during_a_pass_does_not_delay_it(
+async def test_a_compaction_that_starts_during_defragmentation_does_not_delay_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Frequent compactions of a large store would starve the pass, and the disk would fill up."""
@@ -140,7 +140,7 @@ async def test_space_that_an_open_view_pinned_is_freed_when_it_closes(
         await member.stop()
 
 
-async def test_space_that_an_interrupted_pass_left_is_reclaimed_later(
+async def test_space_left_by_an_interrupted_defragmentation_is_reclaimed_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(defragment, "DISK_SLACK_BYTES", 100_000)
@@ -160,7 +160,7 @@ async def test_space_that_an_interrupted_pass_left_is_reclaimed_later(
         await member.stop()
 
 
-async def test_passes_do_not_grow_leveldbs_own_files(
+async def test_repeated_defragmentation_does_not_grow_leveldbs_metadata_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(leveldb, "BOOKKEEPING_BYTES", 16_000)

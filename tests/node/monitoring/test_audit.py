@@ -66,7 +66,9 @@ def nested(txn: m.TxnRequest, *, depth: int, width: int = 1) -> m.TxnRequest:
 
 
 @pytest.mark.parametrize("change", [m.AuthDisableRequest(), m.AuthUserChangePasswordRequest(name="root", password="x")])
-async def test_a_call_that_revokes_its_own_token_names_its_user(autojump_clock: MockClock, change: object) -> None:
+async def test_a_call_that_revokes_its_own_token_is_recorded_with_its_user(
+    autojump_clock: MockClock, change: object
+) -> None:
     async with audited() as server:
         record = await server.call_as_root(change)
         assert (record["user"], record["code"]) == ("root", "OK")
@@ -149,7 +151,9 @@ async def test_a_deeply_nested_transaction_is_recorded(autojump_clock: MockClock
         (m.DowngradeRequest(version="1.0"), {"version": "1.0"}),
     ],
 )
-async def test_the_subject_is_recorded(autojump_clock: MockClock, message: object, subject: object) -> None:
+async def test_the_subject_of_each_action_is_recorded(
+    autojump_clock: MockClock, message: object, subject: object
+) -> None:
     async with audited() as server:
         assert (await server.call_as_root(message))["request"] == subject
 
@@ -169,7 +173,7 @@ async def test_anonymous_callers_cannot_write_long_lines(autojump_clock: MockClo
         assert len(str(await server.call(message, (b"Grpc-Timeout", b"0n")))) < 10_000
 
 
-async def test_v2_records_only_verified_users(autojump_clock: MockClock) -> None:
+async def test_the_audit_log_names_a_v2_user_only_after_verifying_the_password(autojump_clock: MockClock) -> None:
     def basic(credentials: bytes) -> list[tuple[bytes, bytes]]:
         return [(b"Authorization", b"Basic " + b64encode(credentials))]
 
@@ -190,6 +194,6 @@ async def test_v2_records_only_verified_users(autojump_clock: MockClock) -> None
         ]
 
 
-async def test_a_v2_write_cannot_hide_behind_the_wait_parameter(autojump_clock: MockClock) -> None:
+async def test_a_v2_write_with_the_wait_parameter_is_still_recorded(autojump_clock: MockClock) -> None:
     async with audited() as server:
         assert (await server.http("PUT", "/v2/keys/a?wait=false"))["code"] == "201"

@@ -132,7 +132,7 @@ class MachineScenario(Scenario):
         """Recover, take steps until a crash, and return its moment."""
         machine = self.machine
         assert machine.applied.index >= self.durable, (
-            f"at entry {machine.applied.index}, but {self.durable} was durable"
+            f"recovered to entry {machine.applied.index}, but entry {self.durable} was durable"
         )
         self.readers: list[Callable[[], None]] = []
         async with trio.open_nursery() as self.nursery:

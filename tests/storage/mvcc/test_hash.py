@@ -23,7 +23,7 @@ def machine() -> StateMachine:
     return machine
 
 
-def test_writes_between_slices_do_no_harm(machine: StateMachine) -> None:
+def test_writes_between_slices_do_not_change_the_hash(machine: StateMachine) -> None:
     expected = machine.store.hash_kv()
     steps = hash_in_slices(machine.store)
     for _ in range(10):
@@ -35,7 +35,7 @@ def test_writes_between_slices_do_no_harm(machine: StateMachine) -> None:
     assert machine.store.hash_kv() != expected
 
 
-def test_large_values_make_slices_of_their_own() -> None:
+def test_large_values_are_hashed_in_their_own_slices() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     do(machine, *(m.PutRequest(key=b"%d" % number, value=bytes(600_000)) for number in range(10)))
     assert len(list(hash_in_slices(machine.store))) == 5
@@ -65,7 +65,7 @@ def test_a_hash_fails_once_it_has_delayed_a_compaction_for_too_long(machine: Sta
 
 
 @pytest.mark.parametrize(("revision", "kind"), [(9, ErrorKind.COMPACTED), (99, ErrorKind.FUTURE_REV)])
-def test_revisions_that_cannot_be_hashed(machine: StateMachine, revision: int, kind: ErrorKind) -> None:
+def test_compacted_and_future_revisions_cannot_be_hashed(machine: StateMachine, revision: int, kind: ErrorKind) -> None:
     with pytest.raises(ApiError) as caught:
         machine.store.hash_kv(revision)
     assert caught.value == ApiError.of(kind)
@@ -79,12 +79,14 @@ def test_a_compaction_does_not_change_what_its_revision_hashes_to(machine: State
     before = run_to_completion(hashes.for_revision(15))
     assert before.compact_revision == 10
     do(machine, m.CompactionRequest(revision=15), m.CompactionRequest(revision=18))
-    assert run_to_completion(hashes.for_revision(15)) == before, "while it is under way"
+    assert run_to_completion(hashes.for_revision(15)) == before, (
+        "the hash must not change while the compaction is running"
+    )
     while hashes.step() or compaction.step():
         """Finish the remaining compactions."""
     assert run_to_completion(hashes.for_revision(15)) == before
     assert run_to_completion(hashes.for_revision(18)).compact_revision == 15
-    assert store.hash_kv(18).compact_revision == 18, "members compare the state alone"
+    assert store.hash_kv(18).compact_revision == 18, "the hash must depend only on the state"
     restarted = StateMachine.open(engine=machine.engine).store
     assert run_to_completion(restarted.compaction_hashes.for_revision(18)) == restarted.hash_kv(18) == store.hash_kv(18)
 

@@ -67,7 +67,7 @@ def test_a_reader_only_holds_back_compactions_that_came_after_it() -> None:
     assert not machine.store.index.at(b"k", 5)
 
 
-def test_a_stuck_reader_delays_compaction_once_and_for_a_limited_time() -> None:
+def test_a_stuck_reader_delays_only_one_compaction_and_only_until_a_timeout() -> None:
     machine = StateMachine.open(engine=MemoryEngine())
     compaction = machine.store.compaction
     with compaction.held():
