@@ -187,8 +187,8 @@ async def test_the_access_table_covers_every_route(autojump_clock: MockClock, mo
             original(self, rows, **options)
 
         monkeypatch.setattr(table, "__init__", record)
-    peer_route = peer_listener.Route
-    monkeypatch.setattr(peer_listener, "Route", lambda *row, **more: served.add(row[0]) or peer_route(*row, **more))
+    peer_route = peer_listener.PeerRoute
+    monkeypatch.setattr(peer_listener, "PeerRoute", lambda *row, **more: served.add(row[0]) or peer_route(*row, **more))
     async with MemoryCluster(1, enable_v2=True, enable_ui=True) as cluster, proxied(cluster):
         assert served == {route.path for route in routes()}
 
