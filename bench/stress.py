@@ -22,8 +22,8 @@ from bench.options import Options
 from bench.tables import Figures, table
 from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.certificates import Certificates
+from tests.harness.relays import Relays
 from tests.harness.servers import Server, running
-from tests.process.fault_run_system import Relays
 
 OBJECTS = 6_500  # 30 MB
 FAILOVER_CALLERS = 16

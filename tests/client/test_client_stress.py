@@ -19,8 +19,8 @@ import trio
 
 from tests.client import stress
 from tests.client.flavors import FLAVORS
+from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, running
-from tests.process.fault_run_system import Relays
 from trioetcd.client import Client, EtcdError, blocking, connect
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]

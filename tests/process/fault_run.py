@@ -23,10 +23,11 @@ from tests.harness.calls import call, wait_for, wait_leader
 from tests.harness.certificates import Certificates
 from tests.harness.page_cache import lose_database_tail
 from tests.harness.programs import program
+from tests.harness.relays import Relays
 from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import START_SECONDS_MAX, Server, ServerError, cluster_of, running, trioetcd_command
 from tests.process.client import b64
-from tests.process.fault_run_system import Relays, filled, small_disk
+from tests.process.small_disk import filled, small_disk
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 

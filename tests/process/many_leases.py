@@ -21,8 +21,8 @@ from urllib.request import urlopen
 
 from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.programs import program
+from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, free_ports, healthy, running
-from tests.process.fault_run_system import Relays
 
 ROUTES = ("leader", "follower", "proxy")
 LOADS = (

@@ -9,9 +9,10 @@ import pytest
 
 from tests.harness.calls import status, wait_for, wait_leader
 from tests.harness.programs import program
+from tests.harness.relays import Relays
 from tests.harness.servers import cluster_of, running
 from tests.process import fault_run
-from tests.process.fault_run_system import Relays, filled, small_disk
+from tests.process.small_disk import filled, small_disk
 
 pytestmark = pytest.mark.process
 

@@ -1,10 +1,7 @@
-"""Parts of the operating system that `fault_run` controls: the links between peers, and a small disk."""
+"""Relays between real members, which can partition and delay their traffic."""
 
 from __future__ import annotations
 
-import errno
-import os
-import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,11 +11,9 @@ from pathlib import Path
 import trio
 
 from tests.harness.servers import Server, free_ports
-from tests.harness.tiers import Unavailable, require
 
 _POLL_SECONDS = 0.02
 _CHUNKS_IN_TRANSIT = 1000
-_DISK_BYTES = 512 << 20  # several WAL segments
 
 
 class Relays:
@@ -113,30 +108,3 @@ class Relays:
 
 def _is_alive(server: Server) -> bool:
     return server.process is not None and server.exit_code() is None
-
-
-@contextmanager
-def small_disk(mount_point: Path) -> Iterator[Path]:
-    """Mount a tmpfs in a private namespace, and yield a path that reaches it from outside. It ends with the block."""
-    mount_point.mkdir()
-    script = f'mount -t tmpfs -o size={_DISK_BYTES} tmpfs "$1" && echo mounted && exec cat'
-    command = [require("unshare"), "--map-root-user", "--mount", "sh", "-c", script, "sh", mount_point]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
-        if not holder.stdout.readline():
-            raise Unavailable("this machine does not allow mounting a tmpfs in a user namespace")
-        yield Path(f"/proc/{holder.pid}/root{mount_point}")
-
-
-@contextmanager
-def filled(disk: Path) -> Iterator[None]:
-    """Take all free space on a `small_disk`."""
-    filler = disk / "filler"
-    with filler.open("wb") as file:
-        while free_bytes := (status := os.statvfs(disk)).f_bavail * status.f_frsize:
-            try:
-                os.posix_fallocate(file.fileno(), filler.stat().st_size, free_bytes)
-            except OSError as error:
-                if error.errno != errno.ENOSPC:  # the member may have taken some of the space first
-                    raise
-    yield
-    filler.unlink()
