@@ -137,7 +137,7 @@ def _decode_in_steps(cls: type, text: bytes) -> object:
 
 def _from_protobuf_in_steps(cls: type, data: bytes) -> object:
     """Decode protobuf with the incremental decoder, using tiny steps."""
-    with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_STEP", 16):
+    with patch.object(proto_large, "SHORT_BYTES", 2), patch.object(proto_large, "_SLICE_BYTES", 16):
         return run_to_completion(proto_codec.decode_in_slices(cls, data))
 
 

@@ -262,7 +262,7 @@ async def unfence(call: Invocation, **options: str) -> None:
 @click.option("--discard-local-data", is_flag=True, help="Discard any data that the source does not have.")
 @unbounded
 async def rejoin(call: Invocation, *, discard_local_data: bool, **options: str) -> None:
-    """Make a former source, or a diverged standby, a standby of the source."""
+    """Turn a former source or diverged standby into a standby."""
     runtime = real_runtime()
     with explained_failures():
         async with _open_both(call, _source_settings(call, options)) as (source, copy):
