@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import trio
 
+from tests.simulation.final_state import check_restart
 from tests.simulation.health import Health, compaction_seconds
 from tests.simulation.model import Model
 from tests.simulation.operations import MEMBERS_MAX
@@ -32,6 +33,7 @@ class BackgroundChecks:
         self._model = model
         self._health = health
         self._processor = processor
+        self._auth_revision = 0  # as of the last `check_restart`
         self._deadlines: dict[tuple[object, str], tuple[float, Callable[[], bool]]] = {}  # by store and job name
 
     async def run(self) -> None:
@@ -42,6 +44,7 @@ class BackgroundChecks:
                 if member.parts.driver._transport._nursery is None:
                     continue  # it has failed or stopped, and only waits for canceled lock calls to clean up
                 self._check_membership(member)
+                self._check_stored_access(member)
                 for name, seconds, is_done in self._pending_jobs(member):
                     key = member.parts.machine.store, name
                     if key not in previous or previous[key][1]():
@@ -55,6 +58,17 @@ class BackgroundChecks:
         if member.id in listed and machine.applied.index > MEMBERS_MAX:  # until then, flags name the peers
             actual = {member.id, *(peer_id for peer_id, peer in peers.items() if peer.is_member)}
             assert actual == listed, f"a member has the wrong peers: {member.name}: {actual}, not {listed}"
+
+    def _check_stored_access(self, member: ThreadedMember) -> None:
+        """Reload one member's state after each change to users or roles."""
+        machine = member.parts.machine
+        if (
+            machine.auth.revision > self._auth_revision
+            and machine.is_written
+            and not member.parts.snapshotter.is_installing
+        ):
+            self._auth_revision = machine.auth.revision
+            check_restart(member)
 
     def _pending_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """Yield the work that a member has now. A job that is not yielded at the next poll is excused."""

@@ -14,6 +14,7 @@ from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.storage.slices import UNLIMITED, complete
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.member import MemoryMember
 
 
 async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[int]) -> None:
@@ -35,7 +36,13 @@ async def check_at_rest(cluster: MemoryCluster, model: Model, learner_ids: set[i
                 assert actual == expected[name], (
                     f"the final state is wrong: {name} of {member.name} in {place}: {actual}, not {expected[name]}"
                 )
-        assert restarted.pack_without_keys() == machine.pack_without_keys(), f"a restart loses state: {member.name}"
+        check_restart(member)
+
+
+def check_restart(member: MemoryMember) -> None:
+    """Check that users, roles, leases, members and alarms are stored. A later write could hide that they were not."""
+    machine = member.parts.machine
+    assert _reopen(machine).pack_without_keys() == machine.pack_without_keys(), f"a restart loses state: {member.name}"
 
 
 def _reopen(machine: StateMachine) -> StateMachine:

@@ -140,10 +140,16 @@ class Operations(Faults):
         leader = self._cluster.leader() or member
         follower = self._random.choice(self.learners or self._cluster.others(leader) or [leader])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._separate, [leader, follower], 3)
+            # If the disk lags first, only the later ones of its unsaved entries are overwritten.
+            steps = [
+                (self._separate, [leader, follower], 3),
+                (self._random.choice([self.stall, self.stall, self.slow_down]), follower, 4.5),
+            ]
+            self._random.shuffle(steps)
+            nursery.start_soon(*steps[0])
             nursery.start_soon(self._write_steadily, leader, 8, 0.1)
             await trio.sleep(self._random.uniform(0.1, 0.4))
-            await self._random.choice([self.stall, self.stall, self.slow_down])(follower, 4.5)
+            nursery.start_soon(*steps[1])
 
     async def fail_over(self, member: MemoryMember, seconds: float) -> None:
         """Take a member away while the others have writes, reads and renewals in flight."""
@@ -253,11 +259,16 @@ class Operations(Faults):
                     nursery.start_soon(self._call, one, m.LeaseKeepAliveRequest(ID=lease.ID))
 
     async def slow_link(self, member: MemoryMember, seconds: float) -> None:
+        """Delay a member's messages, and keep reading there while the others write."""
         links = Counter(frozenset((member.name, other.name)) for other in self._cluster.others(member))
         self._cluster.network.transit.slow_links += links
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
-            await trio.sleep(seconds)
+            ends_at, interval_seconds = trio.current_time() + seconds, min(seconds, 1.2) / 12
+            nursery.start_soon(self._write_steadily, self._cluster.leader() or member, 12, interval_seconds)
+            for _ in range(12):
+                nursery.start_soon(self._call, member, m.RangeRequest(**ALL_KEYS))
+                await trio.sleep(self._random.uniform(0.5, 1) * interval_seconds)
+            await trio.sleep_until(ends_at)
             self._cluster.network.transit.slow_links -= links
 
     async def stall_watchers(self, member: MemoryMember, seconds: float) -> None:

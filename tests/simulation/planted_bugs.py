@@ -291,4 +291,83 @@ BUGS = [
         "storage",
     ),
     Bug("reopened-under-a-view", "leveldb", "if not self._main.is_in_use:", "if True:", "storage"),
+    # Written without knowledge of the tests
+    Bug(
+        "view-prefers-in-flight-to-active",
+        "buffered",
+        "changes = self._in_flight | self._active",
+        "changes = self._active | self._in_flight",
+        "storage",
+    ),
+    Bug(
+        "sequence-checked-per-log-only",
+        "leveldb_log",
+        "end, sequence, what = _valid_prefix(data, sequence)",
+        "end, sequence, what = _valid_prefix(data, None)",
+        "storage",
+    ),
+    Bug(
+        "abandoned-reopen-keeps-reading-copy",
+        "leveldb",
+        "            self._reopen_after_bytes = 0\n        self._reader = self._main\n",
+        "            self._reopen_after_bytes = 0\n            self._reader = self._main\n",
+        "storage",
+    ),
+    Bug(
+        "replaced-in-progress-entries-not-resaved",
+        "unstable",
+        "            self.entries = list(entries)\n"
+        "        else:\n"
+        "            self.entries[first - self.offset :] = entries\n"
+        "        self.in_progress = min(self.in_progress, first)\n",
+        "            self.entries = list(entries)\n"
+        "            self.in_progress = first\n"
+        "        else:\n"
+        "            self.entries[first - self.offset :] = entries\n",
+    ),
+    Bug(
+        "read-retry-adopts-waiting-reads",
+        "reads",
+        "now >= current.requested_at + RETRY_SECONDS:\n",
+        "now >= current.requested_at + RETRY_SECONDS:\n"
+        "            current.reads.extend(self._waiting)  # the new request covers these too\n"
+        "            self._waiting.clear()\n",
+    ),
+    Bug(
+        "pop-forgets-snapshot-uncertainty",
+        "in_flight",
+        "        return self._batches.pop(batch_id, None)\n",
+        "        self._uncertain.discard(batch_id)\n        return self._batches.pop(batch_id, None)\n",
+    ),
+    Bug(
+        "snapshot-position-taken-after-flush",
+        "snapshotting",
+        "        applied = self._machine.applied\n"
+        "        metadata = SnapshotMetadata(applied.conf_state, applied.index, applied.term)\n"
+        "        await self._write_behind.flush()\n"
+        "        async with self._write_behind.paused():\n",
+        "        await self._write_behind.flush()\n"
+        "        async with self._write_behind.paused():\n"
+        "            applied = self._machine.applied\n"
+        "            metadata = SnapshotMetadata(applied.conf_state, applied.index, applied.term)\n",
+    ),
+    Bug(
+        "catch-up-passes-unwritten-revisions",
+        "watch_hub",
+        "_Replay(ready, self._previous_in_store), self._store.written_revision",
+        "_Replay(ready, self._previous_in_store), self._store.revision",
+    ),
+    Bug(
+        "stale-timer-matches-reused-lease-id",
+        "lessor",
+        "return self._leases.find(lease.id) is lease",
+        "return lease.id in self._leases",
+    ),
+    Bug(
+        "role-delete-not-persisted-for-users",
+        "changes",
+        "        if request.role in user.roles:\n            state.put_user(_without_role(user, request.role))\n",
+        "        if request.role in user.roles:\n"
+        "            state.users[user.name] = _without_role(user, request.role)\n",
+    ),
 ]

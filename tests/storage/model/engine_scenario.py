@@ -473,7 +473,7 @@ class EngineScenario(Scenario):
             if step is not None:
                 step()
                 self.check_keys(self.engine, self.contents, [self.random_key() for _ in range(10)])
-                if not is_overdue and not is_idle and self.random.random() < 0.3:
+                if not is_overdue and self.random.random() < 0.3:
                     self.open_view()
         if is_idle and is_overdue:
             assert self.bookkeeping_size() < 7 * self.bookkeeping_bytes, "LevelDB's own files were not trimmed"
