@@ -48,7 +48,9 @@ def test_keys_that_were_deleted_under_an_open_view_stay_deleted(tmp_path: Path) 
 
 
 def open_unprotected(path: Path, compression: str | None = None):
-    return closing(plyvel.DB(str(path), create_if_missing=True, max_file_size=1 << 20, compression=compression))
+    # The write buffer holds all keys, so that the table boundaries do not depend on background flushes.
+    options = {"max_file_size": 1 << 20, "write_buffer_size": 64 << 20, "compression": compression}
+    return closing(plyvel.DB(str(path), create_if_missing=True, **options))
 
 
 def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
@@ -57,6 +59,7 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
     with open_unprotected(path, compression) as database:
         for key, value in pairs:
             database.put(key, value)
+        database.compact_range(start=b"", stop=b"\xff")
         with database.snapshot():
             for key, _ in pairs:
                 database.delete(key)

@@ -24,6 +24,7 @@ class Machine:
         self.runs: list[int] = []
         self.may_install = trio.Event()
         self.store = SimpleNamespace(compaction=SimpleNamespace(is_pending=False))
+        self.standby = SimpleNamespace(status=SimpleNamespace(is_installing=False))
 
     def cost(self, proposal: Proposal) -> float:
         return 2 if self.is_large(proposal) else 0

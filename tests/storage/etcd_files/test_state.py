@@ -16,6 +16,7 @@ from trioetcd.storage.etcd_files.source import SourceRefused, open_source
 from trioetcd.storage.etcd_files.state import StateDamage, engine_pairs
 from trioetcd.storage.etcd_files.state_writer import database_pages
 from trioetcd.storage.etcd_files.summary import summarize_database
+from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import Proposal, RaftRequest
@@ -28,8 +29,9 @@ REQUESTS: Sequence[object] = (
     m.PutRequest(key=b"k" * 200, value=bytes(20_000), lease=7),
     m.DeleteRangeRequest(key=b"k1", range_end=b"k3"),
     m.CompactionRequest(revision=150),
-    m.AlarmRequest(action=int(m.AlarmAction.ACTIVATE), memberID=2**63 + 5, alarm=int(m.AlarmType.NOSPACE)),
-    m.AlarmRequest(action=int(m.AlarmAction.ACTIVATE), memberID=4, alarm=int(m.AlarmType.CORRUPT)),
+    # etcd's format does not record that an operator raised an alarm.
+    AlarmRaised(member_id=2**63 + 5, alarm=int(m.AlarmType.NOSPACE)),
+    AlarmRaised(member_id=4, alarm=int(m.AlarmType.CORRUPT)),
     m.AuthRoleAddRequest(name="röle"),
     m.AuthRoleGrantPermissionRequest(name="röle", perm=m.Permission(2, b"a", b"\0")),
     m.AuthUserAddRequest(name="ann", options=m.UserAddOptions(no_password=True)),
