@@ -147,6 +147,8 @@ class LinearizableReads:
             if self._round is not None and self._round.is_applied:
                 self._serve(self._round.reads)
                 self._round = None
+                if self._waiting:
+                    await trio.lowlevel.checkpoint()  # the responses leave first, and more reads join the next round
             if self._round is not None:
                 continue
             await gather(self._waiting)
