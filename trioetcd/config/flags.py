@@ -46,7 +46,7 @@ MEMBER: Final = (
     Flag(
         "quota-backend-bytes",
         "0",
-        "Database size above which writes are rejected. 0 means 2 GiB; a negative value disables the quota.",
+        "Size of the data in use above which writes are rejected. 0 means 2 GiB; a negative value disables the quota.",
         Kind.INTEGER,
     ),
     Flag("memory-budget-bytes", "67108864", "Memory for the record cache and the in-memory Raft log.", Kind.INTEGER),
