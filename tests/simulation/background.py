@@ -85,7 +85,8 @@ class BackgroundChecks:
         if "tick" in vars(leader.parts.raw_node):
             return False  # its clock is frozen
         voters, is_cut = leader.parts.machine.applied.conf_state.voters, self._cluster.network.is_cut
-        silent = [one for one in self._cluster.running if one.id in voters and is_cut(one.name, leader.name)]
+        peers = [one for one in self._cluster.running if one.id in voters and one is not leader]
+        silent = [one for one in peers if is_cut(one.name, leader.name)]
         return len(voters) - len(silent) <= len(voters) // 2
 
     def _storage_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
