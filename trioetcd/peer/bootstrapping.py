@@ -19,13 +19,12 @@ from trioetcd.node.startup.joining import (
     find_successor,
     has_same_addresses,
     hosts_to_resolve,
-    lost,
     match_cluster,
     peer_urls_to_query,
 )
 from trioetcd.peer.remote import RemoteCluster, fetch_cluster
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.storage.members import compute_cluster_id
+from trioetcd.storage.members import Member, compute_cluster_id
 
 
 async def probe_cluster(config: MemberConfig, environment: Environment) -> Joining | None:
@@ -106,21 +105,23 @@ async def _check_earlier_bootstrap(config: MemberConfig, environment: Environmen
     """
     members = initial_members(config)
     own = own_member(config, members)
-    urls = [url for member in members if member.id != own.id for url in member.peer_urls]
-    cluster = await _probe(config, environment, urls)
-    if cluster is None:
+    # Any one peer may lag behind the change that matters, so the decision rests on all that respond.
+    clusters = []
+    for url in (url for member in members if member.id != own.id for url in member.peer_urls):
+        cluster = await _probe(config, environment, [url])
+        if cluster is not None and _is_own_cluster(cluster, own, members):
+            _refuse_etcd(cluster, url)
+            clusters.append(cluster)
+    if not clusters:
         return None
-    has_same_id = cluster.cluster_id == compute_cluster_id([one.id for one in members])
-    if not (has_same_id or has_same_addresses(own, members, cluster.members)):
-        return None
-    if not any(one.client_urls for one in cluster.members):
-        return None  # the peer is still starting and may not have applied the initial membership
-    _refuse_etcd(cluster, urls[0])
-    known = next((one for one in cluster.members if one.id == own.id), None)
-    if known is None:
-        joining = find_successor(config, own, cluster_id=cluster.cluster_id, members=cluster.members)
+    joining = find_successor(config, own, clusters[0].cluster_id, [cluster.members for cluster in clusters])
+    if joining is not None:
         environment.log.info("this member was replaced; rejoining the cluster", member_id=f"{joining.own.id:x}")
-        return joining
-    if known.client_urls:
-        raise lost(config, known)
-    return None
+    return joining
+
+
+def _is_own_cluster(cluster: RemoteCluster, own: Member, members: Sequence[Member]) -> bool:
+    if not any(one.client_urls for one in cluster.members):
+        return False  # the peer is still starting and may not have applied the initial membership
+    has_same_id = cluster.cluster_id == compute_cluster_id([one.id for one in members])
+    return has_same_id or has_same_addresses(own, members, cluster.members)

@@ -407,6 +407,47 @@ async def test_a_member_replaced_at_the_same_address_needs_no_new_flags(autojump
         assert (await lost.client.get("key")).kvs[0].value == b"value"
 
 
+@pytest.mark.parametrize("missed", ["the addition", "the removal and the addition"])
+@pytest.mark.parametrize("number", range(4))
+async def test_a_replaced_member_rejoins_although_one_peer_lags(
+    autojump_clock: MockClock, number: int, missed: str
+) -> None:
+    async with MemoryCluster(5) as cluster:
+        *left, lost = cluster.members
+        lagging, client = left[number], left[number - 1].client
+        await cluster.wait_converged()
+        await lost.kill()
+        lost.wipe()
+        if "removal" in missed:
+            lagging.stall_disk()
+        await cluster._when_healthy(lambda: client.call(m.MemberRemoveRequest(ID=lost.id)))
+        await trio.sleep(10)
+        lagging.stall_disk()
+        urls = [str(url) for url in lost.config.initial_advertise_peer_urls]
+        added = await cluster._when_healthy(lambda: client.call(m.MemberAddRequest(peerURLs=urls, isLearner=True)))
+        await lost.start()
+        assert lost.id == added.member.ID
+
+
+@pytest.mark.parametrize("number", range(4))
+async def test_a_lagging_peer_does_not_hide_that_a_member_has_run(autojump_clock: MockClock, number: int) -> None:
+    async with MemoryCluster(5, start=False) as cluster:
+        *left, lost = cluster.members
+        async with trio.open_nursery() as nursery:
+            for member in left:
+                nursery.start_soon(member.start)
+        leader = await cluster.wait_leader()
+        if leader is left[number]:
+            await leader.client.call(m.MoveLeaderRequest(targetID=left[number - 1].id))
+        await trio.sleep(10)
+        left[number].stall_disk()
+        await lost.start()
+        await lost.kill()
+        lost.wipe()
+        with pytest.raises(StartRefused, match="has run before"):
+            await lost.start()
+
+
 @pytest.mark.parametrize("operations", range(1, 60, 6))
 async def test_a_join_survives_a_crash(autojump_clock: MockClock, operations: int) -> None:
     """After a power failure at any point of its first start, the member restarts with the ID that was added."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from types import MappingProxyType
 from urllib.parse import urlsplit
 
@@ -59,17 +60,36 @@ def match_cluster(
     return Joining(cluster_id=cluster_id, own=own, members=tuple(members))
 
 
-def find_successor(config: MemberConfig, former: Member, *, cluster_id: int, members: Sequence[Member]) -> Joining:
-    """Join as the member that replaced `former` at the same address, or raise `StartRefused`."""
-    for member in members:
-        if set(member.peer_urls).intersection(former.peer_urls):
-            if member.client_urls:
-                raise lost(config, member)
-            return Joining(cluster_id=cluster_id, own=member, members=tuple(members))
-    raise StartRefused(
-        f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]: to "
-        "add it again, start it with `trioetcd join` instead of `trioetcd serve`"
-    )
+def find_successor(
+    config: MemberConfig, former: Member, cluster_id: int, member_lists: Sequence[Sequence[Member]]
+) -> Joining | None:
+    """Join as the member that replaced `former` at its address, or return None if `former` has yet to start.
+
+    Each of `member_lists` comes from one peer, and may be out of date. Raises `StartRefused` if the member at that
+    address has run before, or was removed and not replaced.
+    """
+    without_former = [members for members in member_lists if all(one.id != former.id for one in members)]
+    successors = [
+        Joining(cluster_id=cluster_id, own=member, members=tuple(members))
+        for members in without_former
+        for member in members
+        if set(member.peer_urls).intersection(former.peer_urls)
+    ]
+    for successor in successors:
+        if successor.own.client_urls:
+            raise lost(config, successor.own)
+    if successors:
+        return successors[0]
+    if without_former:
+        raise StartRefused(
+            f"member {former.id:x} ({config.name}) was removed from its cluster "
+            f"[{', '.join(map(_describe, without_former[0]))}]: to add it again, start it with `trioetcd join` instead "
+            "of `trioetcd serve`"
+        )
+    for member in chain.from_iterable(member_lists):
+        if member.id == former.id and member.client_urls:
+            raise lost(config, member)
+    return None
 
 
 def has_same_addresses(own: Member, configured: Sequence[Member], members: Sequence[Member]) -> bool:
