@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partialmethod
 from random import Random
 from typing import Any
@@ -80,6 +81,18 @@ async def test_a_restart_after_a_snapshot_restores_no_overwritten_entry(autojump
         leader = await cluster.wait_leader()
         await Faults(cluster, Random(0)).end_behind_snapshot(leader)
         await cluster.wait_converged()
+
+
+async def test_a_snapshot_that_is_due_at_startup_is_taken_without_a_quorum(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(3) as cluster:
+        await put_many(cluster, 20)
+        await cluster.wait_converged()
+        await trio.sleep(5)
+        for member in cluster.members:
+            await member.stop()
+        member.config = replace(member.config, **SETTINGS)
+        await member.start()
+        await cluster.wait_for(lambda: member.parts.driver.status().snapshot_index, "a snapshot")
 
 
 async def test_even_a_fast_disk_is_synced_only_in_threads(

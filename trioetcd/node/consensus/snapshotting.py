@@ -162,6 +162,7 @@ class Snapshotter:
         entries needed to replay those writes are released.
         """
         task_status.started()
+        self.begin_if_due()  # without a quorum, a restarted member may have nothing to apply
         while True:
             await self._wanted.wait()
             # The lock keeps `install` from replacing the engine, or from losing the one it is about to swap in.
