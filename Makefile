@@ -7,8 +7,9 @@ BIN := .venv/bin
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 # Many tests wait for subprocesses, so three workers suit two cores.
 # tests/conftest.py orders the files. Without cached bytecode, every worker would rewrite every module's assertions.
-PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile --no-loadscope-reorder \
-	$(PYTEST_ARGS)
+# The hash seed fixes the order of sets, which would otherwise vary the runs of tests on virtual time.
+PYTEST := PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 3 --dist loadfile \
+	--no-loadscope-reorder $(PYTEST_ARGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help serve test test-all lint format check simulate mutants bench docs clean

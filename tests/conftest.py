@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.tiers import DEFERRED, QUICK_VARIABLE, Unavailable
+from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
 _SLOW_TIMEOUT_SECONDS = 600
@@ -21,6 +22,7 @@ _SLOW_TIMEOUT_SECONDS = 600
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="defer tests that are marked slow or need external programs")
     parser.addoption("--remaining", action="store_true", help="run the tests that did not pass in the last --quick run")
+    parser.addoption("--scheduler-seed", type=int, default=0, help="try another order of Trio's tasks (default: 0)")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -32,15 +34,24 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     os.environ[QUICK_VARIABLE] = "1" if config.option.quick else ""
     if find_spec("hypothesis"):  # The certificate matrix also runs in an environment without it.
-        _disable_hypothesis_time_limits()
+        _make_hypothesis_repeatable()
 
 
-def _disable_hypothesis_time_limits() -> None:
-    """Hypothesis fails a test whose examples take too long, which on a busy machine can happen to any test."""
+def _make_hypothesis_repeatable() -> None:
+    """Use fixed examples, and no time limits: on a busy machine, any example can take too long."""
     from hypothesis import HealthCheck, settings
 
-    settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
-    settings.load_profile("untimed")
+    settings.register_profile(
+        "repeatable", settings(), derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
+    settings.load_profile("repeatable")
+
+
+@pytest.fixture(autouse=True)
+def _seed_scheduler(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Trio runs ready tasks in random order. Fix that order, so that a test on virtual time always does the same."""
+    with seeded_scheduler(request.config.option.scheduler_seed):
+        yield
 
 
 @pytest.hookimpl(wrapper=True)

@@ -23,12 +23,13 @@ def simulate(function: Callable[..., Awaitable[T]], *args: object, seed: int = 0
 
     Runs with the same seed are identical, provided that the function's own randomness is also seeded.
     """
-    with _seeded_scheduler(seed):
+    with seeded_scheduler(seed):
         return trio.run(function, *args, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
 @contextmanager
-def _seeded_scheduler(seed: int) -> Iterator[None]:
+def seeded_scheduler(seed: int) -> Iterator[None]:
+    """Make the order in which Trio runs ready tasks a function of `seed`, for the duration of the block."""
     random_state, deterministic = _SCHEDULER["_r"].getstate(), _SCHEDULER["_ALLOW_DETERMINISTIC_SCHEDULING"]
     _SCHEDULER["_r"].seed(seed)
     _SCHEDULER["_ALLOW_DETERMINISTIC_SCHEDULING"] = True
